@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::object::{list, text, time_text};
+use crate::view;
 
 /// A condition of any kind of object: JSON, or a typed view.
 pub trait StatusCondition: PartialEq {
@@ -23,8 +24,7 @@ pub trait StatusCondition: PartialEq {
 
 /// A condition with the fields that the conditions of the built-in kinds have between them. Empty
 /// fields are not serialized.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Condition {
     #[serde(rename = "type")]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::names;
+use crate::view;
 
 /// The limit for the requirements of a selector, as each is compared with every object of a list or
 /// watch.
@@ -420,20 +421,13 @@ pub struct LabelSelectorRequirement {
 }
 
 /// The selector that objects carry (`metav1.LabelSelector`).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct LabelSelector {
     /// Labels that must have these values.
-    #[serde(
-        skip_serializing_if = "BTreeMap::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub match_labels: BTreeMap<String, String>,
     /// Further requirements.
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub match_expressions: Vec<LabelSelectorRequirement>,
 }
 

@@ -9,8 +9,6 @@
 //! fields it does not know.
 
 pub mod catalogue;
-// Finds the PersistentVolumeClaim that a volume of a pod uses.
-pub mod claim_volume;
 pub mod conditions;
 pub mod cron;
 pub mod field;
@@ -39,7 +37,11 @@ pub mod user;
 pub mod versions;
 pub mod well_known;
 
+// The code that `#[view]` generates names this crate.
+extern crate self as kontiki_api;
+
 pub use catalogue::{GroupVersion, Resource};
+pub use kontiki_view::view;
 pub use meta::{ObjectMeta, OwnerReference};
 pub use quantity::Quantity;
 pub use reader::{ObjectReader, PodReferences};

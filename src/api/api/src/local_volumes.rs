@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::view;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -46,8 +47,7 @@ pub const SNAPSHOT_DIRECTORY_PREFIX: &str = "snapshot-";
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
 /// A request to create a directory as a copy of another.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct CopyRequest {
     /// The name of the directory that is copied.
     pub source: String,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::view;
 use serde::{Deserialize, Serialize};
 
 /// A reference from a dependent to its owner.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct OwnerReference {
     /// `group/version` of the owner.
     pub api_version: String,
@@ -113,4 +113,22 @@ pub fn null_is_default<'de, D: serde::Deserializer<'de>, T: Default + Deserializ
 )]
 fn is_zero(n: &i64) -> bool {
     *n == 0
+}
+
+#[test]
+fn a_view_takes_null_and_missing_fields_for_empty() {
+    #[crate::view(PartialEq)]
+    struct Example {
+        host_name: String,
+        by_name: BTreeMap<String, Vec<i32>>,
+        #[serde(rename = "podIPs")]
+        ips: Vec<String>,
+        metadata: ObjectMeta,
+    }
+    let decode = |text| serde_json::from_str::<Example>(text).expect("it is valid");
+    assert_eq!(
+        decode(r#"{"byName": null, "podIPs": null, "metadata": null, "other": 1}"#),
+        Example::default()
+    );
+    assert_eq!(decode(r#"{"hostName": "a"}"#).host_name, "a");
 }

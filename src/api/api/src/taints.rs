@@ -1,7 +1,8 @@
 //! Taints of nodes, tolerations of pods, and the check whether a toleration matches a taint. No
 //! I/O.
 
-use serde::{Deserialize, Serialize};
+use crate::view;
+use serde::Serialize;
 
 /// The scheduler places no pods on the node.
 pub const NO_SCHEDULE: &str = "NoSchedule";
@@ -18,8 +19,7 @@ pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// A taint of a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct Taint {
     /// Its key.
     pub key: String,
@@ -34,8 +34,7 @@ pub struct Taint {
 }
 
 /// A toleration of a pod.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct Toleration {
     /// The key that it tolerates; empty (with `Exists`) for all.
     #[serde(skip_serializing_if = "String::is_empty")]

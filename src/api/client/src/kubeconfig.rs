@@ -5,6 +5,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_api::view;
 use kontiki_pki::Identity;
 use kontiki_schema::yaml;
 use serde::Deserialize;
@@ -52,8 +53,7 @@ struct NamedContext {
     context: KubeconfigContext,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct KubeconfigContext {
     #[serde(default)]
     namespace: Option<String>,

@@ -1,7 +1,7 @@
 //! Parses API responses: errors, lists and watch events. No I/O.
 
 use bytes::{Buf, Bytes, BytesMut};
-use kontiki_api::{ApiError, Reason, Status};
+use kontiki_api::{ApiError, Reason, Status, view};
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, ListPage, WatchEvent};
 use serde::Deserialize;
@@ -54,8 +54,7 @@ struct ListView<'a> {
     items: Option<Vec<&'a RawValue>>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct ListMetaView {
     resource_version: String,
     r#continue: String,

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use kontiki_api::Resource;
+use kontiki_api::{Resource, view};
 use kontiki_base::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -30,8 +30,7 @@ pub(crate) fn register_metrics(m: &Metrics) {
 }
 
 /// The metadata that identifies an object.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(crate) struct ObjectIdentity {
     pub(crate) namespace: String,
     pub(crate) name: String,

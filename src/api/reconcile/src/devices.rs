@@ -14,8 +14,7 @@ pub use claim::{
     DeviceCondition, DeviceConstraint, DeviceRequest, ExactDeviceRequest, ResourceClaim,
     ResourceClaimSpec, ResourceClaimStatus,
 };
-use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Quantity};
+use kontiki_api::{ObjectMeta, Quantity, view};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 pub use slice::{
@@ -51,8 +50,7 @@ impl Serialize for SerdeQuantity {
 }
 
 /// A DeviceClass.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct DeviceClass {
     pub metadata: ObjectMeta,
     pub spec: DeviceClassSpec,
@@ -61,33 +59,27 @@ pub struct DeviceClass {
 crate::impl_view!(DeviceClass);
 
 /// The spec of a DeviceClass.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DeviceClassSpec {
     pub extended_resource_name: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub selectors: Vec<DeviceSelector>,
-    #[serde(deserialize_with = "null_is_default")]
     pub config: Vec<ClaimConfiguration>,
 }
 
 /// Selects devices.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct DeviceSelector {
     pub cel: CelSelector,
 }
 
 /// An expression that is true for the selected devices.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CelSelector {
     pub expression: String,
 }
 
 /// An entry of a pod's `spec.resourceClaims` or `status.resourceClaimStatuses`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq)]
 pub struct PodResourceClaim {
     /// The name by which containers refer to the claim.
     pub name: String,
@@ -140,11 +132,9 @@ impl PodResourceClaim {
 
 /// A pod's `status.extendedResourceClaimStatus`: the claim that the scheduler has created for
 /// extended resources.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct ExtendedResourceClaimStatus {
     pub resource_claim_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub request_mappings: Vec<RequestMapping>,
 }
 
@@ -159,8 +149,7 @@ impl ExtendedResourceClaimStatus {
 }
 
 /// Maps an extended resource of a container to a request of the claim for extended resources.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct RequestMapping {
     pub container_name: String,
     pub resource_name: String,

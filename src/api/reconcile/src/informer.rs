@@ -20,7 +20,7 @@ use crate::api::Api;
 
 /// The fields of an object that a component reads. Deserialization skips all others.
 pub trait View: DeserializeOwned + Send + Sync + 'static {
-    /// The object's metadata.
+    /// The object's metadata. The garbage collector relies on its owners and finalizers.
     fn metadata(&self) -> &ObjectMeta;
 }
 
@@ -50,8 +50,18 @@ pub struct Selection {
     pub tolerate_unserved: bool,
 }
 
+impl Selection {
+    /// All objects, or none if the server does not serve the resource.
+    pub fn tolerating_unserved() -> Selection {
+        Selection {
+            tolerate_unserved: true,
+            ..Selection::default()
+        }
+    }
+}
+
 /// A change of an object in the cache.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum InformerEvent<V> {
     /// The object was added.
     Added(Arc<V>),

@@ -27,6 +27,7 @@ pub mod informer;
 mod node_components;
 mod node_events;
 mod node_patcher;
+pub mod pod;
 pub mod shared_informer_factory;
 pub mod views;
 pub mod volumes;
@@ -44,7 +45,9 @@ pub use informer::{Informer, InformerEvent, Selection, View};
 pub use node_components::{COMPONENT_FAILED, NodeComponents};
 pub use node_events::NodeEvents;
 pub use node_patcher::{NodeField, NodePatcher};
-pub use shared_informer_factory::SharedInformerFactory;
+pub use shared_informer_factory::{
+    AnyInformer, MetadataEvent, OwnershipView, SharedInformerFactory,
+};
 pub use work_queue::WorkQueue;
 
 /// Registers the metrics of all informers and work queues of the process.

@@ -12,29 +12,70 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use kontiki_api::{Resource, catalogue};
+use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::{CancellationToken, Tasks};
 use parking_lot::Mutex;
+use serde::Deserialize;
 
 use crate::api::{Api, CallError};
-use crate::informer::{Informer, Selection, View};
+use crate::informer::{Informer, InformerEvent, Selection, View};
 
 /// How long a custom resource may delay the start of all controllers.
 const CUSTOM_RESOURCE_WAIT: Duration = Duration::from_secs(2);
 
-/// An informer of any view.
+/// Only the metadata that ownership depends on, because every object of the cluster is cached.
+#[derive(Debug, Deserialize)]
+pub struct OwnershipView {
+    /// The metadata, without labels and annotations.
+    #[serde(deserialize_with = "ownership")]
+    pub metadata: ObjectMeta,
+}
+
+fn ownership<'de, D: serde::Deserializer<'de>>(from: D) -> Result<ObjectMeta, D::Error> {
+    let mut metadata = ObjectMeta::deserialize(from)?;
+    (metadata.labels, metadata.annotations) = Default::default();
+    Ok(metadata)
+}
+
+crate::impl_view!(OwnershipView);
+
+/// A change of an object of any kind, with its current or last metadata.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the variants are those of `InformerEvent`")]
+pub enum MetadataEvent<'a> {
+    Added(&'a ObjectMeta),
+    Updated(&'a ObjectMeta),
+    Deleted(&'a ObjectMeta),
+}
+
+type MetadataHandler = Box<dyn Fn(MetadataEvent<'_>) + Send + Sync>;
+
+/// An informer of any view, with the methods of [`Informer`] that do not depend on the view.
 #[async_trait]
-trait AnyInformer: Send + Sync {
-    fn as_any(&self) -> &dyn Any;
+#[allow(missing_docs, reason = "the methods are those of `Informer`")]
+pub trait AnyInformer: Any + Send + Sync {
+    fn add_metadata_handler(&self, until: &CancellationToken, handler: MetadataHandler);
     async fn wait_for_revision(&self, revision: u64);
     async fn wait_for_revision_at_most(&self, revision: u64, limit: Duration) -> bool;
+    fn has_synced(&self) -> bool;
     fn remove_cancelled_event_handlers(&self);
 }
 
 #[async_trait]
 impl<V: View> AnyInformer for Informer<V> {
-    fn as_any(&self) -> &dyn Any {
-        self
+    fn add_metadata_handler(&self, until: &CancellationToken, handler: MetadataHandler) {
+        self.handlers_until(until).add_event_handler(move |event| {
+            let metadata = event.object().metadata();
+            handler(match event {
+                InformerEvent::Added(_) => MetadataEvent::Added(metadata),
+                InformerEvent::Updated { .. } => MetadataEvent::Updated(metadata),
+                InformerEvent::Deleted(_) => MetadataEvent::Deleted(metadata),
+            });
+        });
+    }
+
+    fn has_synced(&self) -> bool {
+        Informer::has_synced(self)
     }
 
     async fn wait_for_revision(&self, revision: u64) {
@@ -115,11 +156,33 @@ impl SharedInformerFactory {
                 selection,
             ))
         });
-        informer
-            .as_any()
+        (&**informer as &dyn Any)
             .downcast_ref::<Informer<V>>()
             .expect("informers are keyed by their type")
             .handlers_until(handlers_until)
+    }
+
+    /// An informer with the names, owners and finalizers of all objects of a resource. That of
+    /// another view serves, if one runs already. A new one is empty if the resource is not served.
+    pub fn metadata(&self, resource: &'static Resource) -> Arc<dyn AnyInformer> {
+        let (own, all) = (Selection::tolerating_unserved(), Selection::default());
+        // A custom resource may cease to be served in the version of another informer.
+        let is_built_in = catalogue::is_builtin(resource.group, resource.plural);
+        let running = |wanted: &Selection| {
+            let informers = self.informers.lock();
+            let found = informers
+                .iter()
+                .find(|((_, (group, plural, version), selection), _)| {
+                    (*group, *plural, selection) == (resource.group, resource.plural, wanted)
+                        && (is_built_in || *version == resource.version)
+                });
+            found.map(|(_, informer)| informer.clone())
+        };
+        let start =
+            || Arc::new(self.get::<OwnershipView>(resource, own.clone(), self.tasks.token())) as _;
+        running(&own)
+            .or_else(|| running(&all))
+            .unwrap_or_else(start)
     }
 
     /// Waits until the informers show every write that was acknowledged before this call. Custom

@@ -1,23 +1,28 @@
-//! The views of Services, EndpointSlices, Nodes and Namespaces that the components of a process
+//! The views, other than that of [pods](crate::pod), that the components of a process
 //! share, so that each is watched, decoded and kept once. Add a field here, and not another view.
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Taint;
+use kontiki_api::view;
 use kontiki_api::well_known::{EXCLUDE_FROM_LOAD_BALANCERS, SERVICE_NAME_LABEL};
 use kontiki_base::{DualStack, IpFamily, Tasks};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::informer::{Informer, Selection};
+use crate::pod::resources::ResourceList;
+use crate::pod::volumes::image_hash;
 use crate::shared_informer_factory::SharedInformerFactory;
 
 /// The taint by which an administrator declares that a node is shut down.
@@ -25,6 +30,9 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const BY_SERVICE: &str = "service";
 
 crate::impl_view!(
+    PodDisruptionBudget,
+    VolumeAttachment,
+    CsiDriver,
     ServiceView,
     EndpointSliceView,
     NodeView,
@@ -74,7 +82,7 @@ impl Informer<EndpointSliceView> {
     }
 
     /// The slices of the Service `namespace/name`.
-    pub fn of_service(&self, key: &str) -> Vec<std::sync::Arc<EndpointSliceView>> {
+    pub fn of_service(&self, key: &str) -> Vec<Arc<EndpointSliceView>> {
         self.by_index(BY_SERVICE, key)
     }
 }
@@ -88,34 +96,27 @@ fn without_annotations<S: Serializer>(metadata: &ObjectMeta, to: S) -> Result<S:
     .serialize(to)
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct ServiceView {
     #[serde(serialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
-    #[serde(deserialize_with = "null_is_default")]
     pub spec: ServiceSpec,
-    #[serde(deserialize_with = "null_is_default")]
     pub status: ServiceStatus,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct ServiceSpec {
     #[serde(rename = "type")]
     pub kind: String,
     #[serde(rename = "clusterIP")]
     pub cluster_ip: String,
-    #[serde(rename = "clusterIPs", deserialize_with = "null_is_default")]
+    #[serde(rename = "clusterIPs")]
     pub cluster_ips: Vec<String>,
-    #[serde(rename = "externalIPs", deserialize_with = "null_is_default")]
+    #[serde(rename = "externalIPs")]
     pub external_ips: Vec<String>,
     pub external_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub ip_families: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub selector: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub ports: Vec<ServicePort>,
     #[serde(deserialize_with = "null_is_default")]
     pub publish_not_ready_addresses: bool,
@@ -128,49 +129,42 @@ pub struct ServiceSpec {
     pub load_balancer_class: Option<String>,
     #[serde(rename = "loadBalancerIP")]
     pub load_balancer_ip: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub load_balancer_source_ranges: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct ServicePort {
     pub name: String,
     pub protocol: String,
     pub port: u16,
+    #[serde(deserialize_with = "port_or_zero")]
     pub node_port: u16,
     pub target_port: Option<Value>,
     pub app_protocol: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct SessionAffinityConfig {
     #[serde(rename = "clientIP")]
     pub client_ip: Option<ClientIpConfig>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct ClientIpConfig {
     pub timeout_seconds: Option<u32>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct ServiceStatus {
     pub load_balancer: LoadBalancerStatus,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct LoadBalancerStatus {
-    #[serde(deserialize_with = "null_is_default")]
     pub ingress: Vec<LoadBalancerIngress>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct LoadBalancerIngress {
     pub ip: String,
     /// `VIP` or missing if packets arrive with this destination address, else `Proxy`.
@@ -202,6 +196,11 @@ impl ServiceView {
     }
 }
 
+/// The `nodePort` of an ExternalName Service is not validated.
+fn port_or_zero<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
+    Ok(i64::deserialize(from)?.try_into().unwrap_or(0))
+}
+
 impl ServicePort {
     /// The protocol, which defaults to TCP, and the port.
     pub fn protocol_and_number(&self) -> (&str, u16) {
@@ -213,36 +212,29 @@ impl ServicePort {
 }
 
 /// An EndpointSlice without the references to pods, which only its controllers need.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct EndpointSliceView {
     #[serde(serialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
     /// `IPv4`, `IPv6` or `FQDN`.
     pub address_type: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub endpoints: Vec<EndpointView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub ports: Vec<EndpointPortView>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq, Serialize)]
 pub struct EndpointView {
-    #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: EndpointConditions,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     #[serde(skip_serializing)]
     pub node_name: Option<String>,
-    #[serde(skip_serializing, deserialize_with = "null_is_default")]
+    #[serde(skip_serializing)]
     pub hints: EndpointHints,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
+#[view(Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EndpointConditions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
@@ -253,29 +245,20 @@ pub struct EndpointConditions {
 }
 
 /// The zones and nodes whose clients an endpoint is for.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EndpointHints {
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "null_is_default"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub for_zones: Vec<HintTarget>,
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "null_is_default"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub for_nodes: Vec<HintTarget>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct HintTarget {
     pub name: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct EndpointPortView {
     pub name: Option<String>,
     pub protocol: Option<String>,
@@ -295,73 +278,115 @@ impl EndpointSliceView {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct NamespaceView {
     #[serde(serialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
+    #[serde(skip_serializing)]
+    pub spec: NamespaceSpec,
+    #[serde(skip_serializing)]
+    pub status: NamespaceStatus,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
+pub struct NamespaceSpec {
+    pub finalizers: Vec<String>,
+}
+
+#[view(PartialEq)]
+pub struct NamespaceStatus {
+    pub phase: String,
+    pub conditions: Vec<Condition>,
+}
+
+impl NamespaceView {
+    /// Whether objects can be created in the namespace.
+    pub fn is_active(&self) -> bool {
+        !self.metadata.is_deleting() && self.status.phase != "Terminating"
+    }
+}
+
+#[view]
 pub struct NodeView {
     pub metadata: ObjectMeta,
     pub spec: NodeSpec,
-    #[serde(deserialize_with = "null_is_default")]
     pub status: NodeStatus,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct NodeSpec {
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
-    #[serde(rename = "podCIDRs", deserialize_with = "null_is_default")]
+    #[serde(rename = "podCIDRs")]
     pub pod_cidrs: Vec<String>,
     #[serde(rename = "providerID")]
     pub provider_id: String,
     pub unschedulable: bool,
-    #[serde(deserialize_with = "null_is_default")]
     pub taints: Vec<Taint>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct NodeStatus {
-    #[serde(deserialize_with = "null_is_default")]
     pub capacity: BTreeMap<String, Value>,
-    #[serde(deserialize_with = "null_is_default")]
-    pub allocatable: NodeAllocatable,
-    #[serde(deserialize_with = "null_is_default")]
+    pub allocatable: ResourceList,
+    pub images: NodeImages,
+    pub node_info: NodeInfo,
     pub conditions: Vec<Condition>,
-    #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<NodeAddress>,
-    #[serde(deserialize_with = "null_is_default")]
     pub volumes_in_use: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub volumes_attached: Vec<AttachedVolume>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct NodeAllocatable {
-    /// The number of cores as a quantity, or empty.
-    pub cpu: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct AttachedVolume {
     pub name: String,
     pub device_path: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq)]
 pub struct NodeAddress {
     #[serde(rename = "type")]
     pub kind: String,
     pub address: String,
+}
+
+#[view]
+pub struct NodeInfo {
+    pub kubelet_version: String,
+    pub container_runtime_version: String,
+}
+
+/// The sizes in bytes of a node's images, by the [`image_hash`] of each of their names.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(from = "Vec<RawImage>")]
+pub struct NodeImages(Arc<[(u64, i64)]>);
+
+#[view]
+struct RawImage {
+    names: Vec<String>,
+    size_bytes: i64,
+}
+
+impl From<Vec<RawImage>> for NodeImages {
+    fn from(images: Vec<RawImage>) -> NodeImages {
+        let sizes = images
+            .iter()
+            .flat_map(|i| i.names.iter().map(|name| (image_hash(name), i.size_bytes)));
+        NodeImages(BTreeMap::from_iter(sizes).into_iter().collect())
+    }
+}
+
+impl NodeImages {
+    /// The hash of each name.
+    pub fn name_hashes(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|(hash, _)| *hash)
+    }
+
+    /// The size of an image, if the node has it.
+    pub fn bytes(&self, name_hash: u64) -> Option<i64> {
+        let at = self.0.binary_search_by_key(&name_hash, |(hash, _)| *hash);
+        Some(self.0[at.ok()?].1)
+    }
 }
 
 impl NodeView {
@@ -387,28 +412,24 @@ impl NodeView {
 }
 
 /// What every node keeps of every other, which is far less than a [`NodeView`].
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct PeerNodeView {
     pub metadata: ObjectMeta,
     pub spec: PeerNodeSpec,
     pub status: PeerNodeStatus,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct PeerNodeSpec {
     /// Empty until it is allocated.
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
-    #[serde(rename = "podCIDRs", deserialize_with = "null_is_default")]
+    #[serde(rename = "podCIDRs")]
     pub pod_cidrs: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct PeerNodeStatus {
-    #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<NodeAddress>,
 }
 
@@ -429,5 +450,89 @@ impl PeerNodeView {
     /// Whether it has the same pod ranges and addresses as `other`.
     pub fn is_equivalent(&self, other: &PeerNodeView) -> bool {
         (&self.spec, &self.status) == (&other.spec, &other.status)
+    }
+}
+
+/// A PodDisruptionBudget, with its status as JSON.
+#[view]
+pub struct PodDisruptionBudget {
+    pub metadata: ObjectMeta,
+    pub spec: PodDisruptionBudgetSpec,
+    pub status: Value,
+}
+
+/// The spec of a PodDisruptionBudget. Its values are integers or percentages.
+#[view]
+pub struct PodDisruptionBudgetSpec {
+    pub min_available: Option<Value>,
+    pub max_unavailable: Option<Value>,
+    pub selector: Option<LabelSelector>,
+}
+
+impl PodDisruptionBudget {
+    /// The pod selector. A missing selector matches no pods.
+    pub fn selector(&self) -> Selector {
+        let selector = self.spec.selector.as_ref();
+        selector
+            .and_then(|s| s.to_selector().ok())
+            .unwrap_or_else(Selector::nothing)
+    }
+}
+
+#[view]
+pub struct VolumeAttachment {
+    pub metadata: ObjectMeta,
+    pub spec: VolumeAttachmentSpec,
+    pub status: VolumeAttachmentStatus,
+}
+
+#[view]
+pub struct VolumeAttachmentSpec {
+    pub attacher: String,
+    pub node_name: String,
+    pub source: AttachmentSource,
+}
+
+#[view]
+pub struct AttachmentSource {
+    pub persistent_volume_name: Option<String>,
+}
+
+#[view]
+pub struct VolumeAttachmentStatus {
+    pub attached: bool,
+    pub attach_error: Option<AttachError>,
+}
+
+#[view(PartialEq, Eq)]
+pub struct AttachError {
+    pub message: String,
+}
+
+#[view]
+pub struct CsiDriver {
+    pub metadata: ObjectMeta,
+    pub spec: CsiDriverSpec,
+}
+
+#[view]
+pub struct CsiDriverSpec {
+    pub storage_capacity: Option<bool>,
+    pub attach_required: Option<bool>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_with_a_node_port_out_of_range_is_decoded() {
+        let service =
+            serde_json::json!({"spec": {"ports": [{"nodePort": 70000}, {"nodePort": 30000}]}});
+        let ports = ServiceView::deserialize(service)
+            .expect("the API accepts it")
+            .spec
+            .ports;
+        assert_eq!([ports[0].node_port, ports[1].node_port], [0, 30000]);
     }
 }

@@ -12,8 +12,7 @@ use kontiki_api::local_volumes::SNAPSHOT_GROUP;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
-use kontiki_api::{ObjectMeta, Quantity};
-use serde::Deserialize;
+use kontiki_api::{ObjectMeta, Quantity, view};
 use serde_json::Value;
 
 /// The annotation of a claim with the node that the scheduler has selected for its first pod.
@@ -25,8 +24,7 @@ pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
 /// A PersistentVolume.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct PersistentVolume {
     pub metadata: ObjectMeta,
     pub spec: PersistentVolumeSpec,
@@ -34,11 +32,9 @@ pub struct PersistentVolume {
 }
 
 /// The spec of a PersistentVolume.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct PersistentVolumeSpec {
     pub capacity: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub access_modes: Vec<String>,
     pub volume_mode: Option<String>,
     pub storage_class_name: String,
@@ -46,30 +42,26 @@ pub struct PersistentVolumeSpec {
     pub volume_attributes_class_name: String,
     pub persistent_volume_reclaim_policy: String,
     pub claim_ref: Option<ClaimReference>,
-    #[serde(deserialize_with = "null_is_default")]
     pub node_affinity: VolumeNodeAffinity,
     pub csi: Option<CsiVolumeSource>,
 }
 
 /// `spec.csi` of a PersistentVolume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq)]
 pub struct CsiVolumeSource {
     pub driver: String,
     pub volume_handle: String,
 }
 
 /// `spec.nodeAffinity` of a PersistentVolume.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct VolumeNodeAffinity {
     pub required: Option<NodeSelector>,
 }
 
 /// `spec.claimRef` of a PersistentVolume. A volume that is reserved for a claim has no uid until it
 /// is bound.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq)]
 pub struct ClaimReference {
     pub namespace: String,
     pub name: String,
@@ -77,39 +69,31 @@ pub struct ClaimReference {
 }
 
 /// The status of a volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq)]
 pub struct VolumeStatus {
     pub phase: String,
 }
 
 /// `status.modifyVolumeStatus` of a PersistentVolumeClaim.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq)]
 pub struct ModifyVolumeStatus {
     pub target_volume_attributes_class_name: String,
 }
 
 /// The status of a claim.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq)]
 pub struct ClaimStatus {
     pub phase: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub capacity: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Value>,
-    #[serde(deserialize_with = "null_is_default")]
     pub allocated_resource_statuses: BTreeMap<String, String>,
     #[serde(deserialize_with = "null_is_default")]
     pub current_volume_attributes_class_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub modify_volume_status: ModifyVolumeStatus,
 }
 
 /// A PersistentVolumeClaim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct PersistentVolumeClaim {
     pub metadata: ObjectMeta,
     pub spec: PersistentVolumeClaimSpec,
@@ -117,10 +101,8 @@ pub struct PersistentVolumeClaim {
 }
 
 /// The spec of a PersistentVolumeClaim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct PersistentVolumeClaimSpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub access_modes: Vec<String>,
     pub volume_mode: Option<String>,
     pub storage_class_name: Option<String>,
@@ -128,15 +110,13 @@ pub struct PersistentVolumeClaimSpec {
     pub volume_attributes_class_name: String,
     pub volume_name: String,
     pub selector: Option<LabelSelector>,
-    #[serde(deserialize_with = "null_is_default")]
     pub resources: ClaimResources,
     pub data_source: Option<DataSource>,
 }
 
 /// `spec.dataSource` of a PersistentVolumeClaim, which the API server keeps equal to
 /// `spec.dataSourceRef`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DataSource {
     #[serde(deserialize_with = "null_is_default")]
     pub api_group: String,
@@ -157,41 +137,32 @@ impl DataSource {
 }
 
 /// `spec.resources` of a PersistentVolumeClaim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ClaimResources {
-    #[serde(deserialize_with = "null_is_default")]
     pub requests: BTreeMap<String, String>,
 }
 
 /// A StorageClass.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct StorageClass {
     pub metadata: ObjectMeta,
     pub provisioner: String,
     pub reclaim_policy: Option<String>,
     pub volume_binding_mode: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub mount_options: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub allowed_topologies: Vec<TopologySelectorTerm>,
 }
 
 /// Requirements for the labels of a node.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct TopologySelectorTerm {
-    #[serde(deserialize_with = "null_is_default")]
     pub match_label_expressions: Vec<TopologySelectorRequirement>,
 }
 
 /// A label that must have one of some values.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct TopologySelectorRequirement {
     pub key: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub values: Vec<String>,
 }
 

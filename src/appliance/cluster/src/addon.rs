@@ -2,12 +2,11 @@
 
 #![allow(missing_docs, reason = "the fields are those of the definition")]
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
-use serde::{Deserialize, Serialize};
+use kontiki_api::{ObjectMeta, view};
+use serde::Serialize;
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct Addon {
     pub metadata: ObjectMeta,
     pub spec: AddonSpec,
@@ -16,31 +15,27 @@ pub struct Addon {
 
 kontiki_reconcile::impl_view!(Addon);
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct AddonSpec {
     pub manifests: Vec<AddonManifest>,
     pub prune: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq)]
 pub struct AddonManifest {
     pub inline: Option<String>,
     pub url: String,
     pub sha256: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct AddonStatus {
     pub observed_generation: i64,
     pub objects: Vec<AddonObject>,
     pub conditions: Vec<Condition>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct AddonObject {
     pub api_version: String,
     pub kind: String,

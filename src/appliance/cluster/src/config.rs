@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_pki::RotationPhase;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -32,8 +32,7 @@ pub mod reason {
     pub const MACHINES_BEHIND: &str = "MachinesBehind";
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ClusterConfig {
     pub metadata: ObjectMeta,
     pub spec: ClusterSpec,
@@ -42,8 +41,7 @@ pub struct ClusterConfig {
 
 kontiki_reconcile::impl_view!(ClusterConfig);
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ClusterSpec {
     pub version: Option<String>,
     pub finalized_version: Option<String>,
@@ -97,8 +95,7 @@ impl RolloutSpec {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct ClusterStatus {
     pub observed_generation: i64,
     pub version: String,
@@ -110,8 +107,7 @@ pub struct ClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct CaStatus {
     pub generation: u32,
     pub pin: String,

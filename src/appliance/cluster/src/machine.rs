@@ -3,15 +3,14 @@
 #![allow(missing_docs, reason = "the fields are those of the definition")]
 
 use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_machine::MachineRole;
 use kontiki_pki::CertificateSummary;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct Machine {
     pub metadata: ObjectMeta,
     pub spec: MachineSpec,
@@ -20,15 +19,13 @@ pub struct Machine {
 
 kontiki_reconcile::impl_view!(Machine);
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct MachineSpec {
     pub options: Map<String, Value>,
 }
 
 /// The machine writes `observed`, and the leader all other fields.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct MachineStatus {
     #[serde(skip_serializing, deserialize_with = "report_or_none")]
     pub observed: Option<Observed>,
@@ -45,8 +42,7 @@ fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Ob
 }
 
 /// What a machine should run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct Assignment {
     pub profile: String,
     pub version: String,
@@ -64,23 +60,20 @@ impl Assignment {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct StageRequest {
     pub version: String,
     pub attempt: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct RaftStatus {
     pub id: String,
     pub role: String,
     pub lag: u64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct Observed {
     pub role: Option<MachineRole>,
     pub system: String,
@@ -132,31 +125,27 @@ impl Observed {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct AssignmentFailure {
     pub assignment: Assignment,
     pub message: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct StageFailure {
     pub request: StageRequest,
     pub message: String,
     pub is_retried: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct MachineCertificate {
     pub name: String,
     #[serde(flatten)]
     pub certificate: CertificateSummary,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct SeenClient {
     pub address: String,
     pub last_seen: Timestamp,
@@ -175,16 +164,14 @@ impl SeenClient {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct DiskReport {
     pub path: String,
     pub capacity_bytes: u64,
     pub used_percent: u64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct BackupReport {
     pub snapshot: Option<String>,
     pub time: Option<Timestamp>,

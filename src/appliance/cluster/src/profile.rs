@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_api::view;
 use kontiki_machine::SecretString;
 use kontiki_pki::{ClusterKeys, ClusterTrust};
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,7 @@ pub struct Login {
 }
 
 /// Settings and CAs. It contains secrets, so objects of the API have only its ID.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct Profile {
     /// Changes with the content. It is empty for a profile that a machine has made from its flags.
     pub id: String,

@@ -3,12 +3,10 @@
 #![allow(missing_docs, reason = "the fields are those of the definition")]
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::ObjectMeta;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_pki::Revocation;
-use serde::Deserialize;
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct RevocationObject {
     pub metadata: ObjectMeta,
     pub spec: RevocationSpec,
@@ -16,8 +14,7 @@ pub struct RevocationObject {
 
 kontiki_reconcile::impl_view!(RevocationObject);
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct RevocationSpec {
     pub user: Option<String>,
     pub fingerprint: String,

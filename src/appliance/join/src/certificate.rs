@@ -5,6 +5,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
+use kontiki_api::conditions::Condition;
+use kontiki_api::view;
 use kontiki_pki::rotation::{self, PendingIdentity};
 use kontiki_pki::sign::CertificateUsage;
 use kontiki_pki::{CertificateProfile, Identity};
@@ -177,25 +179,17 @@ struct CsrView {
     status: CsrStatus,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct CsrStatus {
     certificate: String,
     conditions: Vec<Condition>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    r#type: String,
-    #[serde(default)]
-    message: String,
 }
 
 impl CsrView {
     /// The certificate as PEM; `None` while the request is pending.
     fn certificate(&self) -> Result<Option<String>, CertificateError> {
         let status = &self.status;
-        let is_final = |c: &&Condition| matches!(c.r#type.as_str(), "Denied" | "Failed");
+        let is_final = |c: &&Condition| matches!(c.kind.as_str(), "Denied" | "Failed");
         if let Some(c) = status.conditions.iter().find(is_final) {
             let reason = c.message.clone();
             return Err(CertificateError::Denied { reason });

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_LEFT_ANNOTATION};
-use kontiki_api::{ObjectMeta, Reason};
+use kontiki_api::{ObjectMeta, Reason, view};
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
-use serde::Deserialize;
 use serde_json::json;
 
 /// How often remaining pods are listed, and evictions retried that a disruption budget did not
@@ -51,15 +50,13 @@ pub struct DrainOptions {
     pub force: bool,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct PodView {
     metadata: ObjectMeta,
     status: PodStatus,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct PodStatus {
     phase: String,
 }

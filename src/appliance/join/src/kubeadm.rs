@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
+use kontiki_api::view;
 use kontiki_base::DualStack;
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_schema::yaml;
@@ -205,8 +206,7 @@ struct Networking {
     service_subnet: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct ApiServer {
     /// A list of names and values; before v1beta4, a map.
     extra_args: Value,

@@ -104,7 +104,13 @@ impl LeaderCallbacks for ControlPlane {
             bootstrap_object::apply(objects, kubeadm::KUBEADM_CONFIG, &api, group);
         }
         if let Some((operator, state)) = &self.operator {
-            kontiki_operator::start(operator, state.running().profile.settings, &api, group);
+            kontiki_operator::start(
+                operator,
+                state.running().profile.settings,
+                &api,
+                &self.informers,
+                group,
+            );
         }
         Ok(())
     }
@@ -116,5 +122,41 @@ impl LeaderCallbacks for ControlPlane {
 
     fn stopped_leading(&self) {
         self.informers.remove_cancelled_event_handlers();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_controllers::ControllersConfig;
+    use kontiki_reconcile::fake::FakeApi;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_scheduler_and_the_controllers_have_one_informer_for_each_resource() {
+        let (fake, tasks) = (FakeApi::new(Arc::new(SystemClock)), Tasks::default());
+        let (lists, listed) = std::sync::mpsc::channel();
+        fake.fail_list_when(move |resource, params| {
+            if params.field_selector.is_empty()
+                && params.label_selector.is_empty()
+                && params.namespace.is_empty()
+            {
+                lists.send((resource.group, resource.plural)).ok();
+            }
+            None
+        });
+        let informers = fake.informers(&tasks);
+        Scheduler::start_informers(&informers);
+        Controllers::start_informers(&ControllersConfig::default(), &informers, &fake.api())
+            .expect("the defaults are valid");
+        informers
+            .wait_for_latest_revision()
+            .await
+            .expect("the API answers");
+        tasks.stop().await;
+        let mut seen = std::collections::BTreeSet::new();
+        let repeated = Vec::from_iter(listed.try_iter().filter(|resource| !seen.insert(*resource)));
+        assert!(seen.contains(&("", "pods")));
+        assert_eq!(repeated, []);
     }
 }

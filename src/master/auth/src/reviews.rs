@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, object};
+use kontiki_model::authentication_v1;
 use serde_json::{Value, json};
 
 use crate::ConsistentReader;
@@ -35,19 +36,15 @@ pub fn is_review(group: &str, plural: &str) -> bool {
 /// The user that these fields describe. Its name is called `username` in a `TokenReview` and `user`
 /// in a `SubjectAccessReview`.
 pub fn parse_user(fields: &Value, name_key: &str) -> UserInfo {
-    let texts = |values: &[Value]| -> Vec<String> {
-        let values = values.iter().filter_map(Value::as_str);
-        values.map(str::to_owned).collect()
-    };
-    let extra = object::get(fields, &["extra"]).and_then(Value::as_object);
+    let user = authentication_v1::UserInfo::of(fields);
     UserInfo {
         name: object::text(fields, &[name_key]).to_owned(),
-        uid: object::text(fields, &["uid"]).to_owned(),
-        groups: texts(object::list(fields, &["groups"])),
-        extra: extra
-            .into_iter()
-            .flatten()
-            .map(|(k, v)| (k.clone(), texts(object::list(v, &[]))))
+        uid: user.uid().get().to_owned(),
+        groups: user.groups().to_strings(),
+        extra: user
+            .extra()
+            .iter()
+            .map(|(key, values)| (key.to_owned(), values.to_strings()))
             .collect(),
     }
 }
@@ -79,8 +76,9 @@ impl Reviewer<'_> {
         now: Timestamp,
     ) -> Result<Value, ApiError> {
         if resource.namespaced {
-            object::map_mut(&mut review, &["metadata"])
-                .insert("namespace".into(), namespace.into());
+            kontiki_model::metadata_mut(&mut review)
+                .namespace()
+                .set(namespace);
         }
         object::map_mut(&mut review, &["metadata"])
             .retain(|key, _| !SYSTEM_FIELDS.contains(&key.as_str()));

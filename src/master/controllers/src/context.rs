@@ -43,7 +43,8 @@ pub struct ControllerContext {
     pub tasks: Tasks,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
-    informers: SharedInformerFactory,
+    /// The informers of the process.
+    pub informers: SharedInformerFactory,
 }
 
 impl ControllerContext {

@@ -4,10 +4,9 @@
 use std::collections::HashMap;
 
 use kontiki_api::conditions;
-use kontiki_api::{ObjectMeta, Resource, catalogue, interned, versions};
+use kontiki_api::{ObjectMeta, Resource, catalogue, interned, versions, view};
 use kontiki_reconcile::Informer;
 use parking_lot::Mutex;
-use serde::Deserialize;
 
 use crate::context::ControllerContext;
 use crate::views::Condition;
@@ -16,16 +15,14 @@ use crate::views::Condition;
 const VERBS: [&str; 6] = ["create", "delete", "get", "list", "patch", "watch"];
 
 /// The fields of a CustomResourceDefinition that controllers read.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(crate) struct CustomResourceDefinition {
     metadata: ObjectMeta,
     spec: DefinitionSpec,
     status: DefinitionStatus,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct DefinitionSpec {
     group: String,
     scope: String,
@@ -33,23 +30,20 @@ struct DefinitionSpec {
     versions: Vec<CrdVersionView>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct CrdNamesView {
     plural: String,
     kind: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct CrdVersionView {
     name: String,
     served: bool,
     storage: bool,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct DefinitionStatus {
     /// Null until the names have been accepted.
     conditions: Option<Vec<Condition>>,

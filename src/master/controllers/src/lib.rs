@@ -273,7 +273,6 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("endpointslice-controller", Configured(|context, config, _| endpointslice::start(context, config.find_silent_nodes.clone()))),
     ("endpointslice-mirroring-controller", Plain(endpointslicemirroring::start)),
     ("ephemeral-volume-controller", Plain(ephemeral_volume::start)),
-    ("garbage-collector-controller", Plain(garbage_collector::start)),
     ("horizontal-pod-autoscaler-controller", Plain(horizontalpodautoscaler::start)),
     ("ipallocator-repair-controller", Plain(ipaddresses::start)),
     ("job-controller", Plain(job::start)),
@@ -295,7 +294,6 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("replicaset-controller", Plain(replicaset::start)),
     ("replicationcontroller-controller", Plain(replicationcontroller::start)),
     ("resourceclaim-controller", Plain(resourceclaim::start)),
-    ("resourcequota-controller", Plain(resourcequota::start)),
     ("root-ca-certificate-publisher-controller", Configured(|c, config, _| {
         root_ca::start(c, &config.root_ca_pem);
     })),
@@ -316,11 +314,16 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("ttl-controller", Plain(ttl::start)),
     ("validatingadmissionpolicy-status-controller", Plain(validatingadmissionpolicystatus::start)),
     ("volumeattributesclass-protection-controller", Plain(volumeattributesclass_protection::start)),
+    // These two watch all resources. They start last, to use the informers of the others.
+    ("resourcequota-controller", Plain(resourcequota::start)),
+    ("garbage-collector-controller", Plain(garbage_collector::start)),
 ];
 
 /// The names of all controllers.
 pub fn controller_names() -> Vec<&'static str> {
-    CONTROLLERS.iter().map(|(name, _)| *name).collect()
+    let mut names = Vec::from_iter(CONTROLLERS.iter().map(|(name, _)| *name));
+    names.sort_unstable();
+    names
 }
 
 /// The controllers that a list in the syntax of `--controllers` enables.

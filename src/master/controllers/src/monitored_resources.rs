@@ -1,61 +1,6 @@
-//! Lists the resources that the garbage collector and the quota controller watch, and provides
-//! metadata-only informers for them.
+//! Lists the resources that the garbage collector and the quota controller watch.
 
-use kontiki_api::{ObjectMeta, Resource, catalogue};
-use kontiki_reconcile::{Informer, Selection};
-use serde::Deserialize;
-
-use crate::context::ControllerContext;
-
-/// The metadata that ownership depends on. Other fields are empty to save memory, because every
-/// object of the cluster is cached.
-#[derive(Debug, Deserialize)]
-#[serde(from = "RawOwnershipMetadata")]
-pub(crate) struct OwnershipMetadata {
-    pub(crate) metadata: ObjectMeta,
-}
-
-#[derive(Deserialize)]
-struct RawOwnershipMetadata {
-    metadata: ObjectMeta,
-}
-
-impl From<RawOwnershipMetadata> for OwnershipMetadata {
-    fn from(raw: RawOwnershipMetadata) -> OwnershipMetadata {
-        let m = raw.metadata;
-        OwnershipMetadata {
-            metadata: ObjectMeta {
-                name: m.name,
-                namespace: m.namespace,
-                uid: m.uid,
-                resource_version: m.resource_version,
-                deletion_timestamp: m.deletion_timestamp,
-                owner_references: m.owner_references,
-                finalizers: m.finalizers,
-                ..ObjectMeta::default()
-            },
-        }
-    }
-}
-
-kontiki_reconcile::impl_view!(OwnershipMetadata);
-
-/// An informer for the metadata of a resource. It is empty if the server does not serve the
-/// resource.
-pub(crate) fn metadata_informer(
-    context: &ControllerContext,
-    resource: &'static Resource,
-) -> Informer<OwnershipMetadata> {
-    context.filtered_informer(resource, select_all_tolerating_unserved())
-}
-
-/// Selects all objects of a resource, and tolerates that the server does not serve the resource.
-pub(crate) fn select_all_tolerating_unserved() -> Selection {
-    Selection {
-        tolerate_unserved: true,
-        ..Selection::default()
-    }
-}
+use kontiki_api::{Resource, catalogue};
 
 /// Whether the objects of a resource can own or be owned.
 pub(crate) fn is_monitored(resource: &Resource) -> bool {

@@ -6,15 +6,15 @@ pub(crate) mod csr;
 mod daemonset;
 pub(crate) mod job;
 mod node;
-mod pod;
-// PodDisruptionBudgets and ResourceQuotas.
+
+// ResourceQuotas.
 mod policy;
 mod revision;
 mod service;
 mod statefulset;
 // The Secrets of bootstrap tokens.
 pub(crate) mod token;
-mod volume;
+
 mod volume_snapshot;
 // Deployments and ReplicaSets.
 mod workload;
@@ -31,13 +31,14 @@ pub use job::{
     SuccessPolicyRule, UncountedTerminatedPods,
 };
 pub use kontiki_api::conditions::Condition;
+pub use kontiki_reconcile::pod::{Pod, PodPort};
 pub use kontiki_reconcile::views::{
-    AttachedVolume, EndpointConditions, EndpointHints, HintTarget, NodeAddress, NodeView,
-    ServicePort, ServiceView as Service,
+    AttachError, AttachedVolume, CsiDriver, EndpointConditions, EndpointHints, HintTarget,
+    NamespaceView as Namespace, NodeAddress, NodeView, PodDisruptionBudget, ServicePort,
+    ServiceView as Service, VolumeAttachment,
 };
 pub use node::Lease;
-pub use pod::{Pod, PodPort};
-pub use policy::{PodDisruptionBudget, PodDisruptionBudgetSpec, ResourceQuota};
+pub use policy::ResourceQuota;
 pub use revision::ControllerRevision;
 pub use service::{Endpoint, EndpointPort, EndpointSlice, Endpoints, TargetRef};
 pub use statefulset::{
@@ -45,10 +46,7 @@ pub use statefulset::{
     StatefulSetSpec, StatefulSetStatus, StatefulSetUpdateStrategy,
 };
 pub use token::{BootstrapTokenSecret, Expiration};
-pub use volume::{
-    AttachError, AttachmentSource, CsiDriver, CsiDriverSpec, VolumeAttachment,
-    VolumeAttachmentSpec, VolumeAttachmentStatus,
-};
+
 pub(crate) use volume_snapshot::node_and_directory_of_local_handle;
 pub use volume_snapshot::{
     SnapshotContentSource, SnapshotContentSpec, SnapshotContentStatus, SnapshotError,
@@ -59,7 +57,7 @@ pub use workload::{
     Deployment, DeploymentStatus, DeploymentStrategy, ReplicaSet, ReplicaSetStatus, RollingUpdate,
 };
 
-use kontiki_api::ObjectMeta;
+use kontiki_api::{ObjectMeta, view};
 pub use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use serde::Deserialize;
 
@@ -84,62 +82,19 @@ impl From<RawMeta> for PartialObjectMetadata {
     }
 }
 
-/// A namespace.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Namespace {
-    /// The object's metadata.
-    pub metadata: ObjectMeta,
-    /// The spec of the namespace.
-    pub spec: NamespaceSpec,
-    /// The status of the namespace.
-    pub status: NamespaceStatus,
-}
-
-impl Namespace {
-    /// Whether objects can be created in the namespace.
-    pub fn is_active(&self) -> bool {
-        !self.metadata.is_deleting() && self.status.phase != "Terminating"
-    }
-}
-
-/// The spec of a namespace.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct NamespaceSpec {
-    /// The finalizers that must be removed before the namespace is deleted.
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
-    pub finalizers: Vec<String>,
-}
-
-/// The status of a namespace.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct NamespaceStatus {
-    /// `Active` or `Terminating`.
-    pub phase: String,
-    /// The conditions of the namespace.
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
-    pub conditions: Vec<Condition>,
-}
-
 /// A ConfigMap.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ConfigMap {
     /// The object's metadata.
     pub metadata: ObjectMeta,
     /// The entries of the ConfigMap.
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub data: std::collections::BTreeMap<String, String>,
 }
 
 kontiki_reconcile::impl_view!(VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent);
 kontiki_reconcile::impl_view!(
     PartialObjectMetadata,
-    Namespace,
     ConfigMap,
-    Pod,
     Lease,
     CertificateSigningRequest,
     ControllerRevision,
@@ -153,8 +108,5 @@ kontiki_reconcile::impl_view!(
     EndpointSlice,
     Endpoints,
     BootstrapTokenSecret,
-    PodDisruptionBudget,
     ResourceQuota,
-    VolumeAttachment,
-    CsiDriver
 );

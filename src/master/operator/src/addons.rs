@@ -9,10 +9,11 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::object::{name, namespace, text};
-use kontiki_api::{Resource, catalogue, interned};
+use kontiki_api::{Resource, catalogue, interned, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
 use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons};
+use kontiki_model::metadata;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
     PatchKind, Reconciler, Selection, WorkQueue,
@@ -56,14 +57,12 @@ struct AddonController {
 }
 
 /// The part of a CustomResourceDefinition that names its resource.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct Definition {
     spec: DefinitionSpec,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct DefinitionSpec {
     group: String,
     scope: String,
@@ -71,8 +70,7 @@ struct DefinitionSpec {
     versions: Vec<DefinitionVersion>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct DefinitionVersion {
     name: String,
     served: bool,
@@ -417,7 +415,12 @@ impl AddonController {
                 .client
                 .get(resource, &entry.namespace, &entry.name)
                 .await?;
-            if text(&object, &["metadata", "annotations", PRUNE_ANNOTATION]) == "false" {
+            if metadata(&object)
+                .annotations()
+                .entry(PRUNE_ANNOTATION)
+                .get()
+                == "false"
+            {
                 return Ok(false);
             }
             let options = DeleteOptions {

@@ -24,6 +24,8 @@ use kontiki_join::drain;
 use kontiki_machine::release::program_version;
 use kontiki_pki::rotation::Validity;
 use kontiki_raft::Store;
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::views::NodeView as Node;
 use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
     PatchKind, Selection,
@@ -32,7 +34,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::machines::{self, FINALIZER, KnownMachine, Node};
+use crate::machines::{self, FINALIZER, KnownMachine};
 use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
 use crate::record::{ClusterState, Record, internal};
@@ -120,6 +122,7 @@ impl ClusterController {
         operator: Arc<Operator>,
         own_settings: Settings,
         api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         tasks: &Tasks,
     ) -> ClusterController {
         let client = Client::new(api.clone(), COMPONENT);
@@ -150,7 +153,7 @@ impl ClusterController {
                 kontiki_cluster::machines(),
                 Selection::default(),
             ),
-            nodes: Informer::start(tasks, api, known::nodes(), Selection::default()),
+            nodes: informers.get(known::nodes(), Selection::default(), tasks.token()),
             metrics: ClusterMetrics::new(&operator.parts.metrics),
             operator,
             client,
@@ -171,7 +174,7 @@ impl ClusterController {
             .machines
             .add_event_handler(move |_| on_machine.notify_one());
         controller.nodes.add_event_handler(move |event| {
-            if event.changes(|node| node.readiness().0) {
+            if event.changes(|node| machines::readiness(node).0) {
                 on_node.notify_one();
             }
         });
@@ -368,7 +371,7 @@ impl ClusterController {
             let is_cordoned = machine
                 .node
                 .as_ref()
-                .is_some_and(|node| node.is_cordoned_for_reboot());
+                .is_some_and(|node| machines::is_cordoned_for_reboot(node));
             if is_cordoned {
                 state.drain = match drain::evict_pods(&self.client, &machine.name, false).await {
                     Ok(pods) if pods.is_empty() => DrainState::Drained,
@@ -448,9 +451,9 @@ impl ClusterController {
             .node
             .as_ref()
             .zip(plan)
-            .filter(|(node, plan)| node.is_cordoned_for_reboot() != plan.is_cordoned)
+            .filter(|(node, plan)| machines::is_cordoned_for_reboot(node) != plan.is_cordoned)
         {
-            let patch = node.cordon_patch(plan.is_cordoned);
+            let patch = machines::cordon_patch(node, plan.is_cordoned);
             let patched = self.client.patch(
                 known::nodes(),
                 ("", &machine.name),

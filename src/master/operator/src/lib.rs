@@ -26,14 +26,22 @@ use std::sync::Arc;
 use kontiki_base::Tasks;
 use kontiki_cluster::Settings;
 use kontiki_reconcile::Api;
+use kontiki_reconcile::SharedInformerFactory;
 
 pub use operator::{Operator, OperatorParts};
 pub use record::RecordStore;
 
 /// Starts the controllers of a leader. `own_settings` are those that it runs with, which become
 /// those of a cluster that has none yet.
-pub fn start(operator: &Arc<Operator>, own_settings: Settings, api: &Arc<dyn Api>, tasks: &Tasks) {
+pub fn start(
+    operator: &Arc<Operator>,
+    own_settings: Settings,
+    api: &Arc<dyn Api>,
+    informers: &SharedInformerFactory,
+    tasks: &Tasks,
+) {
     let (operator, api, group) = (operator.clone(), api.clone(), tasks.clone());
+    let informers = informers.clone();
     tasks.spawn_restarting("cluster", move || {
         let (operator, settings, api, group) = (
             operator.clone(),
@@ -41,11 +49,14 @@ pub fn start(operator: &Arc<Operator>, own_settings: Settings, api: &Arc<dyn Api
             api.clone(),
             group.child(),
         );
+        let informers = informers.clone();
         async move {
             let _stop_with_task = group.token().clone().drop_guard();
             let run = async {
-                let controller =
-                    controller::ClusterController::start(operator, settings, &api, &group).await;
+                let controller = controller::ClusterController::start(
+                    operator, settings, &api, &informers, &group,
+                )
+                .await;
                 addons::start(&api, &group);
                 controller.run().await;
             };

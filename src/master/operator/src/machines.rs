@@ -13,8 +13,8 @@ use kontiki_join::drain;
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
+use kontiki_reconcile::views::NodeView as Node;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::operator::Operator;
@@ -27,59 +27,27 @@ const LAG_MAX: u64 = 1000;
 /// The validity of certificates that a machine has not reported.
 const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24);
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Node {
-    metadata: ObjectMeta,
-    spec: NodeSpec,
-    status: NodeStatus,
+/// The status and the message of the condition `Ready`.
+pub(crate) fn readiness(node: &Node) -> (&str, &str) {
+    let ready = node.condition("Ready");
+    ready.map_or(("Unknown", "it has no status yet"), |c| {
+        (&c.status, &c.message)
+    })
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeSpec {
-    unschedulable: bool,
+pub(crate) fn is_cordoned_for_reboot(node: &Node) -> bool {
+    node.metadata.annotations.contains_key(CORDON_ANNOTATION)
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeStatus {
-    conditions: Vec<NodeCondition>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeCondition {
-    r#type: String,
-    status: String,
-    message: String,
-}
-
-kontiki_reconcile::impl_view!(Node);
-
-impl Node {
-    /// The status and the message of the condition `Ready`.
-    pub(crate) fn readiness(&self) -> (&str, &str) {
-        let ready = self.status.conditions.iter().find(|c| c.r#type == "Ready");
-        ready.map_or(("Unknown", "it has no status yet"), |c| {
-            (&c.status, &c.message)
-        })
-    }
-
-    pub(crate) fn is_cordoned_for_reboot(&self) -> bool {
-        self.metadata.annotations.contains_key(CORDON_ANNOTATION)
-    }
-
-    /// The patch that begins or ends the drain for a reboot.
-    pub(crate) fn cordon_patch(&self, is_cordoned: bool) -> Value {
-        let was_cordoned = self
-            .metadata
-            .annotations
-            .get(CORDON_ANNOTATION)
-            .is_some_and(|value| value == "true");
-        let annotation = is_cordoned.then(|| self.spec.unschedulable.to_string());
-        json!({"metadata": {"annotations": {CORDON_ANNOTATION: annotation}}, "spec": {"unschedulable": is_cordoned || was_cordoned}})
-    }
+/// The patch that begins or ends the drain for a reboot.
+pub(crate) fn cordon_patch(node: &Node, is_cordoned: bool) -> Value {
+    let was_cordoned = node
+        .metadata
+        .annotations
+        .get(CORDON_ANNOTATION)
+        .is_some_and(|value| value == "true");
+    let annotation = is_cordoned.then(|| node.spec.unschedulable.to_string());
+    json!({"metadata": {"annotations": {CORDON_ANNOTATION: annotation}}, "spec": {"unschedulable": is_cordoned || was_cordoned}})
 }
 
 /// The Machine, the Node and the Raft member of one name.
@@ -187,7 +155,7 @@ impl KnownMachine {
             }
             _ => {}
         }
-        match self.node.as_ref()?.readiness() {
+        match readiness(self.node.as_ref()?) {
             ("True", _) => None,
             ("False", why) => Some((
                 "NotReady",
@@ -295,7 +263,7 @@ pub(crate) async fn remove(
     if let Some(node) = machine
         .node
         .as_ref()
-        .filter(|node| node.readiness().0 != "Unknown")
+        .filter(|node| readiness(node).0 != "Unknown")
     {
         if !node.spec.unschedulable {
             let cordon = json!({"spec": {"unschedulable": true}});

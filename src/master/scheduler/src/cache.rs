@@ -206,8 +206,8 @@ impl SchedulerCache {
     /// Adds or updates a node.
     pub fn update_node(&mut self, node: Arc<SchedulerNode>) {
         let index = self.get_or_insert_index(&node.metadata.name);
-        for image in &node.images {
-            *self.images.entry(image.name_hash).or_default() += 1;
+        for image in node.images.name_hashes() {
+            *self.images.entry(image).or_default() += 1;
         }
         let old = self.nodes[index].node.take();
         self.remove_images(old.as_deref());
@@ -221,11 +221,11 @@ impl SchedulerCache {
     }
 
     fn remove_images(&mut self, node: Option<&SchedulerNode>) {
-        for image in node.iter().flat_map(|n| &n.images) {
-            if let Some(n) = self.images.get_mut(&image.name_hash) {
+        for image in node.iter().flat_map(|n| n.images.name_hashes()) {
+            if let Some(n) = self.images.get_mut(&image) {
                 *n -= 1;
                 if *n == 0 {
-                    self.images.remove(&image.name_hash);
+                    self.images.remove(&image);
                 }
             }
         }

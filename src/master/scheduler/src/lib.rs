@@ -12,34 +12,27 @@ pub mod cache;
 pub mod cache_update;
 pub mod cluster_event;
 pub mod configuration;
-// A pod's node affinity, pod affinity and topology spread.
-pub mod constraints;
 pub mod devices;
-// A container's request for an extended resource, which may need a ResourceClaim.
-mod extended_request;
 mod metrics;
 pub mod node;
 pub mod plugins;
-pub mod pod;
 pub mod preemption;
-pub mod resources;
 mod schedule_one;
 pub mod scheduling_queue;
 pub mod select_node;
 pub mod size;
 // The cache of PersistentVolumeClaims, PersistentVolumes, StorageClasses and CSI objects.
 pub mod storage;
-// The claims, network disks and images among a pod's volumes.
-pub mod volumes;
 
 use std::sync::Arc;
 
 use kontiki_api::catalogue::by_name;
 use kontiki_base::{CancellationToken, Clock, Metrics, SystemClock, Tasks};
 use kontiki_reconcile::devices::{DeviceClass, ResourceClaim, ResourceSlice};
+pub use kontiki_reconcile::pod::{self, constraints, extended_request, resources, volumes};
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use kontiki_reconcile::{
-    Api, Client, EventRecorder, Informer, Selection, SharedInformerFactory, View,
+    Api, Client, EventRecorder, Informer, Selection, SharedInformerFactory, View, views,
 };
 pub use plugins::Profile;
 
@@ -77,10 +70,10 @@ impl std::fmt::Debug for SchedulerConfig {
 #[derive(Clone)]
 struct SchedulerInformers {
     pods: Informer<pod::Pod>,
-    nodes: Informer<node::SchedulerNode>,
-    namespaces: Informer<schedule_one::Namespace>,
+    nodes: Informer<views::NodeView>,
+    namespaces: Informer<views::NamespaceView>,
     services: Informer<cache::Service>,
-    disruption_budgets: Informer<preemption::PodDisruptionBudget>,
+    disruption_budgets: Informer<views::PodDisruptionBudget>,
     storage: StorageInformers,
     resource_claims: Informer<ResourceClaim>,
     device_classes: Informer<DeviceClass>,

@@ -2,12 +2,11 @@
 //! priority (the victims) are deleted, and selects the least disruptive set of victims. No I/O.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kontiki_api::ObjectMeta;
-use kontiki_api::labels::{LabelSelector, Selector};
-use serde::Deserialize;
+use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
+use kontiki_reconcile::views::PodDisruptionBudget;
 
 use crate::cache::{NodeInfo, SchedulerCache};
 use crate::plugins::{CycleState, PodDelta, Profile, Reasons};
@@ -21,66 +20,6 @@ const NODES_PER_CANDIDATE: usize = 10;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
-
-/// A PodDisruptionBudget.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(from = "RawBudget")]
-pub struct PodDisruptionBudget {
-    /// The object's metadata.
-    pub metadata: ObjectMeta,
-    selector: Option<Selector>,
-    /// `status.disruptionsAllowed`.
-    disruptions_allowed: i64,
-    /// Names of pods in `status.disruptedPods`, which are counted as disrupted already.
-    disrupted_pods: BTreeSet<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct RawBudget {
-    metadata: ObjectMeta,
-    spec: RawBudgetSpec,
-    status: RawBudgetStatus,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct RawBudgetSpec {
-    selector: Option<LabelSelector>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RawBudgetStatus {
-    disruptions_allowed: i64,
-    disrupted_pods: Option<BTreeMap<String, serde::de::IgnoredAny>>,
-}
-
-impl From<RawBudget> for PodDisruptionBudget {
-    fn from(raw: RawBudget) -> PodDisruptionBudget {
-        let selector = raw.spec.selector.and_then(|s| s.to_selector().ok());
-        let disrupted = raw.status.disrupted_pods.unwrap_or_default();
-        PodDisruptionBudget {
-            metadata: raw.metadata,
-            // As in upstream, an empty selector protects no pods here.
-            selector: selector.filter(|s| !s.is_everything()),
-            disruptions_allowed: raw.status.disruptions_allowed,
-            disrupted_pods: disrupted.into_keys().collect(),
-        }
-    }
-}
-
-kontiki_reconcile::impl_view!(PodDisruptionBudget);
-
-impl PodDisruptionBudget {
-    fn protects(&self, pod: &Pod) -> bool {
-        let m = &pod.metadata;
-        self.metadata.namespace == m.namespace
-            && !m.labels.is_empty()
-            && !self.disrupted_pods.contains(&m.name)
-            && self.selector.as_ref().is_some_and(|s| s.matches(&m.labels))
-    }
-}
 
 /// A node on which the pod fits without the victims.
 #[derive(Clone, Debug)]
@@ -264,18 +203,37 @@ fn select_victims(
 
 /// Returns for each pod whether it violates a budget if all pods are deleted in this order.
 fn budget_violations_by_pod(pods: &[Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
-    let mut allowed: Vec<i64> = budgets.iter().map(|b| b.disruptions_allowed).collect();
-    let mut is_violating = |p: &Arc<Pod>| {
-        let mut violated = false;
-        for (b, remaining) in budgets.iter().zip(&mut allowed) {
-            if b.protects(p) {
-                *remaining -= 1;
-                violated |= *remaining < 0;
-            }
+    let mut is_violating = vec![false; pods.len()];
+    for budget in budgets {
+        // The selector is parsed only for the budgets that can matter.
+        if pods
+            .iter()
+            .all(|pod| pod.metadata.namespace != budget.metadata.namespace)
+        {
+            continue;
         }
-        violated
-    };
-    pods.iter().map(&mut is_violating).collect()
+        let (selector, status) = (
+            budget.selector(),
+            PodDisruptionBudgetStatus::of(&budget.status),
+        );
+        // As in upstream, an empty selector protects no pods here.
+        let protects = |m: &ObjectMeta| {
+            m.namespace == budget.metadata.namespace
+                && !m.labels.is_empty()
+                && !selector.is_everything()
+                && selector.matches(&m.labels)
+                && !status.disrupted_pods().entry(&m.name).is_set()
+        };
+        let allowed = usize::try_from(status.disruptions_allowed().get()).unwrap_or(0);
+        let protected = pods
+            .iter()
+            .zip(&mut is_violating)
+            .filter(|(pod, _)| protects(&pod.metadata));
+        protected
+            .skip(allowed)
+            .for_each(|(_, is_violating)| *is_violating = true);
+    }
+    is_violating
 }
 
 #[cfg(test)]

@@ -14,13 +14,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant as Stopwatch;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_base::{CancellationToken, Clock, Tasks, error_chain};
 use kontiki_reconcile::devices::ResourceClaim;
+use kontiki_reconcile::views::PodDisruptionBudget;
 use kontiki_reconcile::{Client, EventRecorder, EventType, Informer, ObjectRef};
 use parking_lot::Mutex;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
@@ -34,7 +33,7 @@ use crate::metrics::SchedulerMetrics;
 use crate::plugins::dynamic_resources::claim_to_deallocate;
 use crate::plugins::{Plugin, Profile};
 use crate::pod::Pod;
-use crate::preemption::{PodDisruptionBudget, PreemptionCandidate, PreemptionFailure, preempt};
+use crate::preemption::{PreemptionCandidate, PreemptionFailure, preempt};
 use crate::scheduling_queue::{AttemptHistory, SchedulingQueue};
 use crate::select_node::{FitError, NodeSearchCursor, schedule_pod};
 
@@ -45,14 +44,6 @@ const BINDINGS_MAX: usize = 256;
 const CLAIM_WRITES_MAX: usize = 128;
 /// The longest message of an Event.
 const EVENT_MESSAGE_BYTES_MAX: usize = 1024;
-
-/// A Namespace, for the namespace selectors of pod affinity.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Namespace {
-    metadata: ObjectMeta,
-}
-
-kontiki_reconcile::impl_view!(Namespace);
 
 /// Why a pod was not scheduled, and the result of the preemption.
 struct SchedulingFailure {
@@ -81,9 +72,14 @@ struct SchedulerState {
     cycle: usize,
 }
 
+/// An event of an informer that is not applied to the state yet.
+type PendingEvent = Box<dyn FnOnce(&SchedulingLoop, &mut SchedulerState) + Send>;
+
 pub(crate) struct SchedulingLoop {
     profiles: Vec<Profile>,
+    /// Use [`SchedulingLoop::lock_state`].
     state: Mutex<SchedulerState>,
+    pending_events: Mutex<Vec<PendingEvent>>,
     budgets: Informer<PodDisruptionBudget>,
     resource_claims: Informer<ResourceClaim>,
     /// Locks for writes of ResourceClaims, by a hash of their names.
@@ -111,6 +107,7 @@ impl SchedulingLoop {
         Arc::new(SchedulingLoop {
             profiles,
             state: Mutex::default(),
+            pending_events: Mutex::default(),
             budgets: informers.disruption_budgets.clone(),
             resource_claims: informers.resource_claims.clone(),
             claim_write_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
@@ -122,6 +119,16 @@ impl SchedulingLoop {
             binding_permits: Arc::new(Semaphore::new(BINDINGS_MAX)),
             volumes_or_devices_changed: watch::Sender::default(),
         })
+    }
+
+    /// The state, with all events that the informers have delivered.
+    fn lock_state(&self) -> parking_lot::MutexGuard<'_, SchedulerState> {
+        let mut state = self.state.lock();
+        let events = std::mem::take(&mut *self.pending_events.lock());
+        for apply in events {
+            apply(self, &mut state);
+        }
+        state
     }
 
     /// The profile for a pod. `None` if another scheduler is responsible.
@@ -180,7 +187,7 @@ impl SchedulingLoop {
     ) -> Result<(Arc<Pod>, AttemptHistory, SchedulingResult), Option<Instant>> {
         // The pod is taken and assumed under one lock: its deletion comes either before or after
         // both.
-        let mut state = self.state.lock();
+        let mut state = self.lock_state();
         let pod = state.queue.pop(Instant::now());
         self.metrics.set_pending_pods(state.queue.pending_pods());
         let pod = pod.ok_or_else(|| state.queue.next_retry_time())?;
@@ -315,7 +322,7 @@ impl SchedulingLoop {
         self.record_attempt("error", pod, started);
         self.release_devices(pod);
         let (uid, now) = (&pod.metadata.uid, Instant::now());
-        let mut state = self.state.lock();
+        let mut state = self.lock_state();
         // The informer may have shown in the meantime that the pod is deleted, or bound although
         // the response was lost.
         if state.queue.contains(uid)
@@ -398,7 +405,7 @@ impl SchedulingLoop {
     }
 
     fn requeue(&self, pod: &Pod, rejecting_plugins: BTreeSet<Plugin>) {
-        let mut s = self.state.lock();
+        let mut s = self.lock_state();
         s.queue
             .requeue(&pod.metadata.uid, rejecting_plugins, Instant::now());
         drop(s);

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::ObjectMeta;
-use kontiki_api::meta::null_is_default;
-use serde::{Deserialize, Serialize};
+use kontiki_api::{ObjectMeta, view};
+use serde::Serialize;
 
 /// A ConfigMap.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[view(Serialize)]
 pub(crate) struct ConfigMapView {
     pub(crate) metadata: ObjectMeta,
-    #[serde(deserialize_with = "null_is_default")]
     pub(crate) data: BTreeMap<String, String>,
 }
 

@@ -8,10 +8,10 @@ pub mod gateway_api;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
+use kontiki_api::{ObjectMeta, view};
 pub use kontiki_reconcile::views::{
     EndpointSliceView, EndpointView, NamespaceView, ServicePort, ServiceView,
 };
@@ -51,84 +51,69 @@ impl std::fmt::Display for ObjectName {
 }
 
 /// An Ingress. Only the annotations that the gateway reads are kept.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IngressView {
     /// The object's metadata.
     #[serde(deserialize_with = "ingress_metadata")]
     pub metadata: ObjectMeta,
     /// The object's spec.
-    #[serde(deserialize_with = "null_is_default")]
     pub spec: IngressSpec,
     /// The object's status.
-    #[serde(deserialize_with = "null_is_default")]
     pub status: IngressStatus,
 }
 
 /// `IngressSpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct IngressSpec {
     pub ingress_class_name: Option<String>,
     pub default_backend: Option<IngressBackend>,
-    #[serde(deserialize_with = "null_is_default")]
     pub rules: Vec<IngressRule>,
-    #[serde(deserialize_with = "null_is_default")]
     pub tls: Vec<IngressTls>,
 }
 
 /// `IngressBackend`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IngressBackend {
     pub service: Option<ServiceBackend>,
     pub resource: Option<ResourceBackend>,
 }
 
 /// `IngressServiceBackend`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct ServiceBackend {
     pub name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub port: ServiceBackendPort,
 }
 
 /// `ServiceBackendPort`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct ServiceBackendPort {
     pub name: String,
     pub number: u16,
 }
 
 /// `TypedLocalObjectReference`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct ResourceBackend {
     pub kind: String,
     pub name: String,
 }
 
 /// `IngressRule`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IngressRule {
     pub host: String,
     pub http: Option<IngressHttp>,
 }
 
 /// `HTTPIngressRuleValue`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IngressHttp {
-    #[serde(deserialize_with = "null_is_default")]
     pub paths: Vec<IngressPath>,
 }
 
 /// `HTTPIngressPath`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct IngressPath {
     pub path: String,
     pub path_type: String,
@@ -136,36 +121,30 @@ pub struct IngressPath {
 }
 
 /// `IngressTLS`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct IngressTls {
-    #[serde(deserialize_with = "null_is_default")]
     pub hosts: Vec<String>,
     pub secret_name: String,
 }
 
 /// `IngressStatus`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct IngressStatus {
     /// `status.loadBalancer`, as raw JSON.
     pub load_balancer: serde_json::Value,
 }
 
 /// An IngressClass.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IngressClassView {
     /// The object's metadata.
     pub metadata: ObjectMeta,
     /// The object's spec.
-    #[serde(deserialize_with = "null_is_default")]
     pub spec: IngressClassSpec,
 }
 
 /// `IngressClassSpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IngressClassSpec {
     /// The controller that serves the class.
     pub controller: String,

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kontiki_api::object::{list, text};
+
 use kontiki_base::DualStack;
 use kontiki_host::links::Mac;
 use kontiki_host::{LinkError, Links};
@@ -33,10 +33,10 @@ pub(crate) async fn restore(
     let dir = config.ipam_dir.clone();
     let attachments = tokio::task::spawn_blocking(move || cni::attachments(&dir)).await;
     for attachment in &attachments.unwrap_or_default() {
-        let [old_bridge, port, ..] = list(attachment, &["result", "interfaces"]) else {
+        let [old_bridge, port, ..] = &attachment.result.interfaces[..] else {
             continue;
         };
-        let port = text(port, &["name"]);
+        let port = port.name.as_str();
         if links.attach_port(bridge, port).await? {
             tracing::warn!(
                 bridge,
@@ -44,12 +44,12 @@ pub(crate) async fn restore(
                 "a pod had lost its bridge, and is connected again"
             );
             // The pod still has this address for its gateway.
-            if let Some(mac) = parse_mac(text(old_bridge, &["mac"])) {
+            if let Some(mac) = parse_mac(&old_bridge.mac) {
                 links.set_mac(bridge, mac).await?;
             }
         }
-        for ip in list(attachment, &["result", "ips"]) {
-            let Ok(gateway) = text(ip, &["gateway"]).parse::<IpAddr>() else {
+        for ip in &attachment.result.ips {
+            let Ok(gateway) = ip.gateway.parse::<IpAddr>() else {
                 continue;
             };
             let range = pod_cidr.into_iter().find(|range| range.contains(&gateway));

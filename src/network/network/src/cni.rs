@@ -13,8 +13,10 @@ use std::{fs, io};
 
 use ipnet::IpNet;
 use kontiki_api::object::{list, text};
+use kontiki_api::view;
 use kontiki_base::{DualStack, HasIpFamily, Tasks, files};
 use kontiki_reconcile::{Api, NodeField, NodePatcher};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The name of the network, and of the directory in which `host-local` keeps allocated addresses.
@@ -258,13 +260,45 @@ fn find_conflict(conf_dir: &Path) -> Option<String> {
 
 /// The IDs of the sandboxes that have an address in this network.
 pub fn sandbox_ids(ipam_dir: &Path) -> Vec<String> {
-    let id = |attachment: &Value| text(attachment, &["containerId"]).to_owned();
-    attachments(ipam_dir).iter().map(id).collect()
+    let all = attachments(ipam_dir).into_iter();
+    all.map(|attachment| attachment.container_id).collect()
 }
 
-/// What the runtime has cached of each sandbox in this network: `containerId`, `ifName`,
-/// `capabilityArgs` and `result`.
-pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Value> {
+/// What the runtime has cached of a sandbox.
+#[view]
+pub(crate) struct Attachment {
+    pub(crate) container_id: String,
+    pub(crate) if_name: String,
+    pub(crate) capability_args: Value,
+    pub(crate) result: AttachmentResult,
+    /// `result` with all its fields, for a plugin.
+    #[serde(skip)]
+    pub(crate) whole_result: Value,
+}
+
+#[view]
+pub(crate) struct AttachmentResult {
+    pub(crate) cni_version: String,
+    /// The bridge, its port, the pod's interface, and those of chained plugins.
+    pub(crate) interfaces: Vec<Interface>,
+    pub(crate) ips: Vec<IpConfig>,
+}
+
+#[view]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    pub(crate) mac: String,
+    pub(crate) sandbox: Option<String>,
+}
+
+#[view]
+pub(crate) struct IpConfig {
+    pub(crate) address: String,
+    pub(crate) gateway: String,
+}
+
+/// The sandboxes in this network.
+pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Attachment> {
     // `host-local` has a file for each address in use, with its sandbox and interface.
     let addresses = fs::read_dir(ipam_dir.join(NETWORK_NAME))
         .into_iter()
@@ -283,7 +317,17 @@ pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Value> {
             Some((format!("{sandbox}\r\n{interface}"), file.path()))
         })
         .collect();
-    let read = |owner| read_json(by_owner.get(owner)?);
+    let read = |owner| {
+        let mut cached = read_json(by_owner.get(owner)?)?;
+        let attachment = Attachment::deserialize(&cached).ok()?;
+        Some(Attachment {
+            whole_result: cached
+                .get_mut("result")
+                .map(Value::take)
+                .unwrap_or_default(),
+            ..attachment
+        })
+    };
     owners.iter().filter_map(read).collect()
 }
 

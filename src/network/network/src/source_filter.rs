@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_api::object::{list, text};
+
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::{Nft, nft};
-use serde_json::Value;
+
 use tokio::sync::Mutex;
 
 use crate::cni;
@@ -144,16 +144,16 @@ struct Port<'a> {
 }
 
 impl Port<'_> {
-    fn parse(attachment: &Value) -> Option<Port<'_>> {
+    fn parse(attachment: &cni::Attachment) -> Option<Port<'_>> {
         // Chained plugins, such as `bandwidth`, append their interfaces.
-        let [_bridge, port, pod, ..] = list(attachment, &["result", "interfaces"]) else {
+        let [_bridge, port, pod, ..] = &attachment.result.interfaces[..] else {
             return None;
         };
-        let addresses = list(attachment, &["result", "ips"]).iter();
-        let address = |ip| Some(text(ip, &["address"]).parse::<IpNet>().ok()?.addr());
+        let addresses = attachment.result.ips.iter();
+        let address = |ip: &cni::IpConfig| Some(ip.address.parse::<IpNet>().ok()?.addr());
         Some(Port {
-            link: port["name"].as_str()?,
-            pod_mac: pod["mac"].as_str()?,
+            link: Some(&port.name).filter(|name| !name.is_empty())?,
+            pod_mac: Some(&pod.mac).filter(|mac| !mac.is_empty())?,
             addresses: addresses.map(address).collect::<Option<_>>()?,
         })
     }

@@ -5,53 +5,42 @@
 
 use std::net::IpAddr;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::meta::null_is_default;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_host::Protocol;
 pub use kontiki_reconcile::views::{NamespaceView, PeerNodeView};
 use serde::Deserialize;
 
 /// A NetworkPolicy.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct PolicyView {
     /// The object's metadata.
     pub metadata: ObjectMeta,
     /// The object's spec.
-    #[serde(deserialize_with = "null_is_default")]
     pub spec: PolicySpec,
 }
 
 /// `NetworkPolicySpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct PolicySpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub pod_selector: LabelSelector,
-    #[serde(deserialize_with = "null_is_default")]
     pub policy_types: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub ingress: Vec<RuleView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub egress: Vec<RuleView>,
 }
 
 /// `NetworkPolicyIngressRule` and `NetworkPolicyEgressRule`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RuleView {
     /// The peers in `from` or `to`. An empty list allows all peers.
-    #[serde(alias = "from", alias = "to", deserialize_with = "null_is_default")]
+    #[serde(alias = "from", alias = "to")]
     pub peers: Vec<PeerView>,
     /// The destination ports. An empty list allows all ports.
-    #[serde(deserialize_with = "null_is_default")]
     pub ports: Vec<PortView>,
 }
 
 /// `NetworkPolicyPeer`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct PeerView {
     pub pod_selector: Option<LabelSelector>,
     pub namespace_selector: Option<LabelSelector>,
@@ -59,17 +48,14 @@ pub struct PeerView {
 }
 
 /// `IPBlock`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct IpBlock {
     pub cidr: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub except: Vec<String>,
 }
 
 /// `NetworkPolicyPort`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct PortView {
     pub protocol: Option<String>,
     pub port: Option<PortOrName>,
@@ -131,51 +117,42 @@ impl PodView {
     }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ApiPod {
     metadata: ObjectMeta,
     spec: ApiPodSpec,
     status: ApiPodStatus,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view]
 struct ApiPodSpec {
     node_name: String,
     host_network: bool,
-    #[serde(deserialize_with = "null_is_default")]
     containers: Vec<ApiContainer>,
-    #[serde(deserialize_with = "null_is_default")]
     init_containers: Vec<ApiContainer>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view]
 struct ApiContainer {
     restart_policy: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     ports: Vec<ApiContainerPort>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view]
 struct ApiContainerPort {
     name: String,
     protocol: Option<String>,
     container_port: u16,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ApiPodStatus {
     phase: String,
-    #[serde(rename = "podIPs", deserialize_with = "null_is_default")]
+    #[serde(rename = "podIPs")]
     pod_ips: Vec<ApiPodIp>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ApiPodIp {
     ip: String,
 }

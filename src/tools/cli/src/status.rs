@@ -8,8 +8,9 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, Reason};
+use kontiki_api::{Reason, view};
 use kontiki_client::RestClient;
+use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{COMPONENT_FAILED, CallError, ListParams};
 use serde::Deserialize;
 use serde_json::json;
@@ -24,43 +25,12 @@ const LEADER_COMPONENTS: [(&str, &str); 2] = [
 ];
 
 #[derive(Deserialize)]
-struct NodeView {
-    metadata: ObjectMeta,
-    #[serde(default)]
-    status: NodeStatus,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct NodeStatus {
-    conditions: Vec<Condition>,
-    node_info: NodeInfo,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Condition {
-    r#type: String,
-    status: String,
-    reason: String,
-    message: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct NodeInfo {
-    kubelet_version: String,
-    container_runtime_version: String,
-}
-
-#[derive(Deserialize)]
 struct PodView {
     #[serde(default)]
     status: PodStatus,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct PodStatus {
     phase: String,
 }
@@ -71,25 +41,18 @@ struct LeaseView {
     spec: LeaseSpec,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct LeaseSpec {
     holder_identity: String,
     lease_duration_seconds: i64,
     renew_time: Option<Timestamp>,
 }
 
-impl NodeView {
-    fn ready_condition(&self) -> Option<&Condition> {
-        self.status.conditions.iter().find(|c| c.r#type == "Ready")
-    }
-
-    fn why_not_ready(&self) -> Option<&str> {
-        match self.ready_condition() {
-            Some(condition) if condition.status == "True" => None,
-            Some(condition) => Some(&condition.message),
-            None => Some("no status yet"),
-        }
+fn why_not_ready(node: &NodeView) -> Option<&str> {
+    match node.condition("Ready") {
+        Some(condition) if condition.status == "True" => None,
+        Some(condition) => Some(&condition.message),
+        None => Some("no status yet"),
     }
 }
 
@@ -102,7 +65,7 @@ pub async fn why_node_is_not_ready(
     name: &str,
 ) -> Result<Option<String>> {
     let node: NodeView = api.get(known::nodes(), "", name).await?;
-    Ok(node.why_not_ready().map(str::to_owned))
+    Ok(why_not_ready(&node).map(str::to_owned))
 }
 
 /// A component of a node that has failed, or with `needs_ready` why the node is not ready.
@@ -123,12 +86,11 @@ pub async fn node_problem(
         .conditions
         .iter()
         .find(|c| c.reason == COMPONENT_FAILED);
-    let not_ready = node
-        .why_not_ready()
+    let not_ready = why_not_ready(&node)
         .filter(|_| needs_ready)
         .map(str::to_owned);
     Ok(failed
-        .map(|c| format!("{}: {}", c.r#type, c.message))
+        .map(|c| format!("{}: {}", c.kind, c.message))
         .or(not_ready))
 }
 
@@ -208,9 +170,9 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut Lines) -> Result
     let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();
     for node in &nodes {
-        let is_ready = node.why_not_ready().is_none();
+        let is_ready = why_not_ready(node).is_none();
         let readiness = if is_ready { "Ready" } else { "NotReady" };
-        let why = node.why_not_ready().unwrap_or_default();
+        let why = why_not_ready(node).unwrap_or_default();
         let info = &node.status.node_info;
         let line = format!(
             "{} {readiness} {} {} {why}",
@@ -226,7 +188,7 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut Lines) -> Result
             .iter()
             .filter(|c| c.reason == COMPONENT_FAILED);
         not_ready
-            .extend(failed.map(|c| format!("{}: {}: {}", node.metadata.name, c.r#type, c.message)));
+            .extend(failed.map(|c| format!("{}: {}: {}", node.metadata.name, c.kind, c.message)));
     }
     let pods: Vec<PodView> = api.list(known::pods(), ListParams::default()).await?;
     let running = pods.iter().filter(|p| p.status.phase == "Running").count();

@@ -5,22 +5,20 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Toleration;
-use serde::{Deserialize, Serialize};
+use kontiki_api::{ObjectMeta, view};
+use serde::Serialize;
 use serde_json::Value;
 
 use super::{CLAIM_FINALIZER, CONSUMERS_MAX, DeviceSelector, SerdeQuantity};
 
 /// A ResourceClaim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ResourceClaim {
     pub metadata: ObjectMeta,
     pub spec: ResourceClaimSpec,
-    #[serde(deserialize_with = "null_is_default")]
     pub status: ResourceClaimStatus,
 }
 
@@ -67,32 +65,24 @@ impl ResourceClaim {
 }
 
 /// The spec of a ResourceClaim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ResourceClaimSpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub devices: DeviceClaim,
 }
 
 /// The devices that a claim requests.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct DeviceClaim {
-    #[serde(deserialize_with = "null_is_default")]
     pub requests: Vec<DeviceRequest>,
-    #[serde(deserialize_with = "null_is_default")]
     pub constraints: Vec<DeviceConstraint>,
-    #[serde(deserialize_with = "null_is_default")]
     pub config: Vec<ClaimConfiguration>,
 }
 
 /// A request of a claim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DeviceRequest {
     pub name: String,
     pub exactly: Option<ExactDeviceRequest>,
-    #[serde(deserialize_with = "null_is_default")]
     pub first_available: Vec<ExactDeviceRequest>,
 }
 
@@ -107,65 +97,51 @@ impl DeviceRequest {
 }
 
 /// The field `exactly` of a request, or a named subrequest.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ExactDeviceRequest {
     pub name: String,
     pub device_class_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub selectors: Vec<DeviceSelector>,
     pub allocation_mode: String,
     #[serde(deserialize_with = "null_is_default")]
     pub count: i64,
     #[serde(deserialize_with = "null_is_default")]
     pub admin_access: bool,
-    #[serde(deserialize_with = "null_is_default")]
     pub tolerations: Vec<Toleration>,
-    #[serde(deserialize_with = "null_is_default")]
     pub capacity: CapacityRequirements,
 }
 
 /// The capacity that a request needs of each device.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CapacityRequirements {
-    #[serde(deserialize_with = "null_is_default")]
     pub requests: BTreeMap<String, SerdeQuantity>,
 }
 
 /// A condition on the devices of several requests.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DeviceConstraint {
-    #[serde(deserialize_with = "null_is_default")]
     pub requests: Vec<String>,
     pub match_attribute: Option<String>,
     pub distinct_attribute: Option<String>,
 }
 
 /// Parameters for a driver in a claim or, without requests, in a class.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ClaimConfiguration {
-    #[serde(deserialize_with = "null_is_default")]
     pub requests: Vec<String>,
     pub opaque: Value,
 }
 
 /// The status of a ResourceClaim.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ResourceClaimStatus {
     pub allocation: Option<AllocationResult>,
-    #[serde(deserialize_with = "null_is_default")]
     pub reserved_for: Vec<ClaimConsumer>,
-    #[serde(deserialize_with = "null_is_default")]
     pub devices: Vec<AllocatedDeviceStatus>,
 }
 
 /// An object that may use a claim.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct ClaimConsumer {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub api_group: String,
@@ -182,8 +158,7 @@ impl ClaimConsumer {
 }
 
 /// The allocation of a claim.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct AllocationResult {
     pub devices: AllocatedDevices,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -200,24 +175,16 @@ impl AllocationResult {
 }
 
 /// The devices of an allocation, with their configuration.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct AllocatedDevices {
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<AllocatedDevice>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub config: Vec<AllocationConfiguration>,
 }
 
 /// A device that was allocated for a request.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct AllocatedDevice {
     pub request: String,
     pub driver: String,
@@ -228,27 +195,15 @@ pub struct AllocatedDevice {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub admin_access: bool,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub binding_conditions: Vec<String>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub binding_failure_conditions: Vec<String>,
     #[serde(rename = "shareID", skip_serializing_if = "Option::is_none")]
     pub share_id: Option<String>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "BTreeMap::is_empty"
-    )]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub consumed_capacity: BTreeMap<String, SerdeQuantity>,
 }
 
@@ -265,32 +220,25 @@ impl AllocatedDevice {
 }
 
 /// Parameters for a driver in an allocation.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Serialize)]
 pub struct AllocationConfiguration {
     pub source: String,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<String>,
     pub opaque: Value,
 }
 
 /// The status that a driver reports for an allocated device.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct AllocatedDeviceStatus {
     pub driver: String,
     pub pool: String,
     pub device: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<DeviceCondition>,
 }
 
 /// A condition of an allocated device.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct DeviceCondition {
     #[serde(rename = "type")]
     pub kind: String,

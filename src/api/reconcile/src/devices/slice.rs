@@ -4,17 +4,16 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Taint;
+use kontiki_api::{ObjectMeta, view};
 use serde::{Deserialize, Serialize};
 
 use super::SerdeQuantity;
 
 /// A ResourceSlice.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ResourceSlice {
     pub metadata: ObjectMeta,
     pub spec: ResourceSliceSpec,
@@ -34,8 +33,7 @@ impl ResourceSlice {
 }
 
 /// The spec of a ResourceSlice.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ResourceSliceSpec {
     pub driver: String,
     pub pool: ResourcePool,
@@ -43,15 +41,12 @@ pub struct ResourceSliceSpec {
     pub nodes: NodeSelection,
     #[serde(deserialize_with = "null_is_default")]
     pub per_device_node_selection: bool,
-    #[serde(deserialize_with = "null_is_default")]
     pub devices: Vec<Device>,
-    #[serde(deserialize_with = "null_is_default")]
     pub shared_counters: Vec<CounterSet>,
 }
 
 /// The nodes that can access a device. At most one field is set.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct NodeSelection {
     pub node_name: Option<String>,
     pub node_selector: Option<NodeSelector>,
@@ -69,8 +64,7 @@ impl NodeSelection {
 }
 
 /// The pool that a slice belongs to.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ResourcePool {
     pub name: String,
     pub generation: i64,
@@ -78,25 +72,18 @@ pub struct ResourcePool {
 }
 
 /// A device.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct Device {
     pub name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub attributes: BTreeMap<String, DeviceAttribute>,
-    #[serde(deserialize_with = "null_is_default")]
     pub capacity: BTreeMap<String, DeviceCapacity>,
-    #[serde(deserialize_with = "null_is_default")]
     pub consumes_counters: Vec<CounterConsumption>,
     #[serde(flatten)]
     pub nodes: NodeSelection,
-    #[serde(deserialize_with = "null_is_default")]
     pub taints: Vec<Taint>,
     #[serde(deserialize_with = "null_is_default")]
     pub binds_to_node: bool,
-    #[serde(deserialize_with = "null_is_default")]
     pub binding_conditions: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub binding_failure_conditions: Vec<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub allow_multiple_allocations: bool,
@@ -115,8 +102,7 @@ impl Device {
 }
 
 /// The value of an attribute. Exactly one field is set.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct DeviceAttribute {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bool: Option<bool>,
@@ -138,18 +124,15 @@ pub struct DeviceCapacity {
 }
 
 /// The amounts of a capacity that a request may consume.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct RequestPolicy {
     pub default: Option<SerdeQuantity>,
-    #[serde(deserialize_with = "null_is_default")]
     pub valid_values: Vec<SerdeQuantity>,
     pub valid_range: Option<CapacityRange>,
 }
 
 /// A range of valid amounts.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CapacityRange {
     pub min: Option<SerdeQuantity>,
     pub max: Option<SerdeQuantity>,
@@ -157,20 +140,16 @@ pub struct CapacityRange {
 }
 
 /// Counters that the devices of a pool share, as the partitions of one card share its memory.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CounterSet {
     pub name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub counters: BTreeMap<String, Counter>,
 }
 
 /// The counters of a [`CounterSet`] that an allocated device consumes.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct CounterConsumption {
     pub counter_set: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub counters: BTreeMap<String, Counter>,
 }
 

@@ -10,12 +10,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{list, text};
 use kontiki_client::{Kubeconfig, RestClient};
 use kontiki_os::api::{ClientError, MachineClient};
 use kontiki_pki::files::{self, ReadableBy};
+use kontiki_reconcile::views::{EndpointSliceView, NodeView};
 use kontiki_reconcile::{CallError, Client, ListParams};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::init::{BOOTSTRAP_FILE, snapshot_beside};
@@ -238,15 +237,12 @@ async fn wait_for_machines(
 }
 
 async fn count_machines(client: &Client) -> Result<(usize, usize), CallError> {
-    let masters: Value = client
+    let masters: EndpointSliceView = client
         .get(known::endpointslices(), "default", "kubernetes")
         .await?;
-    let nodes: Vec<Value> = client.list(known::nodes(), ListParams::default()).await?;
-    let is_ready = |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "True";
-    let ready = nodes
-        .iter()
-        .filter(|node| list(node, &["status", "conditions"]).iter().any(is_ready));
-    Ok((list(&masters, &["endpoints"]).len(), ready.count()))
+    let nodes: Vec<NodeView> = client.list(known::nodes(), ListParams::default()).await?;
+    let ready = nodes.iter().filter(|node| node.is_ready());
+    Ok((masters.endpoints.len(), ready.count()))
 }
 
 /// The request has no body, so its content type is empty.

@@ -1,7 +1,8 @@
 //! Writes the ConfigMap `kube-system/extension-apiserver-authentication`, which holds the CAs and
 //! header names with which extension servers authenticate users and this server.
 
-use kontiki_api::{ApiError, UserInfo, object};
+use kontiki_api::{ApiError, UserInfo};
+use kontiki_model::core_v1::ConfigMap;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, split_bundle};
 use serde_json::{Value, json};
 
@@ -47,7 +48,7 @@ pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<
     let mut missing = data(config);
     let present = entry.decode();
     let entries = missing.as_object_mut().expect("it is an object");
-    entries.retain(|key, _| object::get(&present, &["data", key]).is_none());
+    entries.retain(|key, _| !ConfigMap::of(&present).data().entry(key).is_set());
     // Earlier releases wrote the cluster CA in place of that of the front proxy.
     for (key, trusted, misplaced) in [
         (CLIENT_CA_KEY, &config.client_ca_pem, None),
@@ -57,7 +58,7 @@ pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<
             Some(&config.client_ca_pem),
         ),
     ] {
-        let old = object::text(&present, &["data", key]);
+        let old = ConfigMap::of(&present).data().entry(key).get();
         let unwanted = config.retired_cas_pem.iter().chain(misplaced);
         let new = updated_bundle(old, trusted, unwanted);
         if split_bundle(&new).ok() != split_bundle(old).ok() {

@@ -3,11 +3,15 @@
 //! ConfigMaps of BackendTLSPolicies. Reads these objects from the watch cache.
 
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{get, list, name, namespace, text};
+use kontiki_api::object::{name, namespace};
+use kontiki_api::view;
 use kontiki_api::well_known::{
     DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, GATEWAY_NODE_ROLE_ANNOTATION,
     INGRESS_CLASS_ANNOTATION, NODE_ROLE_LABEL_PREFIX,
 };
+use kontiki_model::metadata;
+use kontiki_model::networking_v1::{Ingress, IngressClass};
+use serde::Deserialize;
 use serde_json::Value;
 
 const INGRESS_GROUP: &str = "networking.k8s.io";
@@ -16,25 +20,49 @@ const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// authentication.
 const AUTH_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 
-/// Whether a Node serves an IngressClass or a GatewayClass, whose controller is in `field`.
-fn serves(node: &Value, class: &Value, field: &str) -> bool {
-    let role = get(
-        class,
-        &["metadata", "annotations", GATEWAY_NODE_ROLE_ANNOTATION],
-    )
-    .and_then(Value::as_str);
-    let has_role = |role| {
-        get(
-            node,
-            &[
-                "metadata",
-                "labels",
-                &format!("{NODE_ROLE_LABEL_PREFIX}{role}"),
-            ],
-        )
-        .is_some()
-    };
-    text(class, &["spec", field]) == GATEWAY_CONTROLLER_NAME && role.is_none_or(has_role)
+/// The references in a Gateway, a GatewayClass, a BackendTLSPolicy or a ReferenceGrant.
+#[view]
+struct Spec {
+    controller_name: String,
+    gateway_class_name: String,
+    listeners: Vec<Listener>,
+    validation: Certificates,
+    from: Vec<Reference>,
+    to: Vec<Reference>,
+}
+
+#[view]
+struct Listener {
+    tls: Certificates,
+}
+
+#[view]
+struct Certificates {
+    certificate_refs: Vec<Reference>,
+    ca_certificate_refs: Vec<Reference>,
+}
+
+#[view]
+struct Reference {
+    group: String,
+    kind: String,
+    namespace: Option<String>,
+    name: String,
+}
+
+fn spec_of(object: &Value) -> Spec {
+    Spec::deserialize(&object["spec"]).unwrap_or_default()
+}
+
+/// Whether a Node serves an IngressClass or a GatewayClass with this controller.
+fn serves(node: &Value, class: &Value, controller: &str) -> bool {
+    let role = metadata(class)
+        .annotations()
+        .entry(GATEWAY_NODE_ROLE_ANNOTATION)
+        .opt();
+    let label = role.map(|role| format!("{NODE_ROLE_LABEL_PREFIX}{role}"));
+    controller == GATEWAY_CONTROLLER_NAME
+        && label.is_none_or(|label| metadata(node).labels().entry(&label).is_set())
 }
 
 /// Whether the Node exists, and serves an Ingress or a Gateway that names this Secret.
@@ -65,9 +93,10 @@ pub(super) fn references_config_map(
         "backendtlspolicies",
         in_namespace,
         &mut |policy| {
-            let mut references = list(policy, &["spec", "validation", "caCertificateRefs"]).iter();
+            let references = spec_of(policy).validation.ca_certificate_refs;
             is_referenced |= references
-                .any(|r| (text(r, &["kind"]), text(r, &["name"])) == ("ConfigMap", config_map));
+                .iter()
+                .any(|r| r.kind == "ConfigMap" && r.name == config_map);
         },
     );
     is_referenced && objects.get_metadata("", "nodes", "", node).is_some()
@@ -81,32 +110,34 @@ fn is_referenced_by_ingress(
 ) -> bool {
     let (mut classes, mut has_default) = (Vec::new(), false);
     objects.for_each(INGRESS_GROUP, "ingressclasses", &mut |class| {
-        if serves(node, class, "controller") {
-            let default = text(
-                class,
-                &["metadata", "annotations", DEFAULT_INGRESS_CLASS_ANNOTATION],
-            );
-            has_default |= default == "true";
+        if serves(
+            node,
+            class,
+            IngressClass::of(class).spec().controller().get(),
+        ) {
+            has_default |= metadata(class)
+                .annotations()
+                .entry(DEFAULT_INGRESS_CLASS_ANNOTATION)
+                .get()
+                == "true";
             classes.push(name(class).to_owned());
         }
     });
     if classes.is_empty() {
         return false;
     }
-    let annotation = |ingress: &Value, key: &str| -> String {
-        text(ingress, &["metadata", "annotations", key]).to_owned()
-    };
+
     let mut is_referenced = false;
     objects.for_each_in_namespace_while(INGRESS_GROUP, "ingresses", in_namespace, &mut |ingress| {
-        let tls = list(ingress, &["spec", "tls"]);
-        let names_secret = tls.iter().any(|t| text(t, &["secretName"]) == secret)
-            || annotation(ingress, AUTH_ANNOTATION) == secret;
+        let (annotations, spec) = (metadata(ingress).annotations(), Ingress::of(ingress).spec());
+        let names_secret = spec.tls().iter().any(|t| t.secret_name().get() == secret)
+            || annotations.entry(AUTH_ANNOTATION).get() == secret;
         if names_secret {
-            let class = match text(ingress, &["spec", "ingressClassName"]) {
-                "" => annotation(ingress, INGRESS_CLASS_ANNOTATION),
-                class => class.to_owned(),
+            let class = match spec.ingress_class_name().get() {
+                "" => annotations.entry(INGRESS_CLASS_ANNOTATION).get(),
+                class => class,
             };
-            is_referenced = classes.contains(&class) || (class.is_empty() && has_default);
+            is_referenced = classes.iter().any(|c| c == class) || (class.is_empty() && has_default);
         }
         !is_referenced
     });
@@ -122,40 +153,39 @@ fn is_referenced_by_gateway(
     let mut is_referenced = false;
     objects.for_each(GATEWAY_GROUP, "gateways", &mut |gateway| {
         let gateway_namespace = namespace(gateway);
-        let listeners = list(gateway, &["spec", "listeners"]).iter();
-        let mut references = listeners.flat_map(|l| list(l, &["tls", "certificateRefs"]));
+        let spec = spec_of(gateway);
+        let mut references = spec.listeners.iter().flat_map(|l| &l.tls.certificate_refs);
         let names_secret = references.any(|r| {
-            let ref_namespace = get(r, &["namespace"]).and_then(Value::as_str);
-            text(r, &["name"]) == secret
-                && ref_namespace.unwrap_or(gateway_namespace) == in_namespace
+            r.name == secret && r.namespace.as_deref().unwrap_or(gateway_namespace) == in_namespace
         });
         is_referenced = is_referenced
             || names_secret
-                && serves_class_of_gateway(node, gateway, objects)
+                && objects
+                    .get(
+                        GATEWAY_GROUP,
+                        "gatewayclasses",
+                        "",
+                        &spec.gateway_class_name,
+                    )
+                    .is_some_and(|class| serves(node, &class, &spec_of(&class).controller_name))
                 && (gateway_namespace == in_namespace
                     || has_reference_grant(gateway_namespace, in_namespace, secret, objects));
     });
     is_referenced
 }
 
-fn serves_class_of_gateway(node: &Value, gateway: &Value, objects: &dyn ObjectReader) -> bool {
-    let class = text(gateway, &["spec", "gatewayClassName"]);
-    let class = objects.get(GATEWAY_GROUP, "gatewayclasses", "", class);
-    class.is_some_and(|c| serves(node, &c, "controllerName"))
-}
-
 /// Whether a ReferenceGrant lets Gateways of a namespace name a Secret of another one.
 fn has_reference_grant(from: &str, to: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let mut is_granted = false;
     objects.for_each_in_namespace(GATEWAY_GROUP, "referencegrants", to, &mut |grant| {
-        let from_gateways = list(grant, &["spec", "from"]).iter().any(|f| {
-            (text(f, &["group"]), text(f, &["kind"])) == (GATEWAY_GROUP, "Gateway")
-                && text(f, &["namespace"]) == from
+        let spec = spec_of(grant);
+        let from_gateways = spec.from.iter().any(|f| {
+            f.group == GATEWAY_GROUP && f.kind == "Gateway" && f.namespace.as_deref() == Some(from)
         });
-        let to_secret = list(grant, &["spec", "to"]).iter().any(|t| {
-            (text(t, &["group"]), text(t, &["kind"])) == ("", "Secret")
-                && ["", secret].contains(&text(t, &["name"]))
-        });
+        let to_secret = spec
+            .to
+            .iter()
+            .any(|t| t.group.is_empty() && t.kind == "Secret" && ["", secret].contains(&&*t.name));
         is_granted |= from_gateways && to_secret;
     });
     is_granted

@@ -2,8 +2,8 @@
 //! user in a namespace.
 
 use kontiki_api::ApiError;
-use kontiki_api::object::text;
 use kontiki_api::user::UserInfo;
+use kontiki_model::authorization_v1::SelfSubjectRulesReview;
 use serde_json::{Value, json};
 
 use crate::authorizer::node::node_identity;
@@ -14,7 +14,7 @@ pub(super) fn status(
     user: &UserInfo,
     rbac: &RbacAuthorizer,
 ) -> Result<Value, ApiError> {
-    let namespace = text(review, &["spec", "namespace"]);
+    let namespace = SelfSubjectRulesReview::of(review).spec().namespace().get();
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }

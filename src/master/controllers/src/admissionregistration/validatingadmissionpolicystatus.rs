@@ -4,10 +4,9 @@
 use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
-use kontiki_api::{ObjectMeta, Resource, catalogue};
+use kontiki_api::{ObjectMeta, Resource, catalogue, view};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, run};
 use kontiki_registry::{check_policy_types, type_checked_api_groups};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, queue_of_names};
@@ -26,16 +25,14 @@ static POLICIES: LazyLock<&'static Resource> = LazyLock::new(|| {
 });
 
 /// The fields of a ValidatingAdmissionPolicy that the controller reads.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ValidatingPolicyView {
     metadata: ObjectMeta,
     spec: Value,
     status: PolicyStatus,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct PolicyStatus {
     observed_generation: i64,
 }

@@ -209,7 +209,7 @@ impl DaemonSetController {
         let object_ref = Owner::new(daemonsets(), &set.metadata).object_ref();
         // `target_node` is the pod's node or, before the pod is bound, the only node that its
         // affinity allows.
-        let (m, node) = (&pod.metadata, &pod.target_node);
+        let (m, node) = (&pod.metadata, pod.target_node());
         if pod.phase == "Succeeded" {
             let text = format!(
                 "Found succeeded daemon pod {} on node {node}, will try to delete it",

@@ -28,7 +28,7 @@ use crate::controller_utils::{
     RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pods_controlled_by,
     slow_start_batch,
 };
-use crate::views::{ControllerRevision, PartialObjectMetadata, Pod, StatefulSet};
+use crate::views::{ControllerRevision, PersistentVolumeClaim, Pod, StatefulSet};
 use crate::writes::patch_if_unchanged;
 
 use identity::{ordinal, owns_claim, revision_of, statefulsets};
@@ -42,7 +42,7 @@ const REVISION_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 struct StatefulSetController {
     sets: Informer<StatefulSet>,
     pods: Informer<Pod>,
-    claims: Informer<PartialObjectMetadata>,
+    claims: Informer<PersistentVolumeClaim>,
     history: RevisionHistory,
     client: Client,
     recorder: EventRecorder,
@@ -65,7 +65,7 @@ pub fn start(context: &ControllerContext) {
     let expectations = DeletionExpectations::new(&pods);
     let queue = queue_of_keys(&sets);
     enqueue_owners_on_change(&pods, &queue, statefulsets(), &sets, StatefulSet::selector);
-    let claims = context.informer::<PartialObjectMetadata>(persistentvolumeclaims());
+    let claims = context.informer::<PersistentVolumeClaim>(persistentvolumeclaims());
     // A pod may wait for the deletion of an earlier claim.
     let (q, s) = (queue.clone(), sets.clone());
     claims.add_event_handler(move |e| {

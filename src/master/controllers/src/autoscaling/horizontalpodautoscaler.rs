@@ -234,7 +234,7 @@ impl HorizontalController {
         let usage = if hpa.spec.metrics.iter().any(is_resource_metric) {
             reader.fetch_resource_metrics().await
         } else {
-            Ok(Value::Null)
+            Ok(measurements::MetricList::default())
         };
         let mut metrics = Vec::new();
         for metric in &hpa.spec.metrics {

@@ -53,7 +53,7 @@ pub(crate) fn pods_on_node(pods: &Informer<Pod>, node: &str) -> Vec<Arc<Pod>> {
 /// Adds the index that [`pods_using_pvc`] reads.
 pub(crate) fn add_pvc_indexer(pods: &Informer<Pod>) {
     pods.add_indexer(BY_CLAIM, |p| {
-        let claims = p.pvc_names.iter();
+        let claims = p.pvc_names();
         claims
             .map(|c| claim_key(&p.metadata.namespace, c))
             .collect()

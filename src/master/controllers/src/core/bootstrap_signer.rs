@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_base::Clock;
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
@@ -15,7 +15,6 @@ use kontiki_pki::bootstrap::{
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, Selection, WorkQueue, run,
 };
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::context::ControllerContext;
@@ -25,11 +24,9 @@ use crate::writes::patch_if_unchanged;
 const WORKERS: usize = 1;
 
 /// The ConfigMap `cluster-info`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ClusterInfo {
     metadata: ObjectMeta,
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     data: BTreeMap<String, String>,
 }
 

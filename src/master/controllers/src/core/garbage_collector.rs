@@ -12,19 +12,18 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource, catalogue};
 use kontiki_base::error_chain;
+use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
     NO_SUBRESOURCE, ObjectRef, PatchKind, Reconciler, WorkQueue, run,
 };
+use kontiki_reconcile::{AnyInformer, MetadataEvent};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::custom_resources::{self, WatchedVersions};
-use crate::monitored_resources::{
-    OwnershipMetadata, is_monitored, metadata_informer, monitored_resources,
-    select_all_tolerating_unserved,
-};
+use crate::monitored_resources::{is_monitored, monitored_resources};
 use crate::views::PartialObjectMetadata;
 use crate::writes::uid_and_version_precondition;
 
@@ -56,7 +55,7 @@ struct GarbageCollector {
 }
 
 /// The informer of each monitored resource.
-type Informers = Arc<Mutex<Vec<(&'static Resource, Informer<OwnershipMetadata>)>>>;
+type Informers = Arc<Mutex<Vec<(&'static Resource, Arc<dyn AnyInformer>)>>>;
 
 /// Resources in each version that is served, by their group and plural name.
 type ServedVersions = BTreeMap<(&'static str, &'static str), Vec<&'static Resource>>;
@@ -119,13 +118,13 @@ fn monitor_extensions(
             }
             for (name, served) in &discovered {
                 if let Some(r) = watched.choose_new_version_to_watch(served) {
-                    let informer = Informer::default();
-                    feed_graph(&informer, r, &graph, &queue);
+                    let informer = Informer::<OwnershipView>::default();
+                    feed_graph(&context, &informer, r, &graph, &queue);
                     informer.run(
                         &context.tasks,
                         &context.api,
                         r,
-                        select_all_tolerating_unserved(),
+                        kontiki_reconcile::Selection::tolerating_unserved(),
                     );
                 }
                 if previous.get(name) != Some(served) {
@@ -148,28 +147,30 @@ fn monitor(
     resource: &'static Resource,
     graph: &Arc<Mutex<OwnerGraph>>,
     queue: &WorkQueue<String>,
-) -> Informer<OwnershipMetadata> {
-    let informer = metadata_informer(context, resource);
-    feed_graph(&informer, resource, graph, queue);
+) -> Arc<dyn AnyInformer> {
+    let informer = context.informers.metadata(resource);
+    feed_graph(context, &*informer, resource, graph, queue);
     informer
 }
 
 fn feed_graph(
-    informer: &Informer<OwnershipMetadata>,
+    context: &ControllerContext,
+    informer: &dyn AnyInformer,
     resource: &'static Resource,
     graph: &Arc<Mutex<OwnerGraph>>,
     queue: &WorkQueue<String>,
 ) {
     let (g, q) = (graph.clone(), queue.clone());
-    informer.add_event_handler(move |e| {
-        let mut graph = g.lock();
-        let affected = match e {
-            InformerEvent::Deleted(v) => graph.remove(&v.metadata.uid),
-            e => graph.upsert(object_node(resource, &e.object().metadata)),
+    let handler = move |event: MetadataEvent<'_>| {
+        let affected = match event {
+            MetadataEvent::Deleted(object) => g.lock().remove(&object.uid),
+            MetadataEvent::Added(object) | MetadataEvent::Updated(object) => {
+                g.lock().upsert(object_node(resource, object))
+            }
         };
-        drop(graph);
         affected.into_iter().for_each(|uid| q.add(uid));
-    });
+    };
+    informer.add_metadata_handler(context.tasks.token(), Box::new(handler));
 }
 
 fn reference_to(node: &ObjectNode) -> ObjectRef {
@@ -207,7 +208,7 @@ impl Reconciler<String> for GarbageCollector {
         // impossible to list, are not waited for.
         for (resource, informer) in self.informers() {
             if !informer.has_synced() && catalogue::is_builtin(resource.group, resource.plural) {
-                informer.wait_for_sync().await;
+                informer.wait_for_revision(0).await;
             }
         }
         self.report_misplaced_owners(uid);
@@ -253,7 +254,7 @@ impl Reconciler<String> for GarbageCollector {
 }
 
 impl GarbageCollector {
-    fn informers(&self) -> Vec<(&'static Resource, Informer<OwnershipMetadata>)> {
+    fn informers(&self) -> Vec<(&'static Resource, Arc<dyn AnyInformer>)> {
         self.informers.lock().clone()
     }
 

@@ -14,8 +14,9 @@ use kontiki_model::core_v1::{ResourceQuotaSpec, ResourceQuotaStatus};
 use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_model::resource_list::{self, ResourceList};
 use kontiki_model::{Field, Map};
+use kontiki_reconcile::MetadataEvent;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, ListParams, PatchKind, Reconciler, View,
+    Action, CallError, Client, Informer, InformerEvent, ListParams, PatchKind, Reconciler,
     WorkQueue, run,
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -24,7 +25,7 @@ use serde_json::{Value, json};
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
-use crate::monitored_resources::{metadata_informer, monitored_resources};
+use crate::monitored_resources::monitored_resources;
 use crate::views::{Pod, ResourceQuota};
 use crate::writes::uid_and_version_precondition;
 
@@ -147,13 +148,15 @@ fn recount_on_changes(
 ) {
     let (q, quota_cache) = (queue.clone(), quotas.clone());
     let usage_can_change = has_usage_beyond_count(resource);
-    metadata_informer(context, resource).add_event_handler(move |e| {
-        if matches!(e, InformerEvent::Deleted(_))
-            || usage_can_change && matches!(e, InformerEvent::Updated { .. })
-        {
-            enqueue_quotas(&q, &quota_cache, resource, &e.object().metadata().namespace);
+    let handler = move |event: MetadataEvent<'_>| match event {
+        MetadataEvent::Updated(_) if !usage_can_change => {}
+        MetadataEvent::Added(_) => {}
+        MetadataEvent::Updated(object) | MetadataEvent::Deleted(object) => {
+            enqueue_quotas(&q, &quota_cache, resource, &object.namespace);
         }
-    });
+    };
+    let informer = context.informers.metadata(resource);
+    informer.add_metadata_handler(context.tasks.token(), Box::new(handler));
 }
 
 /// Whether a quota limits a resource.

@@ -8,14 +8,12 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
-use kontiki_api::meta::null_is_default;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
-use kontiki_api::{ApiError, ObjectMeta};
+use kontiki_api::{ApiError, ObjectMeta, view};
 use kontiki_model::core_v1::ObjectReference;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, Selection, run,
 };
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
@@ -40,19 +38,15 @@ pub struct TokenRequest<'a> {
 /// Signs a token that is valid until its Secret is deleted.
 pub type TokenSigner = Arc<dyn Fn(TokenRequest<'_>) -> Result<String, ApiError> + Send + Sync>;
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(crate) struct TokenSecret {
     pub(crate) metadata: ObjectMeta,
-    #[serde(deserialize_with = "null_is_default")]
     data: BTreeMap<String, String>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(crate) struct Account {
     metadata: ObjectMeta,
-    #[serde(deserialize_with = "null_is_default")]
     secrets: Vec<Value>,
 }
 

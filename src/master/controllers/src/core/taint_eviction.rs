@@ -63,7 +63,7 @@ pub fn start(context: &ControllerContext) {
         let pod = e.object();
         let is_affected = match e {
             InformerEvent::Updated { old, new } => {
-                old.node_name != new.node_name || old.tolerations != new.tolerations
+                old.node_name != new.node_name || old.spec.tolerations != new.spec.tolerations
             }
             InformerEvent::Added(_) | InformerEvent::Deleted(_) => true,
         };
@@ -109,7 +109,7 @@ pub fn plan(
     let mut seconds_left: Option<i64> = None;
     for taint in taints.iter().filter(|t| t.effect == NO_EXECUTE) {
         // The first toleration of a taint decides, as in upstream's `GetMatchingTolerations`.
-        let Some(toleration) = pod.tolerations.iter().find(|t| t.tolerates(taint)) else {
+        let Some(toleration) = pod.spec.tolerations.iter().find(|t| t.tolerates(taint)) else {
             return Eviction::Now;
         };
         let Some(seconds) = toleration.toleration_seconds else {
@@ -237,9 +237,9 @@ mod tests {
             value: String::new(),
             time_added: Some(time_text(at(added))),
         };
-        let pod = |tolerations: Value| Pod {
-            tolerations: serde_json::from_value(tolerations).expect("tolerations"),
-            ..Pod::default()
+        let pod = |tolerations: Value| {
+            let pod = json!({"spec": {"tolerations": tolerations}});
+            serde_json::from_value::<Pod>(pod).expect("a pod")
         };
         let taints = [taint("a", 100)];
         let plan = |pod: &Pod, taints: &[Taint], now| plan(pod, taints, |_| at(110), now);

@@ -96,7 +96,7 @@ fn enqueue_topology_aware_services(
         if let InformerEvent::Updated { old, new } = event
             && plan::topology::counts_for_zone_share(old)
                 == plan::topology::counts_for_zone_share(new)
-            && old.status.allocatable == new.status.allocatable
+            && old.status.allocatable.get("cpu") == new.status.allocatable.get("cpu")
             && node_zone(old) == node_zone(new)
         {
             return;

@@ -10,9 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{by_name, known};
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, view};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
@@ -27,23 +26,20 @@ const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
 const BY_ADDRESS: &str = "clusterIP";
 
 /// An IPAddress.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct IpAddress {
     pub metadata: ObjectMeta,
     pub spec: IpAddressSpec,
 }
 
 /// The spec of an IPAddress.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct IpAddressSpec {
     pub parent_ref: ParentReference,
 }
 
 /// The object that an IPAddress belongs to.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ParentReference {
     pub group: String,
     pub resource: String,

@@ -12,13 +12,11 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::conditions;
-use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, view};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
-use serde::Deserialize;
 use serde_json::json;
 
 use crate::context::ControllerContext;
@@ -31,8 +29,7 @@ const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A ServiceCIDR.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ServiceCidr {
     pub metadata: ObjectMeta,
     pub spec: ServiceCidrSpec,
@@ -40,17 +37,14 @@ pub struct ServiceCidr {
 }
 
 /// The spec of a ServiceCIDR.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ServiceCidrSpec {
     pub cidrs: Vec<IpNet>,
 }
 
 /// The status of a ServiceCIDR.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ServiceCidrStatus {
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{ObjectMeta, OwnerReference, Resource};
+use kontiki_api::{ObjectMeta, OwnerReference, Resource, view};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, run,
 };
@@ -47,8 +47,7 @@ struct ScalableObject {
     spec: ScaleSpec,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ScaleSpec {
     replicas: Option<i32>,
 }

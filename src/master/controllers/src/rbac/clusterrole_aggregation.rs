@@ -5,11 +5,10 @@ use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::{ObjectMeta, Resource, catalogue};
+use kontiki_api::{ObjectMeta, Resource, catalogue, view};
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
@@ -23,24 +22,20 @@ static CLUSTERROLES: LazyLock<&'static Resource> = LazyLock::new(|| {
 });
 
 /// The fields of a ClusterRole that aggregation depends on.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ClusterRole {
     /// The object's metadata.
     pub metadata: ObjectMeta,
     /// The policy rules as JSON.
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub rules: Vec<Value>,
     /// Selects the ClusterRoles whose rules are aggregated into this one.
     pub aggregation_rule: Option<AggregationRule>,
 }
 
 /// `aggregationRule` of a ClusterRole.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct AggregationRule {
     /// A ClusterRole is aggregated if one of these selectors matches.
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub cluster_role_selectors: Vec<LabelSelector>,
 }
 

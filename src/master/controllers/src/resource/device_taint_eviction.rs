@@ -79,7 +79,7 @@ pub fn start(context: &ControllerContext) {
         let pod = e.object();
         let was_scheduled =
             matches!(e, InformerEvent::Updated { old, .. } if !old.node_name.is_empty());
-        if !pod.resource_claims.is_empty() && !was_scheduled {
+        if pod.resource_claims().next().is_some() && !was_scheduled {
             q.add(key_of(&pod.metadata));
         }
     });
@@ -106,16 +106,12 @@ pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timest
         return Eviction::Never;
     };
     // For devices, a toleration without a limit decides, or else the shortest toleration.
-    let mut tolerations = device.tolerations.clone();
-    tolerations.sort_by_key(|t| t.toleration_seconds);
-    // The rules for node taints apply, and their function reads the tolerations from a pod.
-    let stand_in_pod = Pod {
-        tolerations,
-        ..Pod::default()
-    };
-    // The closure gives the time of a taint without `timeAdded`. It is not needed, because the API
-    // server sets that field.
-    taint_eviction::plan(&stand_in_pod, &published.taints, |_| now, now)
+    let mut pod = Pod::default();
+    pod.spec.tolerations.clone_from(&device.tolerations);
+    pod.spec.tolerations.sort_by_key(|t| t.toleration_seconds);
+
+    // The rules for node taints apply. The API server sets `timeAdded`, so the closure is not used.
+    taint_eviction::plan(&pod, &published.taints, |_| now, now)
 }
 
 #[async_trait]
@@ -136,8 +132,7 @@ impl Reconciler<ControllerKey> for DeviceTaintEvictionController {
         };
         let now = self.context.clock.now();
         let names = pod
-            .resource_claims
-            .iter()
+            .resource_claims()
             .filter_map(|e| e.resource_claim_name.as_ref());
         let claims: Vec<_> = names
             .filter_map(|name| self.claims.get(&key.0, name))

@@ -6,14 +6,13 @@ pub mod plan;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, WorkQueue, run,
 };
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::plan::{
@@ -32,8 +31,7 @@ const BY_TEMPLATE: &str = "resourceClaimTemplate";
 const BY_OWNER: &str = "owner";
 
 /// A ResourceClaimTemplate.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct Template {
     metadata: ObjectMeta,
     spec: Value,
@@ -61,7 +59,7 @@ fn add_pod_indexer(
     name: fn(&PodResourceClaim) -> Option<&String>,
 ) {
     pods.add_indexer(index, move |pod| {
-        let names = pod.resource_claims.iter().filter_map(name);
+        let names = pod.resource_claims().filter_map(name);
         names
             .map(|n| format!("{}/{n}", pod.metadata.namespace))
             .collect()
@@ -91,13 +89,12 @@ pub fn start(context: &ControllerContext) {
     let (q, c) = (queue.clone(), claims.clone());
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        if pod.resource_claims.is_empty() {
+        if pod.resource_claims().next().is_none() {
             return;
         }
         if matches!(e, InformerEvent::Deleted(_)) || is_pod_done(pod) {
             for name in pod
-                .resource_claims
-                .iter()
+                .resource_claims()
                 .filter_map(|e| e.resource_claim_name.clone())
             {
                 q.add(QueueKey::Claim((pod.metadata.namespace.clone(), name)));
@@ -165,7 +162,7 @@ impl ResourceClaimController {
     /// Creates the missing claims of a pod from their templates, and writes their names into the
     /// pod's status.
     async fn create_claims(&self, pod: &Pod) -> Result<(), CallError> {
-        let mut entries = pod.resource_claims.clone();
+        let mut entries = Vec::from_iter(pod.resource_claims().cloned());
         for entry in entries.iter_mut().filter(|e| e.is_from_template()) {
             let is_usable = |name: &String| {
                 let claim = self.claims.get(&pod.metadata.namespace, name);
@@ -180,7 +177,7 @@ impl ResourceClaimController {
                 (entry.resource_claim_name, entry.has_status) = (Some(name), true);
             }
         }
-        if entries != pod.resource_claims {
+        if entries.iter().ne(pod.resource_claims()) {
             let statuses =
                 entries
                     .iter()
@@ -250,11 +247,7 @@ impl ResourceClaimController {
     /// Reserves allocated claims for a pod that was assigned to its node without the scheduler.
     async fn reserve_claims(&self, pod: &Pod) -> Result<(), CallError> {
         let m = &pod.metadata;
-        for entry in pod
-            .resource_claims
-            .iter()
-            .filter(|_| !pod.node_name.is_empty())
-        {
+        for entry in pod.resource_claims().filter(|_| !pod.node_name.is_empty()) {
             let name = entry.resource_claim_name.as_ref();
             let Some(claim) = name.and_then(|n| self.claims.get(&m.namespace, n)) else {
                 continue;

@@ -98,7 +98,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        if !pod.node_name.is_empty() && !pod.pvc_names.is_empty() {
+        if !pod.node_name.is_empty() && !pod.spec.pvcs.is_empty() {
             q.add(pod.node_name.clone());
         }
     });
@@ -228,7 +228,7 @@ impl AttachDetachController {
             if pod.is_terminated() {
                 continue;
             }
-            let claims = pod.pvc_names.iter();
+            let claims = pod.pvc_names();
             let claims = claims.filter_map(|c| self.claims.get(&pod.metadata.namespace, c));
             for claim in claims {
                 let volume = self.volumes.get("", &claim.spec.volume_name);

@@ -67,7 +67,7 @@ fn may_have_ephemeral_volume(pod: &Pod) -> bool {
         let rest = claim.strip_prefix(&m.name);
         rest.is_some_and(|rest| rest.starts_with('-'))
     };
-    !m.is_deleting() && pod.pvc_names.iter().any(has_pod_prefix)
+    !m.is_deleting() && pod.pvc_names().any(has_pod_prefix)
 }
 
 /// The claim of a volume of a pod, as upstream's controller creates it.

@@ -41,7 +41,7 @@ pub fn start_for_claims(context: &ControllerContext) {
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        for claim in &pod.pvc_names {
+        for claim in pod.pvc_names() {
             q.add((pod.metadata.namespace.clone(), claim.clone()));
         }
     });

@@ -5,18 +5,15 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::ObjectMeta;
-use kontiki_api::meta::null_is_default;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::Condition;
 
 /// A CertificateSigningRequest.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CertificateSigningRequest {
     pub metadata: ObjectMeta,
     pub spec: CertificateSigningRequestSpec,
@@ -24,26 +21,21 @@ pub struct CertificateSigningRequest {
 }
 
 /// The spec. The API server sets the fields about the requester.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct CertificateSigningRequestSpec {
     pub request: String,
     pub signer_name: String,
     pub expiration_seconds: Option<i64>,
-    #[serde(deserialize_with = "null_is_default")]
     pub usages: Vec<String>,
     pub username: String,
     pub uid: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub groups: Vec<String>,
     pub extra: Value,
 }
 
 /// The status.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CertificateSigningRequestStatus {
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
     pub certificate: String,
 }

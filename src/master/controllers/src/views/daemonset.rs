@@ -2,18 +2,16 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::meta::null_is_default;
-use serde::{Deserialize, Serialize};
+use kontiki_api::{ObjectMeta, view};
+use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::workload::{DeploymentStrategy, selector, template};
 
 /// A DaemonSet.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct DaemonSet {
     pub metadata: ObjectMeta,
     pub spec: DaemonSetSpec,
@@ -21,20 +19,17 @@ pub struct DaemonSet {
 }
 
 /// The spec of a DaemonSet. The template is only parsed when it is needed.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DaemonSetSpec {
     pub min_ready_seconds: i32,
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
-    #[serde(deserialize_with = "null_is_default")]
     pub update_strategy: DeploymentStrategy,
     pub template: Option<Box<RawValue>>,
 }
 
 /// The status of a DaemonSet, without its conditions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct DaemonSetStatus {
     pub observed_generation: i64,
     pub desired_number_scheduled: i32,

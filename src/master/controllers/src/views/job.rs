@@ -3,20 +3,22 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::meta::null_is_default;
-use serde::{Deserialize, Serialize, Serializer};
+use kontiki_api::{ObjectMeta, view};
+pub(crate) use kontiki_reconcile::pod::job::{
+    COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, TRACKING_FINALIZER,
+};
+pub use kontiki_reconcile::pod::job::{JobPodFields, PodConditionStatus};
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::workload::{selector, template};
 
 /// A Job.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct Job {
     pub metadata: ObjectMeta,
     pub spec: JobSpec,
@@ -24,8 +26,7 @@ pub struct Job {
 }
 
 /// The spec of a Job. The template is only parsed when it is needed.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct JobSpec {
     pub parallelism: Option<i32>,
     pub completions: Option<i32>,
@@ -46,58 +47,42 @@ pub struct JobSpec {
 }
 
 /// `spec.podFailurePolicy`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct PodFailurePolicy {
     pub rules: Vec<PodFailurePolicyRule>,
 }
 
 /// One of `spec.podFailurePolicy.rules`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct PodFailurePolicyRule {
     pub action: String,
     pub on_exit_codes: Option<OnExitCodes>,
-    #[serde(deserialize_with = "null_is_default")]
     pub on_pod_conditions: Vec<PodConditionStatus>,
 }
 
 /// The exit codes that a rule applies to.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct OnExitCodes {
     pub container_name: Option<String>,
     pub operator: String,
     pub values: Vec<i32>,
 }
 
-/// The type and the status of a condition.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct PodConditionStatus {
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub status: String,
-}
-
 /// `spec.successPolicy`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct SuccessPolicy {
     pub rules: Vec<SuccessPolicyRule>,
 }
 
 /// One of `spec.successPolicy.rules`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct SuccessPolicyRule {
     pub succeeded_indexes: Option<String>,
     pub succeeded_count: Option<i32>,
 }
 
 /// The status of a Job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct JobStatus {
     pub start_time: Option<String>,
     pub completion_time: Option<String>,
@@ -125,24 +110,16 @@ pub struct JobStatus {
     pub completed_indexes: String,
     pub failed_indexes: Option<String>,
     pub uncounted_terminated_pods: Option<UncountedTerminatedPods>,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
 }
 
 /// `status.uncountedTerminatedPods`: uids of pods that have terminated, and are not in the counters
 /// yet.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct UncountedTerminatedPods {
-    #[serde(
-        deserialize_with = "null_is_default",
-        serialize_with = "default_is_null"
-    )]
+    #[serde(serialize_with = "default_is_null")]
     pub succeeded: Vec<String>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        serialize_with = "default_is_null"
-    )]
+    #[serde(serialize_with = "default_is_null")]
     pub failed: Vec<String>,
 }
 
@@ -195,8 +172,7 @@ impl Job {
 }
 
 /// A CronJob. The template of its Jobs is only parsed when it is needed.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CronJob {
     pub metadata: ObjectMeta,
     pub spec: CronJobSpec,
@@ -204,8 +180,7 @@ pub struct CronJob {
 }
 
 /// The spec of a CronJob.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct CronJobSpec {
     pub schedule: String,
     pub time_zone: Option<String>,
@@ -219,21 +194,16 @@ pub struct CronJobSpec {
 }
 
 /// The status of a CronJob.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct CronJobStatus {
-    #[serde(
-        deserialize_with = "null_is_default",
-        serialize_with = "default_is_null"
-    )]
+    #[serde(serialize_with = "default_is_null")]
     pub active: Vec<ActiveJob>,
     pub last_schedule_time: Option<String>,
     pub last_successful_time: Option<String>,
 }
 
 /// A reference to a running Job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct ActiveJob {
     pub api_version: String,
     pub kind: String,
@@ -248,33 +218,4 @@ impl CronJob {
     pub fn job_template(&self) -> Value {
         template(self.spec.job_template.as_deref())
     }
-}
-
-/// The finalizer of pods that their Job has not counted yet.
-pub(crate) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// The annotation and label with the completion index of a pod.
-pub(crate) const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// The annotation with the number of failures of earlier pods with the same index.
-pub(crate) const INDEX_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
-/// The annotation with the number of failures that the failure policy ignored.
-pub(crate) const INDEX_IGNORED_FAILURE_COUNT: &str =
-    "batch.kubernetes.io/job-index-ignored-failure-count";
-
-/// The fields of a pod that the Job controller reads. Only the pods of Jobs have them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobPodFields {
-    /// The completion index.
-    pub index: Option<i32>,
-    /// The number of counted failures of earlier pods with this index.
-    pub index_failures: i32,
-    /// The number of failures of earlier pods with this index that the failure policy ignored.
-    pub index_ignored_failures: i32,
-    /// Exit codes by container: containers first, then init containers.
-    pub exit_codes: Vec<(String, i32)>,
-    /// The restarts of all containers, if the pod's restart policy is `OnFailure`.
-    pub restarts_on_failure: i32,
-    /// The pod's conditions.
-    pub conditions: Vec<PodConditionStatus>,
-    /// The time at which the pod finished, or an estimate (upstream's `getFinishedTime`).
-    pub finished_at: Option<Timestamp>,
 }

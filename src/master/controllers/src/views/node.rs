@@ -2,20 +2,17 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::ObjectMeta;
-use serde::Deserialize;
+use kontiki_api::{ObjectMeta, view};
 
 /// A Lease, which kubelets renew as a heartbeat.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct Lease {
     pub metadata: ObjectMeta,
     pub spec: LeaseSpec,
 }
 
 /// The spec of a Lease.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct LeaseSpec {
     pub renew_time: Option<String>,
 }

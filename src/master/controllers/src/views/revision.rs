@@ -1,12 +1,10 @@
 //! Typed views of [`ControllerRevision`] objects: the fields that the controllers read. No I/O.
 
-use kontiki_api::ObjectMeta;
-use serde::Deserialize;
+use kontiki_api::{ObjectMeta, view};
 use serde_json::Value;
 
 /// A ControllerRevision.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ControllerRevision {
     pub metadata: ObjectMeta,

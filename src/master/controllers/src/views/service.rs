@@ -3,27 +3,22 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::ObjectMeta;
-use kontiki_api::meta::null_is_default;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_reconcile::views::{EndpointConditions, EndpointHints};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
 /// An EndpointSlice.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct EndpointSlice {
     pub metadata: ObjectMeta,
     pub address_type: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub endpoints: Vec<Endpoint>,
-    #[serde(deserialize_with = "null_is_default")]
     pub ports: Vec<EndpointPort>,
 }
 
 /// An endpoint of a slice.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Endpoint {
     pub addresses: Vec<String>,
     pub conditions: EndpointConditions,
@@ -40,8 +35,7 @@ pub struct Endpoint {
 }
 
 /// The pod that an endpoint refers to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct TargetRef {
     pub kind: String,
     pub namespace: String,
@@ -50,8 +44,7 @@ pub struct TargetRef {
 }
 
 /// A port of a slice.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EndpointPort {
     pub name: Option<String>,
     pub protocol: Option<String>,
@@ -61,10 +54,8 @@ pub struct EndpointPort {
 }
 
 /// An Endpoints object, with its subsets as JSON.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct Endpoints {
     pub metadata: ObjectMeta,
-    #[serde(deserialize_with = "null_is_default")]
     pub subsets: Vec<Value>,
 }

@@ -2,18 +2,16 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::meta::null_is_default;
-use serde::{Deserialize, Serialize};
+use kontiki_api::{ObjectMeta, view};
+use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::workload::{selector, template};
 
 /// A StatefulSet.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct StatefulSet {
     pub metadata: ObjectMeta,
     pub spec: StatefulSetSpec,
@@ -21,8 +19,7 @@ pub struct StatefulSet {
 }
 
 /// The spec of a StatefulSet. The template is only parsed when it is needed.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct StatefulSetSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -30,27 +27,21 @@ pub struct StatefulSetSpec {
     pub pod_management_policy: String,
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
-    #[serde(deserialize_with = "null_is_default")]
     pub ordinals: StatefulSetOrdinals,
-    #[serde(deserialize_with = "null_is_default")]
     pub update_strategy: StatefulSetUpdateStrategy,
-    #[serde(deserialize_with = "null_is_default")]
     pub persistent_volume_claim_retention_policy: ClaimRetentionPolicy,
-    #[serde(deserialize_with = "null_is_default")]
     pub volume_claim_templates: Vec<Value>,
     pub template: Option<Box<RawValue>>,
 }
 
 /// `spec.ordinals`.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view(Copy)]
 pub struct StatefulSetOrdinals {
     pub start: i32,
 }
 
 /// `spec.updateStrategy`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct StatefulSetUpdateStrategy {
     #[serde(rename = "type")]
     pub kind: String,
@@ -58,24 +49,21 @@ pub struct StatefulSetUpdateStrategy {
 }
 
 /// `spec.updateStrategy.rollingUpdate`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct StatefulSetRollingUpdate {
     pub partition: i32,
     pub max_unavailable: Option<Value>,
 }
 
 /// `spec.persistentVolumeClaimRetentionPolicy`: `Retain` or `Delete`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ClaimRetentionPolicy {
     pub when_deleted: String,
     pub when_scaled: String,
 }
 
 /// The status of a StatefulSet, without its conditions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct StatefulSetStatus {
     pub observed_generation: i64,
     pub replicas: i32,

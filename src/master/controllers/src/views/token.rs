@@ -6,21 +6,18 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kontiki_reconcile::Selection;
-use serde::Deserialize;
 
 /// The Secret of a bootstrap token.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct BootstrapTokenSecret {
     /// The object's metadata.
     pub metadata: ObjectMeta,
     /// The type of the Secret.
     pub r#type: String,
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     data: BTreeMap<String, String>,
 }
 

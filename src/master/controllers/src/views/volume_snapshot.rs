@@ -4,10 +4,8 @@
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
 use kontiki_api::local_volumes::{PROVISIONER, SNAPSHOT_GROUP, is_volume_or_snapshot_name};
-use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Resource, interned};
+use kontiki_api::{ObjectMeta, Resource, interned, view};
 use kontiki_reconcile::volumes::ClaimReference;
-use serde::Deserialize;
 
 /// Whether the objects of a snapshot resource are in namespaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,34 +28,29 @@ fn resource(plural: &'static str, kind: &'static str, scope: SnapshotScope) -> &
 }
 
 /// A VolumeSnapshot.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct VolumeSnapshot {
     pub metadata: ObjectMeta,
     pub spec: VolumeSnapshotSpec,
-    #[serde(deserialize_with = "null_is_default")]
     pub status: VolumeSnapshotStatus,
 }
 
 /// The spec of a VolumeSnapshot.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeSnapshotSpec {
     pub source: VolumeSnapshotSource,
     pub volume_snapshot_class_name: Option<String>,
 }
 
 /// `spec.source` of a VolumeSnapshot.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeSnapshotSource {
     pub persistent_volume_claim_name: Option<String>,
     pub volume_snapshot_content_name: Option<String>,
 }
 
 /// The status of a VolumeSnapshot.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeSnapshotStatus {
     pub bound_volume_snapshot_content_name: Option<String>,
     pub ready_to_use: Option<bool>,
@@ -65,8 +58,7 @@ pub struct VolumeSnapshotStatus {
 }
 
 /// `status.error` of a VolumeSnapshot or its content.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq, Eq)]
 pub struct SnapshotError {
     pub message: String,
 }
@@ -90,18 +82,15 @@ impl VolumeSnapshot {
 }
 
 /// A VolumeSnapshotContent.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct VolumeSnapshotContent {
     pub metadata: ObjectMeta,
     pub spec: SnapshotContentSpec,
-    #[serde(deserialize_with = "null_is_default")]
     pub status: SnapshotContentStatus,
 }
 
 /// The spec of a VolumeSnapshotContent.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct SnapshotContentSpec {
     pub driver: String,
     pub deletion_policy: String,
@@ -113,16 +102,14 @@ pub struct SnapshotContentSpec {
 
 /// `spec.source` of a VolumeSnapshotContent. Handles of local volumes and snapshots are
 /// `NODE/DIRECTORY`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct SnapshotContentSource {
     pub volume_handle: Option<String>,
     pub snapshot_handle: Option<String>,
 }
 
 /// The status of a VolumeSnapshotContent.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct SnapshotContentStatus {
     pub snapshot_handle: Option<String>,
     pub ready_to_use: Option<bool>,
@@ -169,8 +156,7 @@ impl VolumeSnapshotContent {
 }
 
 /// A VolumeSnapshotClass.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeSnapshotClass {
     pub metadata: ObjectMeta,
     pub driver: String,

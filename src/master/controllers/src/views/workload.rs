@@ -5,17 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::meta::null_is_default;
+use kontiki_api::{ObjectMeta, view};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// A ReplicaSet or ReplicationController.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ReplicaSet {
     pub metadata: ObjectMeta,
     pub spec: ReplicaSetSpec,
@@ -23,8 +21,7 @@ pub struct ReplicaSet {
 }
 
 /// The spec of a ReplicaSet. The template is only parsed when it is needed.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ReplicaSetSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -53,8 +50,7 @@ fn deserialize_selector_or_labels<'de, D: Deserializer<'de>>(
 }
 
 /// The status of a ReplicaSet.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct ReplicaSetStatus {
     pub replicas: i32,
     pub fully_labeled_replicas: i32,
@@ -62,7 +58,6 @@ pub struct ReplicaSetStatus {
     pub available_replicas: i32,
     pub terminating_replicas: Option<i32>,
     pub observed_generation: i64,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
 }
 
@@ -94,8 +89,7 @@ pub(super) fn template(t: Option<&RawValue>) -> Value {
 }
 
 /// A Deployment.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct Deployment {
     pub metadata: ObjectMeta,
     pub spec: DeploymentSpec,
@@ -103,8 +97,7 @@ pub struct Deployment {
 }
 
 /// The spec of a Deployment. The template is only parsed when it is needed.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DeploymentSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -112,14 +105,12 @@ pub struct DeploymentSpec {
     pub progress_deadline_seconds: Option<i32>,
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
-    #[serde(deserialize_with = "null_is_default")]
     pub strategy: DeploymentStrategy,
     pub template: Option<Box<RawValue>>,
 }
 
 /// `spec.strategy`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DeploymentStrategy {
     #[serde(rename = "type")]
     pub kind: String,
@@ -127,16 +118,14 @@ pub struct DeploymentStrategy {
 }
 
 /// `spec.strategy.rollingUpdate`: integers or percentages.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct RollingUpdate {
     pub max_surge: Option<Value>,
     pub max_unavailable: Option<Value>,
 }
 
 /// The status of a Deployment.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub struct DeploymentStatus {
     pub observed_generation: i64,
     pub replicas: i32,
@@ -146,7 +135,6 @@ pub struct DeploymentStatus {
     pub unavailable_replicas: i32,
     pub terminating_replicas: Option<i32>,
     pub collision_count: Option<i32>,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
 }
 

@@ -29,7 +29,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
             return 0;
         };
         let sum = images.iter().map(|(hash, nodes_with_image)| {
-            let bytes = node.image_bytes(*hash).unwrap_or(0);
+            let bytes = node.images.bytes(*hash).unwrap_or(0);
             weighted_bytes(bytes, *nodes_with_image, all_nodes)
         });
         score_from_bytes(sum.sum(), pod.container_count)
@@ -63,18 +63,16 @@ mod tests {
 
     use super::super::testing::{cache_with, node, pod};
     use super::*;
-    use crate::node::{NodeImage, SchedulerNode};
-    use crate::volumes::image_hash;
+    use crate::node::SchedulerNode;
 
     #[test]
     fn images_on_many_nodes_score_more() {
         let with = |name: &str, images: &[(&str, i64)]| {
-            let images = images.iter().map(|(image, mebibytes)| NodeImage {
-                name_hash: image_hash(image),
-                bytes: mebibytes * MEBIBYTE,
-            });
+            let images = images.iter().map(
+                |(image, mebibytes)| json!({"names": [image], "sizeBytes": mebibytes * MEBIBYTE}),
+            );
             SchedulerNode {
-                images: images.collect(),
+                images: serde_json::from_value(images.collect()).expect("images"),
                 ..node(name, &json!({}), &json!({}))
             }
         };

@@ -132,7 +132,7 @@ impl SchedulingLoop {
     }
 
     fn current_claims(&self, pod: &Pod) -> Result<Vec<Arc<ResourceClaim>>, BindDevicesError> {
-        let s = self.state.lock();
+        let s = self.lock_state();
         if s.cache.node_of(&pod.metadata.uid).is_none() {
             return Err(BindDevicesError::Unusable("the pod was deleted".into()));
         }
@@ -152,7 +152,7 @@ impl SchedulingLoop {
                 "claim {namespace}/{name} got {change} in the meantime"
             ))
         };
-        let state = self.state.lock();
+        let state = self.lock_state();
         let claim = state.cache.devices.claim(&pod.metadata.namespace, name);
         let claim = claim.filter(|c| !c.metadata.is_deleting());
         let claim = claim.ok_or_else(|| changed("deleted"))?;
@@ -241,7 +241,7 @@ impl SchedulingLoop {
     /// change of the claim, or never.
     fn keep_assumed_after_lost_response(&self, written: &ResourceClaim) {
         let metadata = &written.metadata;
-        let devices = &mut self.state.lock().cache.devices;
+        let devices = &mut self.lock_state().cache.devices;
         let current = devices.claim(&metadata.namespace, &metadata.name);
         let has_changed =
             |c: &Arc<ResourceClaim>| c.metadata.resource_version != metadata.resource_version;
@@ -391,8 +391,7 @@ impl SchedulingLoop {
         }
         let has_extended = || {
             !self
-                .state
-                .lock()
+                .lock_state()
                 .cache
                 .devices
                 .extended_resources_with_device_class(pod)
@@ -408,7 +407,7 @@ impl SchedulingLoop {
     /// its next attempt.
     pub(super) fn release_devices(&self, pod: &Pod) {
         if pod.may_have_devices() {
-            let mut s = self.state.lock();
+            let mut s = self.lock_state();
             s.cache.devices.release_assumed_for_pod(&pod.metadata.uid);
             s.queue
                 .retry_on_event(ClusterEvent::DevicesChanged, Instant::now());

@@ -109,7 +109,7 @@ impl SchedulingLoop {
         &self,
         claim: &PersistentVolumeClaim,
     ) -> (Option<Arc<PersistentVolume>>, Option<Arc<PersistentVolume>>) {
-        let s = self.state.lock();
+        let s = self.lock_state();
         let volumes = s.cache.storage.candidate_volumes(claim);
         let reserved = volumes.into_iter().find(|v| v.is_reserved_for(claim));
         (
@@ -126,7 +126,7 @@ impl SchedulingLoop {
         claim: &Arc<PersistentVolumeClaim>,
         node: &str,
     ) -> Result<(), BindVolumesError> {
-        let state = self.state.lock();
+        let state = self.lock_state();
         let node = state.cache.node(node).and_then(|i| i.node.as_ref());
         if node.is_some_and(|n| can_provision(claim, n, &state.cache.storage)) {
             Ok(())
@@ -143,7 +143,7 @@ impl SchedulingLoop {
     }
 
     fn is_reserved(&self, volume: &str, claim: &PersistentVolumeClaim) -> bool {
-        let s = self.state.lock();
+        let s = self.lock_state();
         let volume = s.cache.storage.volume(volume);
         volume.is_some_and(|v| v.is_reserved_for(claim))
     }
@@ -171,7 +171,7 @@ impl SchedulingLoop {
         let (r, at) = (known::persistentvolumes(), ("", &*volume_meta.name));
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
         if let Ok(written) = serde_json::from_value::<PersistentVolume>(written.await?) {
-            let mut s = self.state.lock();
+            let mut s = self.lock_state();
             let storage = &mut s.cache.storage;
             // The informer may have shown the volume already.
             if storage.unwritten_reservation(claim).is_some() {
@@ -198,7 +198,7 @@ impl SchedulingLoop {
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
         if let Ok(claim) = serde_json::from_value::<PersistentVolumeClaim>(written.await?) {
             // The informer may show the claim without the annotation for a moment.
-            let mut s = self.state.lock();
+            let mut s = self.lock_state();
             let storage = &mut s.cache.storage;
             let current = storage.claim(&metadata.namespace, &metadata.name);
             if current.is_some_and(|c| c.metadata.resource_version == metadata.resource_version) {
@@ -215,7 +215,7 @@ impl SchedulingLoop {
         &self,
         pod: &Pod,
     ) -> Result<Vec<Arc<PersistentVolumeClaim>>, BindVolumesError> {
-        let state = self.state.lock();
+        let state = self.lock_state();
         let info = state.cache.node_of(&pod.metadata.uid);
         let node = info
             .ok_or(BindVolumesError::PodOrClaimDeleted)?

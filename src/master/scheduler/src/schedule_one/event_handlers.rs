@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{Informer, InformerEvent, View};
 use tokio::time::Instant;
 
-use super::{Namespace, SchedulingLoop};
+use super::{SchedulerState, SchedulingLoop};
 use crate::cache::SchedulerCache;
 use crate::cache_update::CacheUpdate;
 use crate::cluster_event::ClusterEvent;
@@ -16,22 +17,20 @@ use crate::{SchedulerInformers, StorageInformers};
 impl SchedulingLoop {
     /// Registers handlers for the objects that determine where pods can run.
     pub(crate) fn add_event_handlers(self: &Arc<Self>, informers: &SchedulerInformers) {
-        let this = self.clone();
-        informers
-            .pods
-            .add_event_handler(move |e| this.on_pod_event(e));
-        let this = self.clone();
-        informers
-            .nodes
-            .add_event_handler(move |e| this.on_node_event(e));
-        let this = self.clone();
-        informers
-            .namespaces
-            .add_event_handler(move |e| this.on_namespace_event(e));
-        let this = self.clone();
-        informers.services.add_event_handler(move |e| {
-            let update = cache_update(e);
-            this.state.lock().cache.services.set(e.object(), update);
+        self.add_handler(&informers.pods, SchedulingLoop::on_pod_event);
+        self.add_handler(&informers.nodes, |_, state, event| {
+            on_node_event(state, event)
+        });
+        self.add_handler(&informers.namespaces, |_, state, event| {
+            let m = &event.object().metadata;
+            let labels = (cache_update(event) == CacheUpdate::Store).then(|| m.labels.clone());
+            state.cache.set_namespace(&m.name, labels);
+        });
+        self.add_handler(&informers.services, |_, state, event| {
+            state
+                .cache
+                .services
+                .set(event.object(), cache_update(event))
         });
         self.add_storage_event_handlers(&informers.storage);
         self.add_device_event_handlers(informers);
@@ -89,40 +88,45 @@ impl SchedulingLoop {
 
     /// Applies an informer's events to the cache with `set`, and retries the pods that the change
     /// may help.
-    fn add_cache_handler<V: View>(
+    fn add_cache_handler<V: View + Clone>(
         self: &Arc<Self>,
         informer: &Informer<V>,
         set: fn(&mut SchedulerCache, &Arc<V>, CacheUpdate) -> Option<ClusterEvent>,
     ) {
-        let this = self.clone();
-        informer.add_event_handler(move |e| {
-            let mut s = this.state.lock();
-            let change = set(&mut s.cache, e.object(), cache_update(e));
-            if let Some(change) = change {
-                s.queue.retry_on_event(change, Instant::now());
+        self.add_handler(informer, move |this, state, event| {
+            if let Some(change) = set(&mut state.cache, event.object(), cache_update(event)) {
+                state.queue.retry_on_event(change, Instant::now());
             }
-            drop(s);
             this.volumes_or_devices_changed.send_replace(());
+        });
+    }
+
+    /// Queues the events of an informer, and wakes the loop, which applies them. A scheduling cycle
+    /// holds the state for long, and must not delay the controllers that share the informer.
+    fn add_handler<V: View + Clone>(
+        self: &Arc<Self>,
+        informer: &Informer<V>,
+        apply: impl Fn(&Self, &mut SchedulerState, &InformerEvent<V>) + Copy + Send + Sync + 'static,
+    ) {
+        let this = self.clone();
+        informer.add_event_handler(move |event| {
+            let event = event.clone();
+            this.pending_events
+                .lock()
+                .push(Box::new(move |this, state| apply(this, state, &event)));
             this.queue_changed.notify_one();
         });
     }
 
-    fn on_namespace_event(&self, event: &InformerEvent<Namespace>) {
-        let m = &event.object().metadata;
-        let labels = (!matches!(event, InformerEvent::Deleted(_))).then(|| m.labels.clone());
-        self.state.lock().cache.set_namespace(&m.name, labels);
-    }
-
-    fn on_pod_event(&self, event: &InformerEvent<Pod>) {
+    fn on_pod_event(&self, state: &mut SchedulerState, event: &InformerEvent<Pod>) {
         let (pod, now) = (event.object(), Instant::now());
         let uid = &pod.metadata.uid;
-        let mut guard = self.state.lock();
-        let state = &mut *guard;
+
         let old = match event {
             InformerEvent::Updated { old, .. } => Some(old),
             _ => None,
         };
-        if matches!(event, InformerEvent::Deleted(_)) || pod.is_terminated {
+        if matches!(event, InformerEvent::Deleted(_)) || pod.is_terminated() {
             self.volumes_or_devices_changed.send_replace(());
             state.queue.remove(uid);
             if state.cache.remove_pod(uid).is_some() {
@@ -173,37 +177,34 @@ impl SchedulingLoop {
                 .queue
                 .retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
         }
-        drop(guard);
-        self.queue_changed.notify_one();
     }
+}
 
-    fn on_node_event(&self, event: &InformerEvent<SchedulerNode>) {
-        let (node, now) = (event.object(), Instant::now());
-        let mut state = self.state.lock();
-        let old = match event {
-            InformerEvent::Added(_) => None,
-            InformerEvent::Updated { old, .. } => Some(old.clone()),
-            InformerEvent::Deleted(_) => {
-                state.cache.remove_node(&node.metadata.name);
-                state
-                    .queue
-                    .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
-                drop(state);
-                return self.queue_changed.notify_one();
-            }
-        };
-        state.cache.update_node(node.clone());
-        if old
-            .as_ref()
-            .is_none_or(|old| node.differs_for_scheduling(old))
-        {
-            let new = node.clone();
+fn on_node_event(state: &mut SchedulerState, event: &InformerEvent<NodeView>) {
+    let parse = |node: &NodeView| Arc::new(SchedulerNode::from(node.clone()));
+    let (node, now) = (parse(event.object()), Instant::now());
+
+    let old = match event {
+        InformerEvent::Added(_) => None,
+        InformerEvent::Updated { old, .. } => Some(parse(old)),
+        InformerEvent::Deleted(_) => {
+            state.cache.remove_node(&node.metadata.name);
             state
                 .queue
-                .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
-            drop(state);
-            self.queue_changed.notify_one();
+                .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
+
+            return;
         }
+    };
+    state.cache.update_node(node.clone());
+    if old
+        .as_ref()
+        .is_none_or(|old| node.differs_for_scheduling(old))
+    {
+        let new = node.clone();
+        state
+            .queue
+            .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
     }
 }
 

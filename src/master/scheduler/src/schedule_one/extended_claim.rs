@@ -22,8 +22,7 @@ impl SchedulingLoop {
     ) -> Result<Option<PodResourceClaim>, BindDevicesError> {
         let metadata = &pod.metadata;
         let Some(planned) = self
-            .state
-            .lock()
+            .lock_state()
             .cache
             .devices
             .planned_extended_claims
@@ -39,7 +38,7 @@ impl SchedulingLoop {
         self.resource_claims.cache_write_response(&created);
         let (name, uid) = (object::name(&created), object::uid(&created));
         {
-            let devices = &mut self.state.lock().cache.devices;
+            let devices = &mut self.lock_state().cache.devices;
             let exists = devices
                 .claim(&metadata.namespace, name)
                 .is_some_and(|c| c.metadata.uid == uid);

@@ -1,10 +1,9 @@
 //! Writes the condition `PodScheduled` and the nominated node into the status of unschedulable
 //! pods.
 
+use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions;
-use kontiki_api::object;
-use kontiki_model::core_v1::PodCondition;
+use kontiki_api::conditions::{self, Condition};
 use kontiki_reconcile::{CallError, PatchKind};
 use serde_json::{Value, json};
 
@@ -50,15 +49,14 @@ impl SchedulingLoop {
         message: &str,
         nominated: &str,
     ) -> Result<(), CallError> {
-        let now = object::time_text(self.clock.now());
-        let conditions = with_pod_scheduled(pod, message, &now);
+        let conditions = with_pod_scheduled(pod, message, self.clock.now());
         let same_node = nominated == pod.nominated_node_name;
         if conditions.is_none() && same_node {
             return Ok(());
         }
         let mut status = json!({});
         if let Some(conditions) = conditions {
-            status["conditions"] = conditions.into();
+            status["conditions"] = json!(conditions);
         }
         if !same_node {
             status["nominatedNodeName"] = json!(Some(nominated).filter(|n| !n.is_empty()));
@@ -92,22 +90,18 @@ impl SchedulingLoop {
 }
 
 /// The pod's conditions with `PodScheduled` set to false. `None` if they are unchanged.
-fn with_pod_scheduled(pod: &Pod, message: &str, now: &str) -> Option<Vec<Value>> {
+fn with_pod_scheduled(pod: &Pod, message: &str, now: Timestamp) -> Option<Vec<Condition>> {
     let old = conditions::find(&pod.conditions, "PodScheduled");
-    let is_up_to_date = |c: &Value| {
-        let c = PodCondition::of(c);
-        [c.status().get(), c.reason().get(), c.message().get()]
-            == ["False", "Unschedulable", message]
-    };
-    if old.is_some_and(is_up_to_date) {
+    if old
+        .is_some_and(|c| [&c.status, &c.reason, &c.message] == ["False", "Unschedulable", message])
+    {
         return None;
     }
-    let mut condition = json!({
-        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
-        "lastProbeTime": null, "lastTransitionTime": now,
-    });
+    let mut condition = Condition::new("PodScheduled", "False", "Unschedulable", message, now);
     if pod.metadata.generation > 0 {
-        condition["observedGeneration"] = pod.metadata.generation.into();
+        condition
+            .other
+            .insert("observedGeneration".into(), pod.metadata.generation.into());
     }
     let mut all = pod.conditions.clone();
     conditions::set(&mut all, condition).then_some(all)
@@ -119,17 +113,18 @@ mod tests {
 
     #[test]
     fn an_unchanged_condition_is_not_written_and_keeps_its_time() {
+        let (t1, t2) = (Timestamp::UNIX_EPOCH, Timestamp::MAX);
         let mut pod = Pod {
-            conditions: vec![json!({"type": "Ready", "status": "False"})],
+            conditions: vec![Condition::new("Ready", "False", "", "", t1)],
             ..Pod::default()
         };
-        pod.conditions = with_pod_scheduled(&pod, "no", "t1").expect("it is new");
+        pod.conditions = with_pod_scheduled(&pod, "no", t1).expect("it is new");
         assert_eq!(pod.conditions.len(), 2);
-        assert!(with_pod_scheduled(&pod, "no", "t2").is_none());
-        let two = with_pod_scheduled(&pod, "other", "t2").expect("another message");
+        assert!(with_pod_scheduled(&pod, "no", t2).is_none());
+        let two = with_pod_scheduled(&pod, "other", t2).expect("another message");
         assert_eq!(
-            (&two[1]["message"], &two[1]["lastTransitionTime"]),
-            (&json!("other"), &json!("t1"))
+            (&*two[1].message, two[1].last_transition_time.as_deref()),
+            ("other", Some("1970-01-01T00:00:00Z"))
         );
     }
 }

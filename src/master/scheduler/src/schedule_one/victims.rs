@@ -30,7 +30,7 @@ impl SchedulingLoop {
                 let (pod, error) = (pod.metadata.key(), error_chain(&e));
                 tracing::debug!(pod, error, "failed to clear the nominated node");
             }
-            let mut s = self.state.lock();
+            let mut s = self.lock_state();
             s.queue.retry_pod(&pod.metadata.uid, Instant::now());
         }
     }

@@ -7,40 +7,33 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Quantity};
-use serde::Deserialize;
+use kontiki_api::{ObjectMeta, Quantity, view};
+pub use kontiki_reconcile::views::{CsiDriver, VolumeAttachment};
 
 use crate::cache_update::CacheUpdate;
 
 /// A CSINode: the drivers of a node.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CsiNode {
     pub metadata: ObjectMeta,
     pub spec: CsiNodeSpec,
 }
 
 /// The spec of a CSINode.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CsiNodeSpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub drivers: Vec<CsiNodeDriver>,
 }
 
 /// A driver on a node.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct CsiNodeDriver {
     pub name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub allocatable: VolumeLimits,
 }
 
 /// How many volumes of a driver can be attached to a node.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct VolumeLimits {
     pub count: Option<usize>,
 }
@@ -53,24 +46,8 @@ impl CsiNode {
     }
 }
 
-/// A CSIDriver.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct CsiDriver {
-    pub metadata: ObjectMeta,
-    pub spec: CsiDriverSpec,
-}
-
-/// The spec of a CSIDriver.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct CsiDriverSpec {
-    pub storage_capacity: Option<bool>,
-}
-
 /// A CSIStorageCapacity: the free storage of a class for some nodes.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct CsiStorageCapacity {
     pub metadata: ObjectMeta,
     pub storage_class_name: String,
@@ -89,32 +66,7 @@ impl CsiStorageCapacity {
     }
 }
 
-/// A VolumeAttachment.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct VolumeAttachment {
-    pub metadata: ObjectMeta,
-    pub spec: VolumeAttachmentSpec,
-}
-
-/// The spec of a VolumeAttachment.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct VolumeAttachmentSpec {
-    pub attacher: String,
-    pub node_name: String,
-    #[serde(deserialize_with = "null_is_default")]
-    pub source: AttachmentSource,
-}
-
-/// The volume that is attached.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct AttachmentSource {
-    pub persistent_volume_name: Option<String>,
-}
-
-kontiki_reconcile::impl_view!(CsiNode, CsiDriver, CsiStorageCapacity, VolumeAttachment);
+kontiki_reconcile::impl_view!(CsiNode, CsiStorageCapacity);
 
 /// The objects of CSI drivers.
 #[derive(Clone, Debug, Default)]

@@ -3,9 +3,8 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::meta::null_is_default;
+use kontiki_api::{ObjectMeta, view};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -43,8 +42,7 @@ impl RouteKind {
 }
 
 /// A GatewayClass.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct GatewayClassView {
     pub metadata: ObjectMeta,
     pub spec: GatewayClassSpec,
@@ -52,15 +50,13 @@ pub struct GatewayClassView {
 }
 
 /// `GatewayClassSpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct GatewayClassSpec {
     pub controller_name: String,
 }
 
 /// A Gateway.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct GatewayView {
     pub metadata: ObjectMeta,
     pub spec: GatewaySpec,
@@ -68,59 +64,48 @@ pub struct GatewayView {
 }
 
 /// `GatewaySpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct GatewaySpec {
     pub gateway_class_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub listeners: Vec<ListenerView>,
     /// `GatewayTLSConfig`.
     pub tls: Value,
 }
 
 /// `Listener`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct ListenerView {
     pub name: String,
     pub hostname: Option<String>,
     pub port: u16,
     pub protocol: String,
     pub tls: Option<ListenerTls>,
-    #[serde(deserialize_with = "null_is_default")]
     pub allowed_routes: AllowedRoutes,
 }
 
 /// `ListenerTLSConfig`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct ListenerTls {
     pub mode: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub certificate_refs: Vec<Reference>,
 }
 
 /// `AllowedRoutes`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct AllowedRoutes {
-    #[serde(deserialize_with = "null_is_default")]
     pub namespaces: RouteNamespaces,
-    #[serde(deserialize_with = "null_is_default")]
     pub kinds: Vec<RouteGroupKind>,
 }
 
 /// `RouteNamespaces`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RouteNamespaces {
     pub from: Option<String>,
     pub selector: Option<LabelSelector>,
 }
 
 /// `RouteGroupKind`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RouteGroupKind {
     pub group: Option<String>,
     pub kind: String,
@@ -128,8 +113,7 @@ pub struct RouteGroupKind {
 
 /// A reference to an object: `ParentReference`, `BackendObjectReference`, `SecretObjectReference`
 /// and others.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct Reference {
     pub group: Option<String>,
     pub kind: Option<String>,
@@ -140,45 +124,33 @@ pub struct Reference {
 }
 
 /// A route of any kind.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RouteView {
     pub metadata: ObjectMeta,
     pub spec: RouteSpec,
-    #[serde(deserialize_with = "null_is_default")]
     pub status: RouteStatus,
 }
 
 /// The spec of a route.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct RouteSpec {
     /// The parent references as raw JSON, because the status repeats them verbatim.
-    #[serde(deserialize_with = "null_is_default")]
     pub parent_refs: Vec<Value>,
-    #[serde(deserialize_with = "null_is_default")]
     pub hostnames: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub rules: Vec<RuleView>,
 }
 
 /// `RouteStatus`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RouteStatus {
-    #[serde(deserialize_with = "null_is_default")]
     pub parents: Vec<Value>,
 }
 
 /// A rule of a route.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct RuleView {
-    #[serde(deserialize_with = "null_is_default")]
     pub matches: Vec<MatchView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub filters: Vec<FilterView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub backend_refs: Vec<BackendRefView>,
     pub timeouts: Option<TimeoutsView>,
     pub retry: Option<RetryView>,
@@ -186,20 +158,16 @@ pub struct RuleView {
 }
 
 /// `HTTPRouteMatch` and `GRPCRouteMatch`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct MatchView {
     pub path: Option<ValueView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub headers: Vec<ValueView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub query_params: Vec<ValueView>,
     pub method: Option<MethodView>,
 }
 
 /// `HTTPPathMatch`, `HTTPHeaderMatch` and others.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct ValueView {
     #[serde(rename = "type")]
     pub type_: Option<String>,
@@ -221,8 +189,7 @@ pub enum MethodView {
 }
 
 /// `HTTPRouteFilter` and `GRPCRouteFilter`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct FilterView {
     #[serde(rename = "type")]
     pub type_: String,
@@ -234,20 +201,15 @@ pub struct FilterView {
 }
 
 /// `HTTPHeaderFilter`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct HeaderModifier {
-    #[serde(deserialize_with = "null_is_default")]
     pub set: Vec<ValueView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub add: Vec<ValueView>,
-    #[serde(deserialize_with = "null_is_default")]
     pub remove: Vec<String>,
 }
 
 /// `HTTPRequestMirrorFilter`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct MirrorView {
     pub backend_ref: Reference,
     pub percent: Option<u32>,
@@ -255,16 +217,14 @@ pub struct MirrorView {
 }
 
 /// `Fraction`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct Fraction {
     pub numerator: u32,
     pub denominator: Option<u32>,
 }
 
 /// `HTTPRequestRedirectFilter`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct RedirectView {
     pub scheme: Option<String>,
     pub hostname: Option<String>,
@@ -274,85 +234,71 @@ pub struct RedirectView {
 }
 
 /// `HTTPURLRewriteFilter`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RewriteView {
     pub hostname: Option<String>,
     pub path: Option<PathModifier>,
 }
 
 /// `HTTPPathModifier`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct PathModifier {
     pub replace_full_path: Option<String>,
     pub replace_prefix_match: Option<String>,
 }
 
 /// `HTTPBackendRef` and others.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct BackendRefView {
     #[serde(flatten)]
     pub reference: Reference,
     pub weight: Option<u32>,
-    #[serde(deserialize_with = "null_is_default")]
     pub filters: Vec<FilterView>,
 }
 
 /// `HTTPRouteTimeouts`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct TimeoutsView {
     pub request: Option<String>,
     pub backend_request: Option<String>,
 }
 
 /// `HTTPRouteRetry`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct RetryView {
-    #[serde(deserialize_with = "null_is_default")]
     pub codes: Vec<u16>,
     pub attempts: Option<u32>,
 }
 
 /// `SessionPersistence`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct SessionPersistence {
     pub session_name: Option<String>,
     pub cookie: Option<SessionCookie>,
 }
 
 /// `CookieConfig`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct SessionCookie {
     pub name: Option<String>,
 }
 
 /// A ReferenceGrant.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct ReferenceGrantView {
     pub metadata: ObjectMeta,
     pub spec: GrantSpec,
 }
 
 /// `ReferenceGrantSpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct GrantSpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub from: Vec<Reference>,
-    #[serde(deserialize_with = "null_is_default")]
     pub to: Vec<Reference>,
 }
 
 /// A BackendTLSPolicy.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct BackendTlsPolicyView {
     pub metadata: ObjectMeta,
     pub spec: TlsPolicySpec,
@@ -360,22 +306,19 @@ pub struct BackendTlsPolicyView {
 }
 
 /// `BackendTLSPolicySpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct TlsPolicySpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub target_refs: Vec<Reference>,
     pub validation: TlsValidation,
 }
 
 /// `BackendTLSPolicyValidation`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[view(PartialEq)]
 pub struct TlsValidation {
     pub hostname: String,
-    #[serde(rename = "caCertificateRefs", deserialize_with = "null_is_default")]
+    #[serde(rename = "caCertificateRefs")]
     pub ca_certificate_refs: Vec<Reference>,
-    #[serde(rename = "subjectAltNames", deserialize_with = "null_is_default")]
+    #[serde(rename = "subjectAltNames")]
     pub subject_alt_names: Vec<Value>,
 }
 

@@ -7,14 +7,14 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::object::{list, text};
+use kontiki_api::object::list;
 use kontiki_host::Nft;
 use kontiki_host::nft::{self, ChainState};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::cni::{NETWORK_NAME, attachments};
+use crate::cni::{Attachment, NETWORK_NAME, attachments};
 use crate::config::NetworkConfig;
 
 /// The chains of the table `nat` from which `portmap` jumps to its own. The jumps stay when the
@@ -55,11 +55,11 @@ async fn restore_all(config: &NetworkConfig) -> io::Result<()> {
     let dir = config.ipam_dir.clone();
     let mut result = Ok(());
     for attachment in tokio::task::spawn_blocking(move || attachments(&dir)).await? {
-        let mut interfaces = list(&attachment, &["result", "interfaces"]).iter();
-        let namespace = interfaces.find_map(|interface| interface["sandbox"].as_str());
+        let mut interfaces = attachment.result.interfaces.iter();
+        let namespace = interfaces.find_map(|interface| interface.sandbox.as_deref());
         // The cache outlasts a reboot, which the namespace does not.
         if let Some(namespace) = namespace.filter(|path| Path::new(path).exists())
-            && !list(&attachment, &["capabilityArgs", "portMappings"]).is_empty()
+            && !list(&attachment.capability_args, &["portMappings"]).is_empty()
         {
             let called = call_portmap(&config.cni_bin_dir, &attachment, namespace);
             let called = tokio::time::timeout(PORTMAP_TIMEOUT, called).await;
@@ -69,15 +69,15 @@ async fn restore_all(config: &NetworkConfig) -> io::Result<()> {
     result
 }
 
-async fn call_portmap(bin_dir: &Path, attachment: &Value, namespace: &str) -> io::Result<()> {
+async fn call_portmap(bin_dir: &Path, attachment: &Attachment, namespace: &str) -> io::Result<()> {
     let input = json!({
-        "cniVersion": attachment["result"]["cniVersion"], "name": NETWORK_NAME, "type": "portmap",
-        "runtimeConfig": attachment["capabilityArgs"], "prevResult": attachment["result"],
+        "cniVersion": attachment.result.cni_version, "name": NETWORK_NAME, "type": "portmap",
+        "runtimeConfig": attachment.capability_args, "prevResult": attachment.whole_result,
     });
     let mut plugin = Command::new(bin_dir.join("portmap"))
         .env("CNI_COMMAND", "ADD")
-        .env("CNI_CONTAINERID", text(attachment, &["containerId"]))
-        .env("CNI_IFNAME", text(attachment, &["ifName"]))
+        .env("CNI_CONTAINERID", &attachment.container_id)
+        .env("CNI_IFNAME", &attachment.if_name)
         .env("CNI_NETNS", namespace)
         .env("CNI_PATH", bin_dir)
         .env(

@@ -1,11 +1,10 @@
 //! Creates and renews the node's Lease, the kubelet's heartbeat for the node lifecycle controller.
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::micro_time_text;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{CallError, PatchKind};
-use serde::Deserialize;
 use serde_json::json;
 
 use crate::node::status::{NodeContext, RETRY_DELAY_INITIAL, RETRY_DELAY_MAX};
@@ -14,12 +13,6 @@ const LEASE_DURATION_SECONDS: u32 = 40;
 /// Fewer failures in a row pass with a change of leader or a restart of a master.
 const FAILURES_PER_WARNING: u32 = 8;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-
-/// The part of the Node object that the lease refers to.
-#[derive(Deserialize)]
-struct NodeView {
-    metadata: ObjectMeta,
-}
 
 /// Starts to renew the lease.
 pub(crate) fn start(node: NodeContext, tasks: &Tasks) {
@@ -79,7 +72,7 @@ async fn renew(node: &NodeContext) -> Result<(), CallError> {
     // The Node object owns the Lease, so that both are deleted together.
     let owner = node
         .client
-        .get::<NodeView>(known::nodes(), "", name)
+        .get::<OwnershipView>(known::nodes(), "", name)
         .await?;
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1",

@@ -9,12 +9,11 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
-use kontiki_api::{ObjectMeta, Quantity};
+use kontiki_api::{ObjectMeta, Quantity, view};
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_model::core_v1::{self, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::{EventRecorder, ObjectRef};
 use kontiki_reconcile::{CallError, Client, PatchKind};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -65,18 +64,15 @@ pub(crate) struct NodeContext {
 }
 
 /// The parts of the Node object that a new status is based on.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct NodeView {
     metadata: ObjectMeta,
     spec: Value,
     status: NodeStatusView,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct NodeStatusView {
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     conditions: Vec<Condition>,
     capacity: BTreeMap<String, Value>,
     allocatable: BTreeMap<String, Value>,

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::StatusCondition;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Toleration;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +38,7 @@ pub use security_context::{
 pub use volume::{FieldRef, ResourceFieldRef};
 
 /// A pod.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct Pod {
     pub metadata: ObjectMeta,
     pub spec: PodSpec,
@@ -52,21 +51,15 @@ pub struct Pod {
 kontiki_reconcile::impl_view!(Pod);
 
 /// `core/v1` PodSpec.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct PodSpec {
-    #[serde(deserialize_with = "null_is_default")]
     pub volumes: Vec<volume::Volume>,
-    #[serde(deserialize_with = "null_is_default")]
     pub init_containers: Vec<Container>,
-    #[serde(deserialize_with = "null_is_default")]
     pub containers: Vec<Container>,
     /// Debugging containers added to a running pod. They are started once and have neither
     /// resources nor probes.
-    #[serde(deserialize_with = "null_is_default")]
     pub ephemeral_containers: Vec<Container>,
     pub restart_policy: RestartPolicy,
-    #[serde(deserialize_with = "null_is_default")]
     pub os: PodOs,
     pub termination_grace_period_seconds: Option<i64>,
     pub active_deadline_seconds: Option<i64>,
@@ -74,9 +67,7 @@ pub struct PodSpec {
     pub dns_config: Option<DnsConfig>,
     pub service_account_name: Option<String>,
     pub node_name: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub node_selector: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub affinity: Affinity,
     #[serde(deserialize_with = "null_is_default", rename = "hostNetwork")]
     pub host_network: bool,
@@ -88,27 +79,21 @@ pub struct PodSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub share_process_namespace: bool,
     pub security_context: Option<PodSecurityContext>,
-    #[serde(deserialize_with = "null_is_default")]
     pub image_pull_secrets: Vec<LocalReference>,
     pub hostname: Option<String>,
     pub hostname_override: Option<String>,
     pub subdomain: Option<String>,
     #[serde(rename = "setHostnameAsFQDN")]
     pub set_hostname_as_fqdn: Option<bool>,
-    #[serde(deserialize_with = "null_is_default")]
     pub host_aliases: Vec<HostAlias>,
     pub enable_service_links: Option<bool>,
-    #[serde(deserialize_with = "null_is_default")]
     pub readiness_gates: Vec<ReadinessGate>,
     pub runtime_class_name: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub overhead: BTreeMap<String, JsonQuantity>,
     /// The pod-level resources, which take precedence over the resources of the containers.
     pub resources: Option<ResourceRequirements>,
     pub priority: Option<i64>,
-    #[serde(deserialize_with = "null_is_default")]
     pub tolerations: Vec<Toleration>,
-    #[serde(deserialize_with = "null_is_default")]
     pub resource_claims: Vec<PodResourceClaim>,
 }
 
@@ -123,47 +108,37 @@ pub enum RestartPolicy {
 }
 
 /// A reference by name to an object in the pod's namespace.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct LocalReference {
     pub name: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ReadinessGate {
     pub condition_type: String,
 }
 
 /// `core/v1` PodOS.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct PodOs {
     /// `linux`, `windows`, or empty.
     pub name: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct HostAlias {
     pub ip: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub hostnames: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DnsConfig {
-    #[serde(deserialize_with = "null_is_default")]
     pub nameservers: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub searches: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub options: Vec<DnsOption>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DnsOption {
     pub name: String,
     pub value: Option<String>,
@@ -203,8 +178,7 @@ fn decodable_items<'de, D: serde::Deserializer<'de>, T: serde::de::DeserializeOw
 }
 
 /// The parts of the last written status that the next status is based on.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct PodStatus {
     pub phase: Option<String>,
     pub qos_class: Option<String>,
@@ -214,7 +188,6 @@ pub struct PodStatus {
     #[serde(deserialize_with = "decodable_items")]
     pub resource_claim_statuses: Vec<PodResourceClaim>,
     pub extended_resource_claim_status: Option<ExtendedResourceClaimStatus>,
-    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
     #[serde(deserialize_with = "decodable_items")]
     pub container_statuses: Vec<ContainerStatusView>,
@@ -227,8 +200,7 @@ pub struct PodStatus {
 }
 
 /// The last written status of a container.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ContainerStatusView {
     pub name: String,
     pub restart_count: u32,
@@ -253,8 +225,7 @@ impl ContainerStatusView {
 }
 
 /// A condition of a pod or node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct Condition {
     #[serde(rename = "type")]
     pub kind: String,

@@ -1,14 +1,12 @@
 //! Looks up the runtime handler for a pod in the informer cache of RuntimeClasses.
 
-use kontiki_api::{ObjectMeta, Resource, catalogue};
+use kontiki_api::{ObjectMeta, Resource, catalogue, view};
 use kontiki_reconcile::Informer;
-use serde::Deserialize;
 
 use crate::pod::view::Pod;
 
 /// `node.k8s.io/v1` RuntimeClass.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 #[allow(missing_docs, reason = "the fields are node.k8s.io/v1's")]
 pub(crate) struct RuntimeClass {
     pub metadata: ObjectMeta,

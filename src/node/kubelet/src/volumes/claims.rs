@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Quantity, Resource};
+use kontiki_api::{ObjectMeta, Quantity, Resource, view};
 use kontiki_reconcile::Client;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -17,61 +16,45 @@ use crate::pod::view::volume::{CsiSource, HostPathSource, IscsiSource, NfsSource
 use crate::volumes::plugins::csi::CsiVolume;
 
 /// A PersistentVolumeClaim.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(super) struct Claim {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: ClaimSpec,
     pub(super) status: ClaimStatus,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(super) struct ClaimSpec {
     volume_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) access_modes: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) resources: ClaimResources,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(super) struct ClaimResources {
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) requests: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(super) struct ClaimStatus {
     phase: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) capacity: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) conditions: Vec<Value>,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) allocated_resource_statuses: BTreeMap<String, String>,
 }
 
 /// A PersistentVolume.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(super) struct PersistentVolume {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: PersistentVolumeSpec,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(super) struct PersistentVolumeSpec {
-    #[serde(deserialize_with = "null_is_default")]
     claim_ref: ClaimReference,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) capacity: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) access_modes: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub(super) mount_options: Vec<String>,
     volume_mode: Option<String>,
     pub(super) host_path: Option<HostPathSource>,
@@ -81,15 +64,13 @@ pub(super) struct PersistentVolumeSpec {
     pub(super) iscsi: Option<IscsiSource>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ClaimReference {
     uid: String,
 }
 
 /// `local` of a PersistentVolume.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(super) struct LocalSource {
     pub(super) path: PathBuf,
     #[serde(deserialize_with = "null_is_default")]

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kontiki_api::object::text;
+use kontiki_api::view;
 use kontiki_api::{ApiError, Status};
+use kontiki_model::meta_v1;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -29,23 +31,15 @@ pub(super) struct ReviewResponse {
     pub(super) audit_annotations: BTreeMap<String, String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[view]
 struct ResponseBody {
-    #[serde(default)]
     uid: Option<String>,
-    #[serde(default)]
     allowed: Option<bool>,
-    #[serde(default)]
     status: Option<Value>,
-    #[serde(default)]
     patch: Option<String>,
-    #[serde(default)]
     patch_type: Option<String>,
-    #[serde(default)]
-    warnings: Option<Vec<String>>,
-    #[serde(default)]
-    audit_annotations: Option<BTreeMap<String, String>>,
+    warnings: Vec<String>,
+    audit_annotations: BTreeMap<String, String>,
 }
 
 /// Parses the response to the request with this UID.
@@ -114,8 +108,8 @@ pub(super) fn parse_response(
             AdmissionPhase::Mutating => patch,
             AdmissionPhase::Validating => Vec::new(),
         },
-        warnings: response.warnings.unwrap_or_default(),
-        audit_annotations: response.audit_annotations.unwrap_or_default(),
+        warnings: response.warnings,
+        audit_annotations: response.audit_annotations,
     })
 }
 
@@ -153,19 +147,16 @@ fn check_patch_type(
 pub(super) fn denial_error(webhook: &str, status: Option<Value>) -> ApiError {
     let denied = format!("admission webhook {webhook:?} denied the request");
     let mut status = status.filter(Value::is_object).unwrap_or_else(|| json!({}));
-    let (message, reason) = (text(&status, &["message"]), text(&status, &["reason"]));
-    let message = match (message, reason) {
+    let sent = meta_v1::Status::of(&status);
+    let message = match (sent.message().get(), sent.reason().get()) {
         ("", "") => format!("{denied} without explanation"),
         ("", reason) => format!("{denied}: {reason}"),
         (message, _) => format!("{denied}: {message}"),
     };
     // A denial must have a valid HTTP error code.
-    let code = status.get("code").and_then(Value::as_i64).unwrap_or(0);
-    let code = code.clamp(400, 599);
-    status["code"] = code.into();
-    status["message"] = message.into();
-    status["kind"] = "Status".into();
-    status["status"] = "Failure".into();
+    let code = sent.code().get().clamp(400, 599);
+    let failure = json!({"kind": "Status", "status": "Failure", "code": code, "message": message});
+    kontiki_schema::patch::merge::apply(&mut status, failure);
     ApiError(Box::new(
         Status::from_value(&status).expect("it is a failure"),
     ))

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::Method;
-use kontiki_api::object::get;
 use kontiki_api::{ApiError, UserInfo};
+use kontiki_model::metadata;
 use serde_json::Value;
 
 use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest};
@@ -40,7 +40,7 @@ pub(super) struct DispatcherDeleter {
 impl CustomObjectDeleter for DispatcherDeleter {
     async fn delete_all(&self, resource: &CustomResource) -> Result<usize, ApiError> {
         let all = self.list(resource).await?;
-        let is_deleted = |object: &Value| get(object, &["metadata", "deletionTimestamp"]).is_some();
+        let is_deleted = |object: &Value| metadata(object).deletion_timestamp().is_set();
         let to_delete = all.iter().filter(|entry| !is_deleted(&entry.decode()));
         // Cluster-scoped objects have an empty namespace.
         let namespaces: BTreeSet<&str> = to_delete.map(|entry| &*entry.namespace).collect();

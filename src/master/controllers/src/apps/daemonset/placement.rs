@@ -3,15 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::labels::Selector;
-use kontiki_api::meta::null_is_default;
-use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::{
     NO_EXECUTE, NO_SCHEDULE, NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated,
 };
+use kontiki_api::{ObjectMeta, view};
 use kontiki_model::core_v1::PodTemplateSpec;
-use serde::Deserialize;
+use kontiki_reconcile::pod::constraints::Affinity;
 use serde_json::{Value, json};
 
 use crate::views::NodeView;
@@ -28,30 +26,12 @@ const TOLERATIONS: [(&str, &str); 6] = [
 const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
 
 /// The part of a pod template that decides on which nodes its pods run.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(super) struct Placement {
     node_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     node_selector: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
-    affinity: RawAffinity,
-    #[serde(deserialize_with = "null_is_default")]
+    affinity: Affinity,
     tolerations: Vec<Toleration>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RawAffinity {
-    #[serde(deserialize_with = "null_is_default")]
-    node_affinity: RawNodeAffinity,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct RawNodeAffinity {
-    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
-    required: Option<NodeSelector>,
 }
 
 /// Whether daemon pods run on a node.

@@ -85,9 +85,9 @@ impl<'a> DaemonSetPlanner<'a> {
             // The kubelet or the pod garbage collector removes terminated pods that are being
             // deleted.
             let is_awaiting_removal = pod.is_terminated() && self.is_deleting(pod);
-            if !is_awaiting_removal && !pod.target_node.is_empty() {
+            if !is_awaiting_removal && !pod.target_node().is_empty() {
                 self.pods_by_node
-                    .entry(&pod.target_node)
+                    .entry(pod.target_node())
                     .or_default()
                     .push(pod);
             }

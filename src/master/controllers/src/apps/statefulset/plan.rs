@@ -19,7 +19,7 @@ use super::identity::{
 use super::retention::{self, ClaimOwnerChange, OrdinalPosition};
 use crate::controller_utils::{BURST_REPLICAS, Owner, Rounding, scaled_value};
 use crate::views::{
-    ClaimRetentionPolicy, ControllerRevision, PartialObjectMetadata, Pod, StatefulSet,
+    ClaimRetentionPolicy, ControllerRevision, PersistentVolumeClaim, Pod, StatefulSet,
     StatefulSetStatus,
 };
 
@@ -30,7 +30,7 @@ pub struct ObservedStatefulSet<'a> {
     /// Uids of deleted pods that the informer still shows as running.
     pub expected_deletions: &'a HashSet<String>,
     /// Returns the claim with a name.
-    pub get_claim: &'a dyn Fn(&str) -> Option<Arc<PartialObjectMetadata>>,
+    pub get_claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
     /// The revision that pods had before the update.
     pub current_revision: &'a ControllerRevision,
     /// The revision of the current template.
@@ -57,7 +57,7 @@ pub enum StatefulSetCommand {
         claims: Vec<Value>,
     },
     /// Change the owners of a claim.
-    SetClaimOwners(Arc<PartialObjectMetadata>, ClaimOwnerChange),
+    SetClaimOwners(Arc<PersistentVolumeClaim>, ClaimOwnerChange),
     /// Set the labels of a pod's identity.
     SetIdentityLabels(Arc<Pod>, BTreeMap<&'static str, String>),
     /// Delete a pod.
@@ -242,7 +242,7 @@ impl StatefulSetPlanner<'_> {
             ..ObjectMeta::default()
         };
         let pod = Owner::new(known::pods(), &pod_metadata);
-        let is_unusable = |c: &PartialObjectMetadata| {
+        let is_unusable = |c: &PersistentVolumeClaim| {
             c.metadata.is_deleting() || retention::is_owned_by_earlier_pod(&c.metadata, &pod)
         };
         let mut existing = claim_names

@@ -4,12 +4,13 @@
 //! The API server itself serves `metrics.k8s.io` unless an extension API server does. The other two
 //! groups need an extension API server.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::object::{get, int, list, name, text};
-use kontiki_api::{Resource, interned};
+
+use kontiki_api::{ObjectMeta, Resource, interned, view};
 use kontiki_model::Field;
 use kontiki_model::autoscaling_v2::{MetricSourceType, MetricSpec};
 use kontiki_reconcile::{Api, CallError, NO_SUBRESOURCE, Request, Verb};
@@ -46,6 +47,33 @@ static CUSTOM_METRICS: LazyLock<[&Resource; 2]> = LazyLock::new(|| {
 static EXTERNAL_METRICS: LazyLock<&Resource> =
     LazyLock::new(|| resource("external.metrics.k8s.io", "v1beta1", "namespaces"));
 
+/// A response of any of the three APIs.
+#[view]
+pub(super) struct MetricList {
+    items: Vec<Metric>,
+}
+
+#[view]
+struct Metric {
+    /// A metric without one counts as old.
+    timestamp: Timestamp,
+    // Of resource metrics.
+    metadata: ObjectMeta,
+    containers: Vec<ContainerUsage>,
+    /// A duration as text. The other two APIs have a number of seconds under this name.
+    window: Value,
+    // Of custom and external metrics.
+    described_object: ObjectMeta,
+    window_seconds: Option<i64>,
+    value: Value,
+}
+
+#[view]
+struct ContainerUsage {
+    name: String,
+    usage: BTreeMap<String, Value>,
+}
+
 /// Reads the metrics of one autoscaler.
 pub(super) struct MetricsReader<'a> {
     pub(super) api: &'a Arc<dyn Api>,
@@ -71,20 +99,13 @@ fn is_not_served(e: &CallError) -> bool {
     e.api_error().is_some_and(|e| e.to_string() == NOT_SERVED)
 }
 
-/// The timestamp of a metric. A metric without a timestamp counts as old.
-fn metric_timestamp(v: &Value) -> Timestamp {
-    text(v, &["timestamp"])
-        .parse()
-        .unwrap_or(Timestamp::UNIX_EPOCH)
-}
-
 impl MetricsReader<'_> {
     async fn get(
         &self,
         resource: &'static Resource,
         name: String,
         query: Vec<(&'static str, String)>,
-    ) -> Result<Value, CallError> {
+    ) -> Result<MetricList, CallError> {
         let namespace = if resource.namespaced {
             self.namespace
         } else {
@@ -104,7 +125,7 @@ impl MetricsReader<'_> {
     }
 
     /// The metrics of the target's pods for all resources.
-    pub(super) async fn fetch_resource_metrics(&self) -> Result<Value, String> {
+    pub(super) async fn fetch_resource_metrics(&self) -> Result<MetricList, String> {
         let query = vec![("labelSelector", self.selector.to_owned())];
         let response = self.get(*POD_METRICS, String::new(), query).await;
         response.map_err(|e| {
@@ -121,7 +142,7 @@ impl MetricsReader<'_> {
     pub(super) async fn measure(
         &self,
         metric: &Value,
-        pods: &Result<Value, String>,
+        pods: &Result<MetricList, String>,
         described_resource: Result<String, String>,
     ) -> Result<MetricMeasurement, String> {
         let spec = MetricSpec::of(metric);
@@ -164,7 +185,7 @@ impl MetricsReader<'_> {
                 let found = self
                     .fetch_custom_metrics(&path, vec![("metricLabelSelector", selector)])
                     .await?;
-                let items = list(&found, &["items"]);
+                let items = &found.items[..];
                 let [item] = items else {
                     let n = items.len();
                     return Err(format!(
@@ -172,7 +193,7 @@ impl MetricsReader<'_> {
                     ));
                 };
                 Ok(MetricMeasurement::Object(
-                    parse_milli_value(&item["value"]).unwrap_or(0),
+                    parse_milli_value(&item.value).unwrap_or(0),
                 ))
             }
             _ => self
@@ -199,7 +220,7 @@ impl MetricsReader<'_> {
         &self,
         path: &[&str],
         query: Vec<(&'static str, String)>,
-    ) -> Result<Value, String> {
+    ) -> Result<MetricList, String> {
         let [newest, older] = *CUSTOM_METRICS;
         let mut response = self.get(newest, self.path(path), query.clone()).await;
         if response.as_ref().is_err_and(is_not_served) {
@@ -228,9 +249,9 @@ impl MetricsReader<'_> {
             let why = format_call_error(&e, &format!("{metric}.external.metrics.k8s.io"));
             format!("unable to fetch metrics from external metrics API: {why}")
         })?;
-        let items = list(&response, &["items"]).iter();
+        let items = response.items.iter();
         let values: Vec<i64> = items
-            .map(|i| parse_milli_value(&i["value"]).unwrap_or(0))
+            .map(|i| parse_milli_value(&i.value).unwrap_or(0))
             .collect();
         if values.is_empty() {
             return Err("no metrics returned from external metrics API".into());
@@ -248,44 +269,52 @@ const ESCAPED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
 
 /// The usage of a resource by pod, for all containers or the named container. Omits pods with a
 /// container that lacks the metric.
-fn pod_metrics(response: &Value, resource: &str, container: &str) -> Result<PodMetrics, String> {
-    let items = list(response, &["items"]);
+fn pod_metrics(
+    response: &MetricList,
+    resource: &str,
+    container: &str,
+) -> Result<PodMetrics, String> {
+    let items = &response.items;
     if items.is_empty() {
         return Err("no metrics returned from resource metrics API".into());
     }
-    let metric = |pod: &Value| {
-        let containers = list(pod, &["containers"]).iter();
+    let metric = |pod: &Metric| {
+        let containers = pod.containers.iter();
         let mut containers = containers
-            .filter(|c| container.is_empty() || text(c, &["name"]) == container)
-            .map(|c| parse_milli_value(get(c, &["usage", resource])?))
+            .filter(|c| container.is_empty() || c.name == container)
+            .map(|c| parse_milli_value(c.usage.get(resource)?))
             .peekable();
         containers.peek()?;
         Some(PodMetric {
             milli_value: containers.sum::<Option<i64>>()?,
-            measured_at: metric_timestamp(pod),
-            window: text(pod, &["window"]).parse().unwrap_or_default(),
+            measured_at: pod.timestamp,
+            window: pod
+                .window
+                .as_str()
+                .and_then(|w| w.parse().ok())
+                .unwrap_or_default(),
         })
     };
     let metrics = items
         .iter()
-        .filter_map(|pod| Some((name(pod).to_owned(), metric(pod)?)));
+        .filter_map(|pod| Some((pod.metadata.name.clone(), metric(pod)?)));
     Ok(metrics.collect())
 }
 
 /// A custom metric by pod.
-fn custom_pod_metrics(response: &Value) -> Result<PodMetrics, String> {
-    let items = list(response, &["items"]);
+fn custom_pod_metrics(response: &MetricList) -> Result<PodMetrics, String> {
+    let items = &response.items;
     if items.is_empty() {
         return Err("no metrics returned from custom metrics API".into());
     }
     let metrics = items.iter().map(|item| {
-        let window = int(item, &["windowSeconds"]).map(SignedDuration::from_secs);
+        let window = item.window_seconds.map(SignedDuration::from_secs);
         let metric = PodMetric {
-            milli_value: parse_milli_value(&item["value"]).unwrap_or(0),
-            measured_at: metric_timestamp(item),
+            milli_value: parse_milli_value(&item.value).unwrap_or(0),
+            measured_at: item.timestamp,
             window: window.unwrap_or(CUSTOM_WINDOW),
         };
-        (text(item, &["describedObject", "name"]).to_owned(), metric)
+        (item.described_object.name.clone(), metric)
     });
     Ok(metrics.collect())
 }
@@ -304,6 +333,7 @@ mod tests {
              "containers": [container("x", json!({"cpu": "250m"})), container("y", json!({"cpu": "1500u"}))]},
             {"metadata": {"name": "b"}, "containers": [container("x", json!({"cpu": "1"})), container("y", json!({}))]},
         ]});
+        let answer: MetricList = serde_json::from_value(answer).expect("metrics");
         let all = pod_metrics(&answer, "cpu", "").expect("there are metrics");
         let a = PodMetric {
             milli_value: 252,
@@ -318,6 +348,14 @@ mod tests {
                 .expect("there are others")
                 .is_empty()
         );
-        assert!(pod_metrics(&json!({"items": []}), "cpu", "").is_err());
+        assert!(pod_metrics(&MetricList::default(), "cpu", "").is_err());
+    }
+
+    #[test]
+    fn the_window_of_an_external_metric_is_a_number() {
+        let answer =
+            json!({"items": [{"metricName": "q", "window": 60, "value": "5", "timestamp": null}]});
+        let answer: MetricList = serde_json::from_value(answer).expect("metrics");
+        assert_eq!(answer.items[0].value, "5");
     }
 }

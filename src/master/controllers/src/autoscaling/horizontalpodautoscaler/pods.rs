@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Quantity};
-use serde::Deserialize;
+use kontiki_api::conditions::Condition;
+use kontiki_api::{ObjectMeta, Quantity, view};
 use serde_json::Value;
 
 /// During this time after its start, the CPU usage of a pod only counts if the pod is ready
@@ -20,59 +19,38 @@ const FULL_UTILIZATION: i64 = 100;
 
 /// The fields of a pod that the autoscaler reads. Pods are listed on demand, because caching their
 /// resources would need much memory.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(super) struct MeasuredPod {
     pub(super) metadata: ObjectMeta,
     spec: PodSpec,
     status: PodStatus,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct PodSpec {
-    #[serde(deserialize_with = "null_is_default")]
     containers: Vec<Container>,
-    #[serde(deserialize_with = "null_is_default")]
     init_containers: Vec<Container>,
-    #[serde(deserialize_with = "null_is_default")]
     resources: ContainerRequests,
-    #[serde(deserialize_with = "null_is_default")]
     overhead: BTreeMap<String, Value>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct Container {
     name: String,
     restart_policy: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     resources: ContainerRequests,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ContainerRequests {
-    #[serde(deserialize_with = "null_is_default")]
     requests: BTreeMap<String, Value>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct PodStatus {
     phase: String,
     start_time: Option<Timestamp>,
-    #[serde(deserialize_with = "null_is_default")]
-    conditions: Vec<PodCondition>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct PodCondition {
-    #[serde(rename = "type")]
-    kind: String,
-    status: String,
-    last_transition_time: Option<Timestamp>,
+    conditions: Vec<Condition>,
 }
 
 /// The value of a quantity in thousandths.
@@ -86,7 +64,7 @@ pub(super) fn parse_milli_value(quantity: &Value) -> Option<i64> {
 }
 
 impl MeasuredPod {
-    fn ready_condition(&self) -> Option<&PodCondition> {
+    fn ready_condition(&self) -> Option<&Condition> {
         self.status.conditions.iter().find(|c| c.kind == "Ready")
     }
 
@@ -100,7 +78,11 @@ impl MeasuredPod {
         let (Some(ready), Some(started)) = (self.ready_condition(), self.status.start_time) else {
             return true;
         };
-        let ready_changed = ready.last_transition_time.unwrap_or(Timestamp::UNIX_EPOCH);
+        let ready_changed = ready
+            .last_transition_time
+            .as_deref()
+            .and_then(|time| time.parse::<Timestamp>().ok())
+            .unwrap_or_default();
         let is_unready = ready.status == "False";
         if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
             return is_unready || metric.measured_at.duration_since(ready_changed) < metric.window;

@@ -391,6 +391,7 @@ mod tests {
             name: "web".into(),
             container_port: 8080,
             protocol: "TCP".into(),
+            ..Default::default()
         }];
         change(&mut p);
         Arc::new(p)

@@ -1,20 +1,15 @@
 //! The kubelet's typed view of a pod's affinity: only the required node affinity. No I/O.
 
-use kontiki_api::ObjectMeta;
-use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
-use serde::Deserialize;
+use kontiki_api::{ObjectMeta, view};
 
 /// `core/v1` Affinity.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct Affinity {
-    #[serde(deserialize_with = "null_is_default")]
     node_affinity: NodeAffinity,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct NodeAffinity {
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
     required: Option<NodeSelector>,

@@ -7,7 +7,8 @@ pub(super) mod handler;
 use std::collections::BTreeMap;
 
 use kontiki_api::meta::null_is_default;
-use serde::{Deserialize, Serialize};
+use kontiki_api::view;
+use serde::Serialize;
 
 use super::security_context::SecurityContext;
 use super::volume::{FieldRef, ResourceFieldRef, VolumeDevice, VolumeMount};
@@ -35,32 +36,21 @@ impl ContainerLifetime {
 }
 
 /// `core/v1` Container.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct Container {
     pub name: String,
     pub image: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub command: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub args: Vec<String>,
     pub working_dir: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub ports: Vec<ContainerPort>,
-    #[serde(deserialize_with = "null_is_default")]
     pub env_from: Vec<EnvFrom>,
-    #[serde(deserialize_with = "null_is_default")]
     pub env: Vec<EnvVar>,
-    #[serde(deserialize_with = "null_is_default")]
     pub resources: ResourceRequirements,
-    #[serde(deserialize_with = "null_is_default")]
     pub resize_policy: Vec<ResizePolicy>,
     pub restart_policy: Option<RestartPolicy>,
-    #[serde(deserialize_with = "null_is_default")]
     pub restart_policy_rules: Vec<RestartRule>,
-    #[serde(deserialize_with = "null_is_default")]
     pub volume_mounts: Vec<VolumeMount>,
-    #[serde(deserialize_with = "null_is_default")]
     pub volume_devices: Vec<VolumeDevice>,
     pub liveness_probe: Option<Probe>,
     pub readiness_probe: Option<Probe>,
@@ -124,8 +114,7 @@ impl Container {
 }
 
 /// `core/v1` ContainerRestartRule.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct RestartRule {
     pub action: String,
     pub exit_codes: Option<ExitCodes>,
@@ -139,25 +128,21 @@ impl RestartRule {
 }
 
 /// `core/v1` ContainerRestartRuleOnExitCodes.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct ExitCodes {
     pub operator: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub values: Vec<i32>,
 }
 
 /// `core/v1` ContainerResizePolicy: whether a container is restarted when one of its resources
 /// changes.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ResizePolicy {
     pub resource_name: String,
     pub restart_policy: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ContainerPort {
     pub name: Option<String>,
     pub container_port: u16,
@@ -167,31 +152,27 @@ pub struct ContainerPort {
     pub protocol: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct EnvFrom {
     pub prefix: Option<String>,
     pub config_map_ref: Option<OptionalReference>,
     pub secret_ref: Option<OptionalReference>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct OptionalReference {
     pub name: String,
     pub optional: Option<bool>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct EnvVar {
     pub name: String,
     pub value: Option<String>,
     pub value_from: Option<EnvVarSource>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct EnvVarSource {
     pub field_ref: Option<FieldRef>,
     pub resource_field_ref: Option<ResourceFieldRef>,
@@ -200,8 +181,7 @@ pub struct EnvVarSource {
     pub file_key_ref: Option<FileKeyRef>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct FileKeyRef {
     pub volume_name: String,
     pub path: String,
@@ -209,8 +189,7 @@ pub struct FileKeyRef {
     pub optional: Option<bool>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct KeyRef {
     pub name: String,
     pub key: String,
@@ -218,22 +197,12 @@ pub struct KeyRef {
 }
 
 /// `core/v1` ResourceRequirements.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Serialize)]
 pub struct ResourceRequirements {
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "BTreeMap::is_empty"
-    )]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, JsonQuantity>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "BTreeMap::is_empty"
-    )]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, JsonQuantity>,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub claims: Vec<serde_json::Value>,
 }

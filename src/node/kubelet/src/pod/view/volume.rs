@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use kontiki_api::meta::null_is_default;
+use kontiki_api::view;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -140,15 +141,13 @@ impl From<VolumeFields> for Volume {
     }
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct EmptyDirSource {
     pub medium: Option<String>,
     pub size_limit: Option<JsonQuantity>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct HostPathSource {
     pub path: String,
     #[serde(rename = "type")]
@@ -156,8 +155,7 @@ pub struct HostPathSource {
 }
 
 /// A key of a ConfigMap or Secret and its file in the volume.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct KeyToPath {
     pub key: String,
     pub path: String,
@@ -166,38 +164,31 @@ pub struct KeyToPath {
 
 /// A `configMap` volume, or a `configMap` source of a projected volume, which has no default mode
 /// of its own.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ConfigMapSource {
     pub name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub items: Vec<KeyToPath>,
     pub default_mode: Option<u32>,
     pub optional: Option<bool>,
 }
 
 /// A `secret` volume, or a `secret` source of a projected volume, which names the Secret in `name`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct SecretSource {
     #[serde(alias = "name")]
     pub secret_name: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub items: Vec<KeyToPath>,
     pub default_mode: Option<u32>,
     pub optional: Option<bool>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DownwardApiSource {
-    #[serde(deserialize_with = "null_is_default")]
     pub items: Vec<DownwardApiFile>,
     pub default_mode: Option<u32>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct DownwardApiFile {
     pub path: String,
     pub field_ref: Option<FieldRef>,
@@ -205,16 +196,13 @@ pub struct DownwardApiFile {
     pub mode: Option<u32>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ProjectedSource {
-    #[serde(deserialize_with = "null_is_default")]
     pub sources: Vec<VolumeProjection>,
     pub default_mode: Option<u32>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeProjection {
     pub secret: Option<SecretSource>,
     pub config_map: Option<ConfigMapSource>,
@@ -223,23 +211,20 @@ pub struct VolumeProjection {
     pub service_account_token: Option<ServiceAccountTokenProjection>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ServiceAccountTokenProjection {
     pub audience: Option<String>,
     pub expiration_seconds: Option<i64>,
     pub path: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ImageSource {
     pub reference: String,
     pub pull_policy: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ClaimSource {
     pub claim_name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -248,8 +233,7 @@ pub struct ClaimSource {
 
 /// The `csi` source of a PersistentVolume, or of an inline volume, which has only some of the
 /// fields.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct CsiSource {
     pub driver: String,
     pub volume_handle: String,
@@ -257,7 +241,6 @@ pub struct CsiSource {
     pub read_only: bool,
     #[serde(deserialize_with = "null_is_default")]
     pub fs_type: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub volume_attributes: HashMap<String, String>,
     pub node_stage_secret_ref: Option<SecretReference>,
     pub node_publish_secret_ref: Option<SecretReference>,
@@ -265,16 +248,14 @@ pub struct CsiSource {
 }
 
 /// A reference to a Secret. The namespace defaults to the pod's.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub struct SecretReference {
     pub name: String,
     pub namespace: String,
 }
 
 /// `nfs` of a PersistentVolume or of a volume in a pod.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct NfsSource {
     pub server: String,
     pub path: String,
@@ -283,8 +264,7 @@ pub struct NfsSource {
 }
 
 /// `iscsi` of a PersistentVolume or of a volume in a pod.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct IscsiSource {
     pub target_portal: String,
     pub iqn: String,
@@ -299,7 +279,6 @@ pub struct IscsiSource {
     pub chap_auth_discovery: bool,
     #[serde(deserialize_with = "null_is_default")]
     pub chap_auth_session: bool,
-    #[serde(deserialize_with = "null_is_default")]
     pub portals: Vec<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub initiator_name: String,
@@ -307,16 +286,14 @@ pub struct IscsiSource {
 }
 
 /// `core/v1` VolumeDevice.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeDevice {
     pub name: String,
     pub device_path: String,
 }
 
 /// `core/v1` VolumeMount.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct VolumeMount {
     pub name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -338,14 +315,12 @@ impl VolumeMount {
     }
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct FieldRef {
     pub field_path: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub struct ResourceFieldRef {
     pub container_name: Option<String>,
     pub resource: String,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1;
+use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
@@ -64,11 +64,6 @@ fn is_unchanged(mirror: &PodStatus, status: &PodStatus) -> bool {
     mirror.phase == status.phase && status.conditions.iter().all(is_mirrored)
 }
 
-#[derive(Deserialize)]
-struct NodeView {
-    metadata: ObjectMeta,
-}
-
 impl MirrorPods {
     /// Starts the reconciler.
     pub(super) fn run(self) {
@@ -91,7 +86,7 @@ impl MirrorPods {
     async fn create(&self, pod: &StaticPod) -> Result<Action, CallError> {
         let context = &self.workers.context;
         let name = &context.config.node_name;
-        let node: NodeView = match context.client.get(known::nodes(), "", name).await {
+        let node: OwnershipView = match context.client.get(known::nodes(), "", name).await {
             Err(e) if e.is_not_found() => return Ok(Action::RequeueAfter(NODE_RETRY_DELAY)),
             node => node?,
         };

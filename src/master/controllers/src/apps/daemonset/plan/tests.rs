@@ -20,8 +20,7 @@ fn pod(node: &str, hash: &str) -> Pod {
             ..ObjectMeta::default()
         },
         node_name: node.into(),
-        // Until a pod is scheduled, this is the only node that its node affinity allows.
-        target_node: node.into(),
+
         phase: "Running".into(),
         ready: true,
         ..Pod::default()
@@ -70,6 +69,10 @@ fn each_node_gets_one_pod() {
     excess.metadata.creation_timestamp = Some("2026-01-01T00:00:00Z".into());
     let mut pod_for_deleted_node = pod("gone", "new");
     pod_for_deleted_node.node_name = String::new();
+    let field = json!({"key": "metadata.name", "operator": "In", "values": ["gone"]});
+    let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
+    pod_for_deleted_node.spec.affinity.node_affinity.required =
+        serde_json::from_value(required).expect("a selector");
     let plan = plan_on_three_nodes(
         &set,
         vec![

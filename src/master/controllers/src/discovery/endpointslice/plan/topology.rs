@@ -46,7 +46,11 @@ fn zone_shares(nodes: &[Arc<NodeView>]) -> Option<BTreeMap<String, f64>> {
     let mut cpu_by_zone: BTreeMap<String, Quantity> = BTreeMap::new();
     let mut total = Quantity::from_units(0);
     for node in nodes.iter().filter(|node| counts_for_zone_share(node)) {
-        let cpu = node.status.allocatable.cpu.parse::<Quantity>().ok();
+        let cpu = node
+            .status
+            .allocatable
+            .get("cpu")
+            .and_then(|cpu| cpu.parse::<Quantity>().ok());
         let cpu = cpu.filter(|cpu| !cpu.is_zero())?;
         let zone = node_zone(node).filter(|zone| !zone.is_empty())?;
         let sum = cpu_by_zone.entry(zone).or_insert(Quantity::from_units(0));

@@ -2,13 +2,12 @@
 
 #![allow(missing_docs, reason = "the fields are core/v1's")]
 
-use kontiki_api::meta::null_is_default;
+use kontiki_api::view;
 use serde::Deserialize;
 
 use crate::pod::view::Container;
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct Probe {
     pub exec: Option<ExecAction>,
     pub http_get: Option<HttpGetAction>,
@@ -22,15 +21,13 @@ pub struct Probe {
     pub termination_grace_period_seconds: Option<i64>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct Lifecycle {
     pub post_start: Option<LifecycleHandler>,
     pub pre_stop: Option<LifecycleHandler>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct LifecycleHandler {
     pub exec: Option<ExecAction>,
     pub http_get: Option<HttpGetAction>,
@@ -38,46 +35,38 @@ pub struct LifecycleHandler {
     pub sleep: Option<SleepAction>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct SleepAction {
     pub seconds: u64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct ExecAction {
-    #[serde(deserialize_with = "null_is_default")]
     pub command: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct HttpGetAction {
     pub path: Option<String>,
     pub port: PortRef,
     pub host: Option<String>,
     pub scheme: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub http_headers: Vec<HttpHeader>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct HttpHeader {
     pub name: String,
     pub value: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct TcpSocketAction {
     pub port: PortRef,
     pub host: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct GrpcAction {
     pub port: u16,
     pub service: Option<String>,

@@ -1,7 +1,7 @@
 //! [`DriverOptions`]: reads the options for a driver's volumes from its CSIDriver object.
 
 use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Resource, catalogue};
+use kontiki_api::{ObjectMeta, Resource, catalogue, view};
 use serde::Deserialize;
 
 use super::CsiPlugin;
@@ -9,8 +9,7 @@ use super::volume::CsiVolume;
 use crate::volumes::VolumeError;
 
 /// `storage.k8s.io/v1` CSIDriver.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 pub(super) struct CsiDriver {
     metadata: ObjectMeta,
     pub(super) spec: DriverOptions,
@@ -24,7 +23,7 @@ pub(super) fn csi_drivers() -> &'static Resource {
 }
 
 /// The spec of a CSIDriver.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct DriverOptions {
     pub(super) attach_required: bool,
@@ -41,8 +40,7 @@ pub(super) struct DriverOptions {
 }
 
 /// A token of the pod's service account that the driver needs.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(super) struct TokenRequest {
     pub(super) audience: String,
     pub(super) expiration_seconds: Option<i64>,

@@ -15,8 +15,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use kontiki_api::view;
 use kontiki_base::files::{self, ignore_not_found};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::volume::{CsiVolume, sha256};
 use crate::root_dir::KubeletRootDir;
@@ -30,8 +31,7 @@ pub(super) const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
 const DEVICES_DIR: &str = "volumeDevices";
 
 /// Describes a volume on disk: one that is staged for the node, or published to a pod.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize)]
 pub(super) struct VolumeData {
     #[serde(rename = "specVolID")]
     pub(super) name: String,

@@ -7,8 +7,8 @@ use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ApiError, ObjectMeta, Resource};
 use kontiki_model::metadata;
 use kontiki_model::storage_v1::{CSINode, CSINodeDriver};
+use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{CallError, DeleteOptions, PatchKind};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::CsiPlugin;
@@ -16,12 +16,6 @@ use super::v1::NodeGetInfoResponse;
 
 /// The Node annotation with each driver's ID for the node.
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct NodeView {
-    metadata: ObjectMeta,
-}
 
 fn csi_nodes() -> &'static Resource {
     catalogue::by_name("storage.k8s.io", "v1", "csinodes")
@@ -44,7 +38,7 @@ impl CsiPlugin {
     async fn node(&self) -> Result<ObjectMeta, CallError> {
         let node = self
             .client
-            .get::<NodeView>(known::nodes(), "", &self.node_name);
+            .get::<OwnershipView>(known::nodes(), "", &self.node_name);
         Ok(node.await?.metadata)
     }
 

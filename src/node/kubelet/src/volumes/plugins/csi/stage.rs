@@ -10,13 +10,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, view};
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::{Backoff, error_chain};
 use kontiki_model::core_v1::Node;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::Code;
@@ -36,24 +34,20 @@ const ATTACH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ATTACH_POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// `storage.k8s.io/v1` VolumeAttachment.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct VolumeAttachment {
     metadata: ObjectMeta,
     status: AttachmentStatus,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct AttachmentStatus {
     attached: bool,
-    #[serde(deserialize_with = "null_is_default")]
     attachment_metadata: HashMap<String, String>,
     attach_error: Option<AttachError>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct AttachError {
     message: String,
     /// The gRPC code of the driver's error.

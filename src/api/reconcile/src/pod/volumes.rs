@@ -3,8 +3,7 @@
 use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use kontiki_api::meta::null_is_default;
-use serde::Deserialize;
+use kontiki_api::view;
 use serde::de::IgnoredAny;
 
 /// A claim that a pod uses.
@@ -39,8 +38,7 @@ impl Disk {
     }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 pub(crate) struct RawVolume {
     name: String,
     persistent_volume_claim: Option<ClaimSource>,
@@ -52,43 +50,36 @@ pub(crate) struct RawVolume {
     rbd: Option<RbdSource>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct ClaimSource {
     claim_name: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct ImageSource {
     reference: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct GceSource {
     pd_name: String,
     read_only: bool,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[view]
 struct EbsSource {
     #[serde(rename = "volumeID")]
     volume_id: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct IscsiSource {
     iqn: String,
     read_only: bool,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view]
 struct RbdSource {
-    #[serde(deserialize_with = "null_is_default")]
     monitors: Vec<String>,
     pool: String,
     image: String,

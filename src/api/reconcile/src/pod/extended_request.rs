@@ -1,22 +1,25 @@
 //! [`ExtendedRequest`]: a container's request for an extended resource, for which the scheduler may
 //! have to create a ResourceClaim.
 
-use kontiki_reconcile::devices::RequestMapping;
+use crate::devices::RequestMapping;
 
-use crate::resources::{ResourceList, Resources};
+use super::resources::{ResourceList, Resources};
 
 /// The request of one container for one extended resource.
 #[derive(Clone, Debug)]
 pub struct ExtendedRequest {
-    pub(crate) container: String,
+    /// The name of the container.
+    pub container: String,
     /// The position of the container, with init containers first.
-    pub(crate) container_index: usize,
+    pub container_index: usize,
     /// Whether the container is an init container that exits before the next container starts.
-    pub(crate) is_regular_init_container: bool,
-    pub(crate) resource: String,
+    pub is_regular_init_container: bool,
+    /// The name of the resource.
+    pub resource: String,
     /// The position of the resource among the container's requests.
-    pub(crate) resource_index: usize,
-    pub(crate) count: i64,
+    pub resource_index: usize,
+    /// The number of devices.
+    pub count: i64,
 }
 
 impl ExtendedRequest {
@@ -29,6 +32,9 @@ impl ExtendedRequest {
         let mut extended = Vec::new();
         for (container_index, (name, requests, is_regular_init_container)) in containers.enumerate()
         {
+            if !requests.keys().any(|resource| resource.contains('/')) {
+                continue;
+            }
             let amounts = Resources::from_list(requests).extended;
             for (resource_index, resource) in requests.keys().enumerate() {
                 let count = amounts.get(resource).copied().unwrap_or(0);
@@ -47,12 +53,14 @@ impl ExtendedRequest {
         extended
     }
 
-    pub(crate) fn request_name(&self) -> String {
+    /// The name of its request in the claim.
+    pub fn request_name(&self) -> String {
         let (container, resource) = (self.container_index, self.resource_index);
         format!("container-{container}-request-{resource}")
     }
 
-    pub(crate) fn container_mapping_to(&self, provider: &ExtendedRequest) -> RequestMapping {
+    /// Maps this request to the one in the claim whose devices it uses.
+    pub fn container_mapping_to(&self, provider: &ExtendedRequest) -> RequestMapping {
         RequestMapping {
             container_name: self.container.clone(),
             resource_name: self.resource.clone(),

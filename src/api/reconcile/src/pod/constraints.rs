@@ -6,77 +6,57 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::labels::{LabelOperator, LabelSelector, Requirement, Selector};
-use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::{NodeSelector, NodeSelectorTerm};
+use kontiki_api::view;
 use serde::Deserialize;
 
 /// `spec.affinity`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct Affinity {
-    #[serde(deserialize_with = "null_is_default")]
     pub node_affinity: NodeAffinity,
-    #[serde(deserialize_with = "null_is_default")]
     pub pod_affinity: PodAffinity,
-    #[serde(deserialize_with = "null_is_default")]
     pub pod_anti_affinity: PodAffinity,
 }
 
 /// `spec.affinity.nodeAffinity`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct NodeAffinity {
     /// The node must match one of these terms.
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
     pub required: Option<NodeSelector>,
     /// A weighted list of terms that the node should match.
-    #[serde(
-        rename = "preferredDuringSchedulingIgnoredDuringExecution",
-        deserialize_with = "null_is_default"
-    )]
+    #[serde(rename = "preferredDuringSchedulingIgnoredDuringExecution")]
     pub preferred: Vec<PreferredSchedulingTerm>,
 }
 
 /// A preferred node selector term.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct PreferredSchedulingTerm {
     pub weight: i64,
     pub preference: NodeSelectorTerm,
 }
 
 /// `spec.affinity.podAffinity` or `podAntiAffinity`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(PartialEq)]
 pub struct PodAffinity {
     /// All of these terms have to be met.
-    #[serde(
-        rename = "requiredDuringSchedulingIgnoredDuringExecution",
-        deserialize_with = "null_is_default"
-    )]
+    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
     pub required: Vec<PodAffinityTerm>,
     /// A weighted list of terms that should be met.
-    #[serde(
-        rename = "preferredDuringSchedulingIgnoredDuringExecution",
-        deserialize_with = "null_is_default"
-    )]
+    #[serde(rename = "preferredDuringSchedulingIgnoredDuringExecution")]
     pub preferred: Vec<WeightedPodAffinityTerm>,
 }
 
 /// Selects pods in the same topology domain.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct PodAffinityTerm {
     #[serde(deserialize_with = "selector_or_nothing")]
     pub label_selector: SelectorOrNothing,
-    #[serde(deserialize_with = "null_is_default")]
     pub namespaces: Vec<String>,
     #[serde(deserialize_with = "selector_or_nothing")]
     pub namespace_selector: SelectorOrNothing,
     pub topology_key: String,
-    #[serde(deserialize_with = "null_is_default")]
     pub match_label_keys: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub mismatch_label_keys: Vec<String>,
 }
 
@@ -93,16 +73,14 @@ impl PodAffinityTerm {
 }
 
 /// A preferred pod affinity term.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct WeightedPodAffinityTerm {
     pub weight: i64,
     pub pod_affinity_term: PodAffinityTerm,
 }
 
 /// `spec.topologySpreadConstraints[]`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq)]
 pub struct TopologySpreadConstraint {
     pub max_skew: i64,
     pub topology_key: String,
@@ -112,7 +90,6 @@ pub struct TopologySpreadConstraint {
     pub min_domains: Option<i64>,
     pub node_affinity_policy: Option<String>,
     pub node_taints_policy: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
     pub match_label_keys: Vec<String>,
 }
 
