@@ -19,7 +19,7 @@ impl SchedulingLoop {
     pub(crate) fn add_event_handlers(self: &Arc<Self>, informers: &SchedulerInformers) {
         self.add_handler(&informers.pods, SchedulingLoop::on_pod_event);
         self.add_handler(&informers.nodes, |_, state, event| {
-            on_node_event(state, event)
+            on_node_event(state, event);
         });
         self.add_handler(&informers.namespaces, |_, state, event| {
             let m = &event.object().metadata;
@@ -30,7 +30,7 @@ impl SchedulingLoop {
             state
                 .cache
                 .services
-                .set(event.object(), cache_update(event))
+                .set(event.object(), cache_update(event));
         });
         self.add_storage_event_handlers(&informers.storage);
         self.add_device_event_handlers(informers);
@@ -232,4 +232,40 @@ fn ended_nomination(event: &InformerEvent<Pod>) -> Option<&Arc<Pod>> {
         assigned => assigned == node,
     });
     (!is_kept).then_some(old)
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
+    use kontiki_reconcile::fake::FakeApi;
+    use kontiki_reconcile::{Client, EventRecorder};
+
+    use super::*;
+    use crate::metrics::SchedulerMetrics;
+
+    #[tokio::test]
+    async fn an_informer_does_not_wait_for_a_scheduling_cycle() {
+        let (clock, tasks): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Tasks::default());
+        let fake = FakeApi::new(clock.clone());
+        let informers = SchedulerInformers::new(&fake.informers(&tasks), tasks.token());
+        let client = Client::new(fake.api(), "test");
+        let recorder = EventRecorder::start(&tasks, client.clone(), "test", "", clock.clone());
+        let metrics = SchedulerMetrics::register(&Metrics::default());
+        let scheduler =
+            SchedulingLoop::new(Vec::new(), &informers, client, recorder, metrics, clock);
+        scheduler.add_event_handlers(&informers);
+        let mut node = NodeView::default();
+        node.metadata.name = "a".into();
+        let cycle = scheduler.lock_state();
+        let (delivered, delivery) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            informers.nodes.insert(node);
+            delivered.send(())
+        });
+        delivery
+            .recv_timeout(std::time::Duration::from_secs(60))
+            .expect("the event is delivered");
+        drop(cycle);
+        assert!(scheduler.lock_state().cache.node("a").is_some());
+    }
 }
