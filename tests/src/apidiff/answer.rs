@@ -178,7 +178,7 @@ fn normalize_field(name: &str, field: &mut Value) {
             ["manager", "operation", "subresource", "apiVersion"].map(|k| m[k].to_string())
         }),
         ("f:volumes", Value::Object(volumes)) => {
-            volumes.retain(|key, _| !key.contains("kube-api-access-"))
+            volumes.retain(|key, _| !key.contains("kube-api-access-"));
         }
         ("resourceRules" | "nonResourceRules", Value::Array(rules)) => {
             rules.sort_by_cached_key(Value::to_string);

@@ -108,12 +108,12 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
     let (meta, mut errors) = (metadata(object), Vec::new());
     let (prefix, name, namespace) = (meta.generate_name(), meta.name(), meta.namespace());
     if !prefix.is_empty() {
-        errors.invalid_each(prefix, kind.strategy.validate_name(prefix.get(), true));
+        errors.invalid_each(prefix, name_errors(kind, prefix.get(), true));
     }
     if name.is_empty() {
         errors.required(name, "name or generateName is required");
     } else {
-        errors.invalid_each(name, kind.strategy.validate_name(name.get(), false));
+        errors.invalid_each(name, name_errors(kind, name.get(), false));
     }
     match (kind.resource.namespaced, namespace.get()) {
         (false, "") => {}
@@ -126,6 +126,16 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
     }
     validate_common_fields(meta, kind, &mut errors);
     errors
+}
+
+/// Whatever the kind allows, a name has to fit into a path, or no request could name the object.
+fn name_errors(kind: &Kind, name: &str, is_prefix: bool) -> Vec<String> {
+    let errors = kind.strategy.validate_name(name, is_prefix);
+    match (errors.is_empty(), is_prefix) {
+        (false, _) => errors,
+        (true, true) => names::path_segment_errors(&format!("{name}a")),
+        (true, false) => names::path_segment_errors(name),
+    }
 }
 
 /// Validates labels, annotations, owner references and finalizers.

@@ -93,7 +93,7 @@ impl WritablePart {
             _ => (name == section).then_some(writable),
         });
         // A patch names the uid so that it is refused for another object of the same name.
-        let checks_uid = section == "status" && kind.custom_resource().is_none();
+        let checks_uid = self != WritablePart::Finalize && kind.custom_resource().is_none();
         reset_fields(&mut new["metadata"], &old["metadata"], &|name| {
             let is_kept = name == "managedFields" || name == "uid" && checks_uid;
             (is_kept || metadata.contains(&name)).then_some(All)

@@ -32,6 +32,22 @@ pub(super) async fn send(
     }
 }
 
+/// Returns the path of its collection.
+async fn create_pod_a(c: &TestApiServer) -> &'static str {
+    let pods = "/api/v1/namespaces/default/pods";
+    send(
+        c,
+        "POST /api/v1/namespaces/default/serviceaccounts",
+        JSON,
+        json!({"metadata": {"name": "default"}}),
+    )
+    .await;
+    let pod =
+        json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    send(c, &format!("POST {pods}"), JSON, pod).await;
+    pods
+}
+
 fn warning_count(response: &TestResponse) -> usize {
     response.headers.get_all("warning").iter().count()
 }
@@ -511,17 +527,7 @@ async fn an_update_of_a_service_keeps_what_was_sent() {
 #[tokio::test]
 async fn the_status_of_a_pod_is_rounded_and_its_deletion_has_a_version_of_its_own() {
     let c = start_apiserver().await;
-    let pods = "/api/v1/namespaces/default/pods";
-    send(
-        &c,
-        "POST /api/v1/namespaces/default/serviceaccounts",
-        JSON,
-        json!({"metadata": {"name": "default"}}),
-    )
-    .await;
-    let pod =
-        json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
-    send(&c, &format!("POST {pods}"), JSON, pod).await;
+    let pods = create_pod_a(&c).await;
     let status = json!({"status": {"containerStatuses": [{"name": "a", "allocatedResources": {"cpu": "100u"}}]}});
     let written = send(&c, &format!("PATCH {pods}/a/status"), MERGE, status)
         .await
@@ -535,4 +541,31 @@ async fn the_status_of_a_pod_is_rounded_and_its_deletion_has_a_version_of_its_ow
         deleted["metadata"]["resourceVersion"],
         written["metadata"]["resourceVersion"]
     );
+}
+
+#[tokio::test]
+async fn no_kind_takes_a_name_that_a_path_cannot_hold() {
+    let c = start_apiserver().await;
+    let create = "POST /apis/certificates.k8s.io/v1/certificatesigningrequests";
+    for (field, name) in [("name", "a/b"), ("name", ".."), ("generateName", "../a")] {
+        let refused = send(&c, create, JSON, json!({"metadata": {field: name}}))
+            .await
+            .json();
+        assert_eq!(
+            refused["details"]["causes"][0]["field"],
+            format!("metadata.{field}"),
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_patch_of_a_pods_subresource_is_refused_for_another_uid() {
+    let c = start_apiserver().await;
+    let pods = create_pod_a(&c).await;
+    for subresource in ["resize", "ephemeralcontainers"] {
+        let patch = json!({"metadata": {"uid": "another"}});
+        let refused = send(&c, &format!("PATCH {pods}/a/{subresource}"), MERGE, patch).await;
+        assert_eq!(refused.status, 422, "{subresource}");
+    }
 }
