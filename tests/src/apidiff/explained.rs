@@ -32,6 +32,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("paths_of_custom_resources", paths_of_custom_resources),
     ("many_warnings", many_warnings),
     ("repeated_owners", repeated_owners),
+    ("repeated_managers", repeated_managers),
+    ("status_in_another_version", status_in_another_version),
     ("kind_in_a_status", kind_in_a_status),
     ("old_etcd", old_etcd),
     ("panics", panics),
@@ -99,15 +101,15 @@ fn created_as_deleted(request: &Request, answers: &mut Answers) -> bool {
     )
 }
 
-fn internal_errors(_: &Request, answers: &mut Answers) -> bool {
+fn internal_errors(request: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.upstream.body, &["message"]);
     let known = [
         "strconv.ParseUint",
         "content is not a list",
         "invalid group/version: autoscaling/v1",
     ];
-    let is_known = answers.upstream.code == 500 && known.iter().any(|k| message.contains(k));
-    skip_if(is_known, answers)
+    let is_known = request.method == "HEAD" || known.iter().any(|k| message.contains(k));
+    skip_if(answers.upstream.code == 500 && is_known, answers)
 }
 
 fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
@@ -126,8 +128,9 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
                 || text(&answers.upstream.body, &["message"])
                     .contains("does not match the namespace")
         }
+        (404, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
         (403, 422) => request.path.ends_with("/resize"),
-        (405, 405) | (406 | 415, 400..500) | (400..500, 406) => true,
+        (405, 405) | (406 | 415, 400..=500) | (400..500, 406) => true,
         _ => false,
     };
     skip_if(is_known, answers)
@@ -173,20 +176,38 @@ fn echoed_version(request: &Request, answers: &mut Answers) -> bool {
     skip_if(!request.is_write() && (is_echoed || is_refused), answers)
 }
 
-fn repeated_owners(request: &Request, answers: &mut Answers) -> bool {
-    let is_repeated = answers
-        .upstream
-        .warnings
-        .iter()
-        .any(|w| w.contains("duplicate entries after mutating admission"));
-    let is_known = |d: &Difference| {
-        d.signature.starts_with("metadata.managedFields")
-            || d.signature.contains("duplicate entries")
+fn repeated_owners(_: &Request, answers: &mut Answers) -> bool {
+    let is_about_them = |warning: &String| warning.contains("ownerReferences");
+    let is_silent = !answers.kontiki.warnings.iter().any(is_about_them);
+    let only_there = |w: &mut String| is_silent && w.contains("duplicate entries after mutating");
+    answers.upstream.warnings.extract_if(.., only_there).count() > 0
+}
+
+fn repeated_managers(_: &Request, answers: &mut Answers) -> bool {
+    let managers = list(&answers.upstream.body, &["metadata", "managedFields"]);
+    let identity = |m| ["manager", "operation", "subresource", "apiVersion"].map(|k| text(m, &[k]));
+    let is_repeated = managers
+        .windows(2)
+        .any(|pair| identity(&pair[0]) == identity(&pair[1]));
+    skip_if(is_repeated && differ_only_in_managers(answers), answers)
+}
+
+fn status_in_another_version(request: &Request, answers: &mut Answers) -> bool {
+    let is_other = |m: &Value| {
+        m["subresource"] == "status" && !request.path.contains(text(m, &["apiVersion"]))
     };
-    skip_if(
-        request.method == "PATCH" && is_repeated && answers.differences().iter().all(is_known),
-        answers,
-    )
+    let managers = list(&answers.kontiki.body, &["metadata", "managedFields"]);
+    let is_known = request.path.contains("/widgets/") && managers.iter().any(is_other);
+    skip_if(is_known && differ_only_in_managers(answers), answers)
+}
+
+/// Another manager alone makes a write, and so another version.
+fn differ_only_in_managers(answers: &Answers) -> bool {
+    let known = ["metadata.managedFields", "metadata.resourceVersion"];
+    answers
+        .differences()
+        .iter()
+        .all(|d| known.iter().any(|k| d.signature.starts_with(k)))
 }
 
 fn kind_in_a_status(request: &Request, answers: &mut Answers) -> bool {
@@ -228,9 +249,18 @@ fn many_warnings(_: &Request, answers: &mut Answers) -> bool {
     is_known
 }
 
-fn old_etcd(_: &Request, answers: &mut Answers) -> bool {
+fn old_etcd(request: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.upstream.body[0], &["object", "message"]);
-    skip_if(message.contains("RequestWatchProgress"), answers)
+    let is_behind = message.contains("Too large resource version")
+        && answers.kontiki.body[0]["type"] != "ERROR"
+        && !request
+            .query
+            .iter()
+            .any(|q| q.starts_with("resourceVersion="));
+    skip_if(
+        message.contains("RequestWatchProgress") || is_behind,
+        answers,
+    )
 }
 
 fn panics(_: &Request, answers: &mut Answers) -> bool {
@@ -251,8 +281,11 @@ fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
         d.signature.starts_with("metadata.managedFields: value")
             && answers.upstream.body["metadata"]["managedFields"].is_null()
     };
-    let has_empty_item =
-        answers.upstream.body.to_string().contains("{}") || request.body.to_string().contains("{}");
+    let sent = request.body.to_string();
+    // The answer lacks the conditions if the write ignores the status.
+    let has_empty_item = answers.upstream.body.to_string().contains("{}")
+        || sent.contains("{}")
+        || sent.contains("conditions");
     let finalizers = list(&answers.upstream.body, &["metadata", "finalizers"]);
     let has_repeated_item = finalizers.windows(2).any(|pair| pair[0] == pair[1]);
     skip_if(

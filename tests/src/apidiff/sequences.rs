@@ -141,13 +141,18 @@ impl Subject {
         } else {
             "request"
         };
-        let mut history = Vec::new();
+        let mut history = Vec::<Request>::new();
         for _ in 0..count {
-            let request = Generator::new(self, rng).request(history.is_empty());
+            // The answer of `scale` does not show what has become of the workload.
+            let last_write = history.last().filter(|last| last.is_write());
+            let request = match last_write.and_then(|last| last.path.strip_suffix("/scale")) {
+                Some(workload) => Request::new("GET", workload),
+                None => Generator::new(self, rng).request(history.is_empty()),
+            };
             let exchange = servers.send(&request)?;
             let is_equal = findings.record(group, &history, &request, &exchange);
-            let may_have_diverged =
-                request.is_write() && !(is_equal && exchange.explained.is_empty());
+            let may_have_diverged = exchange.answers.diverges
+                || request.is_write() && !(is_equal && exchange.explained.is_empty());
             history.push(request);
             if may_have_diverged || history.len() == REQUESTS_PER_SEQUENCE {
                 history.clear();

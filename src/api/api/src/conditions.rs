@@ -24,23 +24,17 @@ pub trait StatusCondition: PartialEq {
 
 /// A condition with the fields that the conditions of the built-in kinds have between them. Empty
 /// fields are not serialized.
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Condition {
     #[serde(rename = "type")]
     pub kind: String,
     pub status: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_heartbeat_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_probe_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_update_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_transition_time: Option<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
     /// Other fields, which are written back as they were read.
     #[serde(flatten)]

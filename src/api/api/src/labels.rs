@@ -421,13 +421,11 @@ pub struct LabelSelectorRequirement {
 }
 
 /// The selector that objects carry (`metav1.LabelSelector`).
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 pub struct LabelSelector {
     /// Labels that must have these values.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub match_labels: BTreeMap<String, String>,
     /// Further requirements.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub match_expressions: Vec<LabelSelectorRequirement>,
 }
 

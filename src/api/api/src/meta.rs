@@ -6,7 +6,7 @@ use crate::view;
 use serde::{Deserialize, Serialize};
 
 /// A reference from a dependent to its owner.
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 pub struct OwnerReference {
     /// `group/version` of the owner.
     pub api_version: String,
@@ -17,59 +17,31 @@ pub struct OwnerReference {
     /// Uid of the owner.
     pub uid: String,
     /// Whether the owner is the managing controller.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub controller: Option<bool>,
     /// Whether foreground deletion of the owner waits for this dependent.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub block_owner_deletion: Option<bool>,
 }
 
 /// A view of an object's metadata for controllers. Other fields are skipped, so a view must not be
 /// written back.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 #[allow(
     missing_docs,
     reason = "the fields are metav1.ObjectMeta's; times are RFC 3339 text"
 )]
 pub struct ObjectMeta {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub generate_name: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
-    #[serde(skip_serializing_if = "is_zero")]
     pub generation: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub creation_timestamp: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_timestamp: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_grace_period_seconds: Option<i64>,
-    #[serde(
-        skip_serializing_if = "BTreeMap::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
     pub labels: BTreeMap<String, String>,
-    #[serde(
-        skip_serializing_if = "BTreeMap::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
     pub annotations: BTreeMap<String, String>,
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
     pub owner_references: Vec<OwnerReference>,
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
     pub finalizers: Vec<String>,
 }
 
@@ -107,12 +79,9 @@ pub fn null_is_default<'de, D: serde::Deserializer<'de>, T: Default + Deserializ
     Ok(Option::<T>::deserialize(d)?.unwrap_or_default())
 }
 
-#[allow(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde's skip_serializing_if passes a reference"
-)]
-fn is_zero(n: &i64) -> bool {
-    *n == 0
+/// Whether a value is empty. For use in `skip_serializing_if`.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[test]
@@ -131,4 +100,6 @@ fn a_view_takes_null_and_missing_fields_for_empty() {
         Example::default()
     );
     assert_eq!(decode(r#"{"hostName": "a"}"#).host_name, "a");
+    let named = decode(r#"{"metadata": {"name": "a", "labels": {}}}"#).metadata;
+    assert_eq!(serde_json::json!(named), serde_json::json!({"name": "a"}));
 }

@@ -15,23 +15,20 @@ pub struct NodeSelector {
 }
 
 /// One term of a node selector. All of its requirements must match; an empty term matches no node.
-#[view(PartialEq, Serialize)]
+#[view(PartialEq, Serialize, omit_empty)]
 pub struct NodeSelectorTerm {
     /// Requirements for labels.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub match_expressions: Vec<NodeSelectorRequirement>,
     /// Requirements for fields (`metadata.name`).
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub match_fields: Vec<NodeSelectorRequirement>,
 }
 
 /// A requirement for a label or a field.
-#[view(PartialEq, Serialize)]
+#[view(PartialEq, Serialize, omit_empty)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeSelectorRequirement {
     pub key: String,
     pub operator: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
 }
 

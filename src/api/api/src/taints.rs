@@ -19,37 +19,30 @@ pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// A taint of a node.
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 pub struct Taint {
     /// Its key.
     pub key: String,
     /// Its value, or empty.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub value: String,
     /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`.
     pub effect: String,
     /// When it was added (RFC 3339); set for `NoExecute`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub time_added: Option<String>,
 }
 
 /// A toleration of a pod.
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 pub struct Toleration {
     /// The key that it tolerates; empty (with `Exists`) for all.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
     /// `Equal` (or empty), or `Exists`.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub operator: String,
     /// The value, for `Equal`.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub value: String,
     /// The effect that it tolerates; empty for all.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub effect: String,
     /// For how long a `NoExecute` taint is tolerated; without a limit if `None`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub toleration_seconds: Option<i64>,
 }
 

@@ -11,8 +11,8 @@ mod slice;
 pub use claim::{
     AllocatedDevice, AllocatedDeviceStatus, AllocatedDevices, AllocationConfiguration,
     AllocationResult, CapacityRequirements, ClaimConfiguration, ClaimConsumer, DeviceClaim,
-    DeviceCondition, DeviceConstraint, DeviceRequest, ExactDeviceRequest, ResourceClaim,
-    ResourceClaimSpec, ResourceClaimStatus,
+    DeviceConstraint, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
+    ResourceClaimStatus,
 };
 use kontiki_api::{ObjectMeta, Quantity, view};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -234,22 +234,17 @@ pub struct EndpointView {
     pub hints: EndpointHints,
 }
 
-#[view(Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[view(Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, omit_empty)]
 pub struct EndpointConditions {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serving: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub terminating: Option<bool>,
 }
 
 /// The zones and nodes whose clients an endpoint is for.
-#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[view(PartialEq, Eq, PartialOrd, Ord, Serialize, omit_empty)]
 pub struct EndpointHints {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub for_zones: Vec<HintTarget>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub for_nodes: Vec<HintTarget>,
 }
 

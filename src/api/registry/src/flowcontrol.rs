@@ -1,4 +1,4 @@
-//! The API server's strategies (defaults, validation, table columns) for the kinds of the API group
+//! The API server's strategies (defaults, validation, table cells) for the kinds of the API group
 //! `flowcontrol.apiserver.k8s.io`, in submodules.
 
 pub(crate) mod flowschema;

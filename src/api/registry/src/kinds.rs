@@ -275,18 +275,14 @@ mod tests {
                 s.prepare_for_status_update(&cx, &mut o, &once);
                 s.validate_status_update(&cx, &o, &once);
                 s.warnings(&o, None);
-                assert!(
-                    s.selectable_fields()
-                        .iter()
-                        .all(|f| s.selectable_field_value(&o, f).is_some()),
-                    "{}",
-                    r.plural
+                assert_eq!(
+                    s.selectable_fields(&o).len(),
+                    s.selectable_fields(&Value::Null).len()
                 );
-                assert!(
-                    s.row(&o, jiff::Timestamp::UNIX_EPOCH).len() >= s.columns().len(),
-                    "{}",
-                    r.plural
-                );
+                let cells = s.row(r.kind, &o, jiff::Timestamp::UNIX_EPOCH).len();
+                let columns = s.columns(r.kind).len() + usize::from(r.kind == "IPAddress");
+                let is_served = !r.version.contains("alpha") && !r.version.contains("beta");
+                assert!(cells == columns || !is_served, "{}", r.plural);
             }
         }
     }

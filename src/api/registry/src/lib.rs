@@ -146,6 +146,8 @@ pub use kinds::{SharedStrategy, strategy, unsupported_feature_warnings};
 pub use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};
 pub use printers::Column;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;
-pub use strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
+pub use strategy::{
+    Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy, WritableMetadata,
+};
 pub use unsupported::Unsupported;
 pub use validation::labels::validate_template_metadata as validate_labels_and_annotations;

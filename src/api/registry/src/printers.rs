@@ -3,18 +3,22 @@
 pub(crate) mod cells;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
+use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_api::object::name;
 use kontiki_model::metadata;
+use serde::Serialize;
 use serde_json::Value;
 
 /// A column of a kind's table, as `kubectl get` prints it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Column {
     /// The header.
     pub name: Cow<'static, str>,
     /// `string`, `integer`, `boolean` or `date`.
+    #[serde(rename = "type")]
     pub kind: Cow<'static, str>,
     /// `name` for the name column, else empty.
     pub format: Cow<'static, str>,
@@ -24,131 +28,40 @@ pub struct Column {
     pub priority: i32,
 }
 
-/// The description of `metadata.name` in the OpenAPI document.
-pub(crate) const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating resources, although some resources may allow a client to request the generation of an appropriate name automatically. Name is primarily intended for creation idempotence and configuration definition. Cannot be updated. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names";
-/// The description of `metadata.creationTimestamp` in the OpenAPI document.
-const CREATED_DESCRIPTION: &str = "CreationTimestamp is a timestamp representing the server time when this object was created. It is not guaranteed to be set in happens-before order across separate operations. Clients may not set this value. It is represented in RFC3339 form and is in UTC.\n\nPopulated by the system. Read-only. Null for lists. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";
-
-/// The columns of kinds without columns of their own.
-pub(crate) static DEFAULT_COLUMNS: [Column; 2] = [
-    NAME,
-    Column {
-        name: Cow::Borrowed("Created At"),
-        kind: Cow::Borrowed("date"),
-        format: Cow::Borrowed(""),
-        description: Cow::Borrowed(CREATED_DESCRIPTION),
-        priority: 0,
-    },
-];
-
-/// The row for [`DEFAULT_COLUMNS`].
-pub(crate) fn default_row(object: &Value) -> Vec<Value> {
-    vec![
-        name(object).into(),
-        metadata(object).creation_timestamp().to_json(),
-    ]
-}
-
-pub(crate) const NAME: Column = name_column(0);
-/// The name column for tables that show it only with `-o wide`.
-pub(crate) const WIDE_NAME: Column = name_column(1);
-pub(crate) const AGE: Column = string_column("Age", CREATED_DESCRIPTION);
-
-/// The columns of tables that show only name and age.
-pub(crate) static NAME_AND_AGE: [Column; 2] = [NAME, AGE];
-
-/// The OpenAPI description of a field; `type_name` is a type in `v1` of the group.
-///
-/// # Panics
-/// If there is no such type or field.
-pub(crate) fn field_description(group: &str, type_name: &str, path: &[&str]) -> &'static str {
-    field_description_in_version(group, "v1", type_name, path)
-}
-
-/// Like [`field_description`], for a version other than `v1`.
-pub(crate) fn field_description_in_version(
-    group: &str,
-    version: &str,
-    type_name: &str,
-    path: &[&str],
-) -> &'static str {
-    let short = group.split('.').next().unwrap_or_default();
-    let definition = format!("io.k8s.api.{short}.{version}.{type_name}");
-    let mut schema = kontiki_schema::Schemas::builtin()
-        .definition(&definition)
-        .unwrap_or_else(|| panic!("there is no {definition}"))
-        .schema();
-    let mut description = "";
-    for name in path {
-        let p = schema
-            .property(name)
-            .unwrap_or_else(|| panic!("{definition} has no {name}"));
-        description = p.description.as_ref();
-        schema = &p.schema;
+/// The columns by kind, which `cargo xtask upstream` writes. The empty kind has those of all others.
+static COLUMNS: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| {
+    let mut all = HashMap::<_, Vec<_>>::new();
+    for line in include_str!("../columns.tsv").lines().skip(1) {
+        let mut fields = line.split('\t');
+        let mut next = || fields.next().expect("a row has six fields");
+        all.entry(next()).or_default().push(Column {
+            name: next().into(),
+            kind: next().into(),
+            format: next().into(),
+            priority: next().parse().expect("it is a number"),
+            description: serde_json::from_str(next()).expect("it is in quotes"),
+        });
     }
-    description
+    all
+});
+
+/// The columns of a built-in kind.
+pub(crate) fn columns(kind: &str) -> &'static [Column] {
+    COLUMNS.get(kind).unwrap_or_else(|| &COLUMNS[""])
 }
 
-const fn name_column(priority: i32) -> Column {
-    Column {
-        name: Cow::Borrowed("Name"),
-        kind: Cow::Borrowed("string"),
-        format: Cow::Borrowed("name"),
-        description: Cow::Borrowed(NAME_DESCRIPTION),
-        priority,
-    }
-}
-
-/// A column with the name of an object.
-pub(crate) const fn object_name_column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name: Cow::Borrowed(name),
-        kind: Cow::Borrowed("string"),
-        format: Cow::Borrowed("name"),
-        description: Cow::Borrowed(description),
-        priority: 0,
-    }
-}
-
-pub(crate) const fn string_column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name: Cow::Borrowed(name),
-        kind: Cow::Borrowed("string"),
-        format: Cow::Borrowed(""),
-        description: Cow::Borrowed(description),
-        priority: 0,
-    }
-}
-
-/// A text column that only `-o wide` shows.
-pub(crate) const fn wide_column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name: Cow::Borrowed(name),
-        kind: Cow::Borrowed("string"),
-        format: Cow::Borrowed(""),
-        description: Cow::Borrowed(description),
-        priority: 1,
-    }
-}
-
-pub(crate) const fn integer_column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name: Cow::Borrowed(name),
-        kind: Cow::Borrowed("integer"),
-        format: Cow::Borrowed(""),
-        description: Cow::Borrowed(description),
-        priority: 0,
-    }
-}
-
-pub(crate) const fn boolean_column(name: &'static str, description: &'static str) -> Column {
-    Column {
-        name: Cow::Borrowed(name),
-        kind: Cow::Borrowed("boolean"),
-        format: Cow::Borrowed(""),
-        description: Cow::Borrowed(description),
-        priority: 0,
-    }
+/// The row of a built-in kind: its cells, with name and age in their columns.
+pub(crate) fn row(kind: &str, object: &Value, now: Timestamp, cells: Vec<Value>) -> Vec<Value> {
+    let mut cells = cells.into_iter();
+    let cell = |column: &Column| match &*column.name {
+        "Name" => Some(name(object).into()),
+        "Age" => Some(age(object, now)),
+        "Created At" => Some(metadata(object).creation_timestamp().to_json()),
+        _ => cells.next(),
+    };
+    let mut row = Vec::from_iter(columns(kind).iter().filter_map(cell));
+    row.extend(cells);
+    row
 }
 
 /// A duration as `kubectl get` prints it: at most two units, as in `3d4h`.
@@ -193,19 +106,6 @@ pub(crate) fn format_time_since(time: &str, now: Timestamp) -> String {
 
 pub(crate) fn age(object: &Value, now: Timestamp) -> Value {
     format_time_since(metadata(object).creation_timestamp().get(), now).into()
-}
-
-/// Builds a row from the name of the object, the cells, and the object's age.
-pub(crate) fn row_with_name_and_age<const N: usize>(
-    object: &Value,
-    now: Timestamp,
-    cells: [Value; N],
-) -> Vec<Value> {
-    let mut row = Vec::with_capacity(N + 2);
-    row.push(name(object).into());
-    row.extend(cells);
-    row.push(age(object, now));
-    row
 }
 
 /// The text, or `<none>` if it is empty.

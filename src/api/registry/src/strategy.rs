@@ -44,6 +44,28 @@ pub enum GarbageCollectionPolicy {
     Unsupported,
 }
 
+/// The fields of the metadata that an update through a subresource may change.
+#[derive(Clone, Copy, Debug)]
+pub enum WritableMetadata {
+    /// All but these.
+    Except(&'static [&'static str]),
+    /// Only these, and the client does not become their manager.
+    Only(&'static [&'static str]),
+}
+
+impl WritableMetadata {
+    /// What upstream's `ResetObjectMetaForStatus` leaves. Validation refuses another uid.
+    pub const UNRESET: Self = Self::Only(&["uid", "generateName", "deletionGracePeriodSeconds"]);
+
+    /// Whether a field may change.
+    pub fn contains(self, field: &str) -> bool {
+        match self {
+            Self::Except(fields) => !fields.contains(&field),
+            Self::Only(fields) => fields.contains(&field),
+        }
+    }
+}
+
 /// The static properties of a kind.
 #[derive(Clone, Copy, Debug)]
 pub struct KindOptions {
@@ -63,8 +85,8 @@ pub struct KindOptions {
     /// Whether finalizers without a domain are allowed. Other kinds accept only the standard
     /// finalizers without a domain.
     pub allow_unqualified_finalizers: bool,
-    /// The metadata fields that an update through `status`, `approval` or `finalize` may change.
-    pub metadata_writable_via_status: &'static [&'static str],
+    /// The metadata that an update through `status`, `approval` or `finalize` may change.
+    pub status_metadata: WritableMetadata,
     /// The finalizer that a deletion adds, for kinds whose objects are kept until a controller has
     /// cleaned up after them.
     pub deletion_finalizer: Option<&'static str>,
@@ -100,15 +122,7 @@ impl Default for KindOptions {
             binds_pod_on_create: false,
             allow_unconditional_update: true,
             allow_unqualified_finalizers: false,
-            metadata_writable_via_status: &[
-                "labels",
-                "annotations",
-                "finalizers",
-                "ownerReferences",
-                "generateName",
-                "deletionTimestamp",
-                "deletionGracePeriodSeconds",
-            ],
+            status_metadata: WritableMetadata::Except(&[]),
             deletion_finalizer: None,
             returns_deleted_object: false,
             garbage_collection: GarbageCollectionPolicy::DeleteDependents,
@@ -122,6 +136,9 @@ impl Default for KindOptions {
         }
     }
 }
+
+/// The names and values of fields.
+pub type SelectableFields<'a> = Vec<(&'static str, Cow<'a, str>)>;
 
 /// The hooks of a kind for the generic REST engine. Every hook has a default that adds no rule.
 pub trait Strategy: Send + Sync + 'static {
@@ -162,7 +179,8 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// The fields that a write to this subresource leaves unchanged, so that it does not own them
-    /// (upstream's `GetResetFields`). `subresource` is empty for the object itself.
+    /// (upstream's `GetResetFields`), apart from [`KindOptions::status_metadata`]. `subresource` is
+    /// empty for the object itself.
     fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
         match subresource {
             "" => &[&["status"]],
@@ -247,16 +265,10 @@ pub trait Strategy: Send + Sync + 'static {
         None
     }
 
-    /// The value of a selectable field other than `metadata.name` and `metadata.namespace`; `None`
-    /// if the kind has no such field, and selectors that name it are refused.
-    fn selectable_field_value<'a>(&self, _object: &'a Value, _field: &str) -> Option<Cow<'a, str>> {
-        None
-    }
-
     /// The fields, other than `metadata.name` and `metadata.namespace`, that field selectors may
-    /// name.
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &[]
+    /// name, with their values in an object. The names are the same for all objects.
+    fn selectable_fields<'a>(&self, _object: &'a Value) -> SelectableFields<'a> {
+        Vec::new()
     }
 
     /// The objects of its namespace that an object refers to, as `plural/name`. Called only for
@@ -265,9 +277,9 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The table's columns.
-    fn columns(&self) -> &[Column] {
-        &printers::DEFAULT_COLUMNS
+    /// The columns of the table of this kind, as in `Pod`.
+    fn columns(&self, kind: &str) -> &[Column] {
+        printers::columns(kind)
     }
 
     /// The conditions of an object's table row, such as `Completed`.
@@ -275,9 +287,14 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The cells of an object's table row, one for each column. `now` is for ages.
-    fn row(&self, object: &Value, _now: jiff::Timestamp) -> Vec<Value> {
-        printers::default_row(object)
+    /// The cells of an object's table row other than its name and its age.
+    fn cells(&self, _object: &Value, _now: jiff::Timestamp) -> Vec<Value> {
+        Vec::new()
+    }
+
+    /// An object's table row, with a cell for each column. `now` is for ages.
+    fn row(&self, kind: &str, object: &Value, now: jiff::Timestamp) -> Vec<Value> {
+        printers::row(kind, object, now, self.cells(object, now))
     }
 
     /// Annotations that upstream adds while it encodes a whole object, and that are therefore

@@ -12,16 +12,21 @@ const PLAIN_TYPES: [&str; 13] = [
 /// are in camelCase, other fields are skipped, and a list, map or struct that is missing or `null`
 /// is empty.
 ///
-/// It derives `Clone`, `Debug`, `Default`, `Deserialize`, and the traits in its argument.
+/// It derives `Clone`, `Debug`, `Default`, `Deserialize`, and the traits in its argument. With
+/// `omit_empty` as the last argument, empty fields are not serialized.
 #[proc_macro_attribute]
 pub fn view(traits: TokenStream, item: TokenStream) -> TokenStream {
+    let arguments = traits.to_string();
+    let traits = arguments.trim_end_matches("omit_empty");
+    let omits_empty = traits != arguments;
     let mut out = parse(&format!(
         r#"#[derive(Clone, Debug, Default, ::serde::Deserialize, {traits})]
         #[serde(rename_all = "camelCase", default)]"#
     ));
     out.extend(item.into_iter().map(|token| match token {
         TokenTree::Group(body) if body.delimiter() == Delimiter::Brace => {
-            let mut fields = Group::new(Delimiter::Brace, with_attributes(body.stream()));
+            let fields = with_attributes(body.stream(), omits_empty);
+            let mut fields = Group::new(Delimiter::Brace, fields);
             fields.set_span(body.span());
             fields.into()
         }
@@ -30,7 +35,7 @@ pub fn view(traits: TokenStream, item: TokenStream) -> TokenStream {
     out
 }
 
-fn with_attributes(fields: TokenStream) -> TokenStream {
+fn with_attributes(fields: TokenStream, omits_empty: bool) -> TokenStream {
     let tokens = Vec::from_iter(fields);
     let is = |token: &TokenTree, mark: char| matches!(token, TokenTree::Punct(p) if *p == mark);
     let mut depth = 0;
@@ -45,6 +50,11 @@ fn with_attributes(fields: TokenStream) -> TokenStream {
         if !is_plain && !field.iter().any(has_own_decoding) {
             out.extend(parse(
                 r#"#[serde(deserialize_with = "::kontiki_api::meta::null_is_default")]"#,
+            ));
+        }
+        if omits_empty {
+            out.extend(parse(
+                r#"#[serde(skip_serializing_if = "::kontiki_api::meta::is_default")]"#,
             ));
         }
         out.extend(field.iter().cloned());

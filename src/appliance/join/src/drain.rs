@@ -74,11 +74,7 @@ enum DrainFilter {
 
 fn filter(pod: &PodView) -> DrainFilter {
     let metadata = &pod.metadata;
-    let controller = metadata
-        .owner_references
-        .iter()
-        .find(|o| o.controller == Some(true));
-    match controller {
+    match metadata.controller() {
         _ if metadata.annotations.contains_key(MIRROR_POD_ANNOTATION) => DrainFilter::Skip,
         Some(o) if o.kind == "DaemonSet" => DrainFilter::Skip,
         Some(_) => DrainFilter::Evict,

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
+use kontiki_api::meta::is_default;
 use kontiki_base::DualStack;
 use serde::{Deserialize, Serialize};
 
@@ -482,9 +483,4 @@ pub struct FileConfig {
 
 fn default_file_mode() -> u32 {
     0o644
-}
-
-/// Fields with default values are not serialised.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

@@ -93,22 +93,11 @@ pub(crate) async fn publish(client: &Client, keys: &ClusterKeys) -> Result<(), C
         Err(e) if e.is_not_found() => return Ok(()),
         found => found?,
     };
-    let published = Kubeconfig::parse(
-        ConfigMap::of(&info)
-            .data()
-            .entry(CLUSTER_INFO_KUBECONFIG)
-            .get(),
-        "".as_ref(),
-    )
-    .map_err(internal)?;
+    let entry = |key| ConfigMap::of(&info).data().entry(key).get();
+    let published =
+        Kubeconfig::parse(entry(CLUSTER_INFO_KUBECONFIG), "".as_ref()).map_err(internal)?;
     let (trusted, former) = (keys.trust().ca_pem, keys.cross_signing_cas_pem());
-    if published.ca_pem == trusted
-        && ConfigMap::of(&info)
-            .data()
-            .entry(CLUSTER_INFO_FORMER_CAS)
-            .get()
-            == former
-    {
+    if published.ca_pem == trusted && entry(CLUSTER_INFO_FORMER_CAS) == former {
         return Ok(());
     }
     let patch = json!({

@@ -12,7 +12,6 @@ use kontiki_api::{Reason, view};
 use kontiki_client::RestClient;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{COMPONENT_FAILED, CallError, ListParams};
-use serde::Deserialize;
 use serde_json::json;
 
 use crate::report::{OutputFormat, ProblemFound, printable};
@@ -24,9 +23,8 @@ const LEADER_COMPONENTS: [(&str, &str); 2] = [
     ("controllers", "kube-controller-manager"),
 ];
 
-#[derive(Deserialize)]
+#[view]
 struct PodView {
-    #[serde(default)]
     status: PodStatus,
 }
 
@@ -35,9 +33,8 @@ struct PodStatus {
     phase: String,
 }
 
-#[derive(Deserialize)]
+#[view]
 struct LeaseView {
-    #[serde(default)]
     spec: LeaseSpec,
 }
 

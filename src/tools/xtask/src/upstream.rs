@@ -1,6 +1,7 @@
 //! `cargo xtask upstream PATH`: rewrites the tables of API facts from a source tree of Kubernetes,
 //! and prints what is new, changed and gone.
 
+mod columns;
 mod feature_gates;
 mod go;
 mod model;
@@ -71,6 +72,12 @@ pub(crate) fn run(tree: &str) -> Result<()> {
             "message field number label type",
             2,
             protobuf::table(&source)?,
+        ),
+        table(
+            "src/api/registry/columns.tsv",
+            "kind name type format priority description",
+            2,
+            columns::table(&source)?,
         ),
     ];
     let gates = feature_gates::updated_page(&source.root)?;

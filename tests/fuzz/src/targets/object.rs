@@ -149,15 +149,12 @@ fn store(strategy: &dyn Strategy, object: Value, old: Option<&Value>) -> Value {
     strategy.allocation_keys(&object);
     strategy.referenced_objects(&object);
     strategy.deletion_grace_seconds(&object, None);
-    for field in strategy.selectable_fields() {
-        strategy.selectable_field_value(&object, field);
-    }
+    strategy.selectable_fields(&object);
     let now: Timestamp = NOW.parse().expect("a time");
     // As in upstream, the row of an IPAddress has a cell without a column.
-    let extra_cells = strategy
-        .row(&object, now)
-        .len()
-        .checked_sub(strategy.columns().len());
+    let kind = text(&object, &["kind"]);
+    let cells = strategy.row(kind, &object, now).len();
+    let extra_cells = cells.checked_sub(strategy.columns(kind).len());
     assert!(extra_cells == Some(0) || extra_cells == Some(1) && object["kind"] == "IPAddress");
     object
 }

@@ -4,6 +4,7 @@ use kontiki_api::object::text;
 use serde_json::Value;
 
 use super::{Answers, Remove, Request, adopt, skip_if};
+use crate::apidiff::answer::Answer;
 use crate::apidiff::request::APPLY;
 
 pub(super) const CAUSES: &[(&str, Remove)] = &[
@@ -16,6 +17,10 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("patched_service_ca", patched_service_ca),
     ("node_port_errors", node_port_errors),
     ("further_causes", further_causes),
+    ("causes_in_long_lists", causes_in_long_lists),
+    ("more_causes_in_kontiki", more_causes_in_kontiki),
+    ("attribute_names", attribute_names),
+    ("traffic_policy_of_alias", traffic_policy_of_alias),
     (
         "scale_of_replication_controllers",
         scale_of_replication_controllers,
@@ -160,15 +165,15 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Upstream, |field, message| {
         field.starts_with("spec.behavior") && message.contains("at least one Policy")
             || has_empty_list && message.contains("cannot be set for an Ephemeral Container")
-    }) || (has_empty_bundle || has_empty_list && is_for(request, "networkpolicies"))
-        && counts_generation(answers)
+    }) || (has_empty_bundle || has_empty_list) && counts_generation(answers)
 }
 
 /// Gives Kontiki's answer upstream's generation, if that is ahead.
 fn counts_generation(answers: &mut Answers) -> bool {
     let generation = |body: &Value| body["metadata"]["generation"].as_i64();
-    generation(&answers.upstream.body) > generation(&answers.kontiki.body)
-        && adopt(answers, "/metadata/generation") | adopt(answers, "/metadata/resourceVersion")
+    let is_ahead = generation(&answers.upstream.body) > generation(&answers.kontiki.body);
+    answers.diverges |= is_ahead;
+    is_ahead && adopt(answers, "/metadata/generation") | adopt(answers, "/metadata/resourceVersion")
 }
 
 /// The causes that only one server adds when both refuse a request: its side, a part of the field,
@@ -194,8 +199,17 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
     (Side::Kontiki, "].addresses[", "RFC 1123"),
     (Side::Kontiki, "status.storedVersions[", "missing from"),
     (Side::Kontiki, "spec.resources.claims", ""),
-    (Side::Kontiki, "spec.clusterIPs[1]", "\"None\""),
     (Side::Kontiki, "spec.schedulingGates", "only deletion"),
+    (
+        Side::Upstream,
+        "webhookClientConfig.service.name",
+        "Required",
+    ),
+    (
+        Side::Kontiki,
+        "webhookClientConfig.service.name",
+        "Required",
+    ),
     (Side::Kontiki, "metadata.labels", "\".\""),
 ];
 
@@ -209,6 +223,43 @@ fn further_causes(_: &Request, answers: &mut Answers) -> bool {
             || is_found
     };
     FURTHER_CAUSES.iter().fold(false, remove)
+}
+
+fn causes_in_long_lists(_: &Request, answers: &mut Answers) -> bool {
+    let [upstream, kontiki] = [&answers.upstream, &answers.kontiki].map(Answer::causes);
+    let too_long = upstream
+        .intersection(&kontiki)
+        .filter(|c| c.1 == "FieldValueTooMany");
+    let lists = Vec::from_iter(too_long.map(|(list, _)| format!("{list}[")));
+    remove_causes(answers, Side::Upstream, |field, _| {
+        lists.iter().any(|list| field.starts_with(list))
+    })
+}
+
+/// A rule that only Kontiki has still shows when it is the only reason for a refusal.
+fn more_causes_in_kontiki(_: &Request, answers: &mut Answers) -> bool {
+    let expected = answers.upstream.causes();
+    !expected.is_empty()
+        && expected.is_subset(&answers.kontiki.causes())
+        && remove_causes(answers, Side::Kontiki, |_, _| true)
+}
+
+fn attribute_names(_: &Request, answers: &mut Answers) -> bool {
+    remove_causes(answers, Side::Kontiki, |field, message| {
+        let value = message.split('"').nth(1).unwrap_or_default();
+        field.ends_with(".distinctAttribute") && value.matches('/').count() > 1
+    })
+}
+
+fn traffic_policy_of_alias(request: &Request, answers: &mut Answers) -> bool {
+    let spec = answers
+        .upstream
+        .body
+        .get_mut("spec")
+        .and_then(Value::as_object_mut);
+    let alias = spec.filter(|spec| spec.get("type").is_some_and(|t| t == "ExternalName"));
+    request.path.ends_with("/status")
+        && alias.is_some_and(|spec| spec.remove("internalTrafficPolicy").is_some())
 }
 
 fn scale_of_replication_controllers(request: &Request, answers: &mut Answers) -> bool {
@@ -314,6 +365,7 @@ fn stored_errors(_: &Request, answers: &mut Answers) -> bool {
 
 fn echoed_status(request: &Request, answers: &mut Answers) -> bool {
     is_for(request, "tokenreviews")
-        && request.body["status"].is_object()
+        && (request.body["status"].is_object()
+            || text(&request.body, &["spec", "token"]).starts_with(' '))
         && adopt(answers, "/status")
 }

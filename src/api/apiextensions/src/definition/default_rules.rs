@@ -12,14 +12,27 @@ use crate::structural::MalformedMetadata;
 /// Adds the errors of all defaults in a schema that is structural.
 pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if let Some(value) = schema.get("default") {
-        validate_default(errors, &at.child("default"), schema, value);
+        // The default of the whole object has to be a resource.
+        let mut root = schema.0.clone();
+        root["x-kubernetes-embedded-resource"] = true.into();
+        validate_default(errors, &at.child("default"), SchemaNode(&root), value);
     }
+    validate_children(errors, at, schema);
+}
+
+fn validate_children(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+    let mut validate = |at: &FieldPath<'_>, child: SchemaNode<'_>| {
+        if let Some(value) = child.get("default") {
+            validate_default(errors, &at.child("default"), child, value);
+        }
+        validate_children(errors, at, child);
+    };
     if let Some(items) = schema.object_field("items") {
-        validate(errors, &at.child("items"), items);
+        validate(&at.child("items"), items);
     }
     let at = at.child("properties");
     for (name, property) in schema.named_schemas("properties") {
-        validate(errors, &at.key(name), property);
+        validate(&at.key(name), property);
     }
 }
 

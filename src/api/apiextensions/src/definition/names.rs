@@ -97,31 +97,13 @@ pub fn is_condition_true(definition: &Value, kind: &str) -> bool {
 
 /// The accepted names, and the condition `NamesAccepted`.
 fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, Condition) {
-    let requested = CustomResourceDefinition::of(definition)
-        .spec()
-        .names()
-        .json()
-        .unwrap_or(&Value::Null);
-    let current = CustomResourceDefinition::of(definition)
-        .status()
-        .accepted_names()
-        .json()
-        .unwrap_or(&Value::Null);
-    let group = CustomResourceDefinition::of(definition)
-        .spec()
-        .group()
-        .get();
-    let others = others
-        .iter()
-        .filter(|o| CustomResourceDefinition::of(o).spec().group().get() == group);
-    let others: Vec<&Value> = others
-        .filter_map(|o| {
-            CustomResourceDefinition::of(o)
-                .status()
-                .accepted_names()
-                .json()
-        })
-        .collect();
+    let own = CustomResourceDefinition::of(definition);
+    let requested = own.spec().names().json().unwrap_or(&Value::Null);
+    let current = own.status().accepted_names().json().unwrap_or(&Value::Null);
+    let group = own.spec().group().get();
+    let others = others.iter().map(|o| CustomResourceDefinition::of(o));
+    let others = others.filter(|o| o.spec().group().get() == group);
+    let others = Vec::from_iter(others.filter_map(|o| o.status().accepted_names().json()));
     let used = |keys: [&str; 2]| {
         let names = others
             .iter()
@@ -218,12 +200,8 @@ fn established_condition(definition: &Value, names_accepted: bool) -> Option<Con
 
 /// The API approval condition of CRDs in the protected Kubernetes groups.
 fn approval_condition(definition: &Value) -> Option<Condition> {
-    if !approval::is_protected(
-        CustomResourceDefinition::of(definition)
-            .spec()
-            .group()
-            .get(),
-    ) {
+    let group = CustomResourceDefinition::of(definition).spec().group();
+    if !approval::is_protected(group.get()) {
         return None;
     }
     let (state, message) = approval::classify(approval::annotation(definition));

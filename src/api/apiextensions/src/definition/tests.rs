@@ -371,3 +371,18 @@ fn malformed_definitions_do_not_panic() {
         validate(&definition(&[with_field(schema)]));
     }
 }
+
+#[test]
+fn the_default_of_the_whole_object_is_a_resource() {
+    let with = |default| {
+        errors(&definition(&[with_schema(
+            json!({"type": "object", "default": default}),
+        )]))
+    };
+    let path = "spec.validation.openAPIV3Schema.default";
+    assert_eq!(
+        with(json!({})),
+        ["apiVersion", "kind"].map(|field| format!("{path}.{field}: Required value"))
+    );
+    assert_eq!(with(json!({"apiVersion": "v1", "kind": "X"})), [""; 0]);
+}

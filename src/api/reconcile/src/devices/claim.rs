@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_api::conditions::Condition;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Toleration;
@@ -141,9 +142,8 @@ pub struct ResourceClaimStatus {
 }
 
 /// An object that may use a claim.
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 pub struct ClaimConsumer {
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub api_group: String,
     pub resource: String,
     pub name: String,
@@ -175,35 +175,26 @@ impl AllocationResult {
 }
 
 /// The devices of an allocation, with their configuration.
-#[view(PartialEq, Serialize)]
+#[view(PartialEq, Serialize, omit_empty)]
 pub struct AllocatedDevices {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<AllocatedDevice>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub config: Vec<AllocationConfiguration>,
 }
 
 /// A device that was allocated for a request.
-#[view(PartialEq, Serialize)]
+#[view(PartialEq, Serialize, omit_empty)]
 pub struct AllocatedDevice {
     pub request: String,
     pub driver: String,
     pub pool: String,
     pub device: String,
-    #[serde(
-        deserialize_with = "null_is_default",
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    #[serde(deserialize_with = "null_is_default")]
     pub admin_access: bool,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub binding_conditions: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub binding_failure_conditions: Vec<String>,
-    #[serde(rename = "shareID", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "shareID")]
     pub share_id: Option<String>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub consumed_capacity: BTreeMap<String, SerdeQuantity>,
 }
 
@@ -234,15 +225,5 @@ pub struct AllocatedDeviceStatus {
     pub driver: String,
     pub pool: String,
     pub device: String,
-    pub conditions: Vec<DeviceCondition>,
-}
-
-/// A condition of an allocated device.
-#[view]
-pub struct DeviceCondition {
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub status: String,
-    pub reason: String,
-    pub message: String,
+    pub conditions: Vec<Condition>,
 }

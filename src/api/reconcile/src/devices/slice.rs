@@ -102,15 +102,11 @@ impl Device {
 }
 
 /// The value of an attribute. Exactly one field is set.
-#[view(PartialEq, Eq, Serialize)]
+#[view(PartialEq, Eq, Serialize, omit_empty)]
 pub struct DeviceAttribute {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bool: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub int: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub string: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 }
 

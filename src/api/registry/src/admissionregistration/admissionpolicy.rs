@@ -1,5 +1,5 @@
 //! The strategy of ValidatingAdmissionPolicies and MutatingAdmissionPolicies: defaults, validation
-//! and table columns.
+//! and table cells.
 
 use jiff::Timestamp;
 use kontiki_apiextensions::JsonPath;
@@ -15,8 +15,7 @@ use super::policy_validation::{
     validate_audit_annotations, validate_match_resources, validate_mutating_operations,
     validate_mutations, validate_param_kind, validate_validations, validate_variables,
 };
-use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::conditions::validate_conditions;
@@ -25,29 +24,6 @@ pub(crate) struct AdmissionPolicy {
     /// Whether the kind is MutatingAdmissionPolicy.
     pub(crate) mutating: bool,
 }
-
-const PARAM_KIND: Column = string_column(
-    "ParamKind",
-    "ParamKind specifies the kind of resources used to parameterize this policy",
-);
-static MUTATING_COLUMNS: [Column; 4] = [
-    NAME,
-    integer_column(
-        "Mutations",
-        "Mutation indicates the number of mutations rules defined in this configuration",
-    ),
-    PARAM_KIND,
-    AGE,
-];
-static VALIDATING_COLUMNS: [Column; 4] = [
-    NAME,
-    integer_column(
-        "Validations",
-        "Validations indicates the number of validation rules defined in this configuration",
-    ),
-    PARAM_KIND,
-    AGE,
-];
 
 pub(super) const UNSET_CELL_TEXT: &str = "<unset>";
 
@@ -62,7 +38,7 @@ impl Strategy for AdmissionPolicy {
             storage_version_for_hash: self.mutating.then_some("v1beta1"),
             // Validation compiles the CEL expressions.
             has_costly_validation: true,
-            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
+            status_metadata: WritableMetadata::UNRESET,
             ..KindOptions::default()
         }
     }
@@ -133,15 +109,7 @@ impl Strategy for AdmissionPolicy {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        if self.mutating {
-            &MUTATING_COLUMNS
-        } else {
-            &VALIDATING_COLUMNS
-        }
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Policy::of(object).spec();
         let param_kind = spec
             .param_kind()
@@ -154,7 +122,7 @@ impl Strategy for AdmissionPolicy {
         } else {
             spec.validations().len()
         };
-        row_with_name_and_age(object, now, [count.into(), param_kind.into()])
+        vec![count.into(), param_kind.into()]
     }
 }
 

@@ -1,5 +1,5 @@
 //! The strategy of ValidatingAdmissionPolicyBindings and MutatingAdmissionPolicyBindings, which set
-//! the parameters and the scope of a policy: validation and table columns.
+//! the parameters and the scope of a policy: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -14,7 +14,6 @@ use super::admissionpolicy::UNSET_CELL_TEXT;
 use super::policy_validation::{
     validate_match_resources, validate_mutating_operations, validate_param_ref,
 };
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -24,19 +23,6 @@ pub(crate) struct AdmissionPolicyBinding {
     /// Whether the kind is MutatingAdmissionPolicyBinding.
     pub(crate) mutating: bool,
 }
-
-static BINDING_COLUMNS: [Column; 4] = [
-    NAME,
-    string_column(
-        "PolicyName",
-        "PolicyName indicates the policy definition which the policy binding binded to",
-    ),
-    string_column(
-        "ParamRef",
-        "ParamRef indicates the param resource which sets the configuration param",
-    ),
-    AGE,
-];
 
 impl Strategy for AdmissionPolicyBinding {
     fn options(&self) -> KindOptions {
@@ -73,11 +59,7 @@ impl Strategy for AdmissionPolicyBinding {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &BINDING_COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Binding::of(object).spec();
         let param_ref = spec
             .param_ref()
@@ -86,11 +68,7 @@ impl Strategy for AdmissionPolicyBinding {
                 "" => p.name().get().to_owned(),
                 ns => format!("{ns}/{}", p.name().get()),
             });
-        row_with_name_and_age(
-            object,
-            now,
-            [spec.policy_name().get().into(), param_ref.into()],
-        )
+        vec![spec.policy_name().get().into(), param_ref.into()]
     }
 }
 

@@ -1,5 +1,5 @@
 //! The API server's strategy for MutatingWebhookConfigurations and ValidatingWebhookConfigurations:
-//! defaults, validation and table columns.
+//! defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -15,7 +15,6 @@ use super::admission_rules::{
     validate_match_policy_and_selectors, validate_rule,
 };
 use super::match_conditions;
-use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -26,15 +25,6 @@ pub(crate) struct WebhookConfiguration {
     /// Whether these are mutating webhooks.
     pub(crate) mutating: bool,
 }
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    integer_column(
-        "Webhooks",
-        "Webhooks indicates the number of webhooks registered in this configuration",
-    ),
-    AGE,
-];
 
 const TIMEOUT_DEFAULT_SECONDS: i64 = 10;
 const TIMEOUT_MAX_SECONDS: i64 = 30;
@@ -84,13 +74,9 @@ impl Strategy for WebhookConfiguration {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let count = MutatingWebhookConfiguration::of(object).webhooks().len();
-        row_with_name_and_age(object, now, [count.into()])
+        vec![count.into()]
     }
 }
 

@@ -15,8 +15,8 @@ use kontiki_apiextensions::{
 use kontiki_model::metadata;
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, format_time_since};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::{self, Column, format_time_since};
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy, WritableMetadata};
 
 /// Upstream's finalizers without a domain.
 pub const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
@@ -49,20 +49,21 @@ impl CustomResource {
             allow_unconditional_update: false,
             allow_unqualified_finalizers: true,
             deprecation_warning: warning.map(interned::text),
-            // Like upstream, an update reports each invalid label or annotation this many times.
+
             metadata_error_repeats: 2,
-            metadata_writable_via_status: &[],
+            status_metadata: WritableMetadata::Only(&[]),
             ..KindOptions::default()
         };
-        let (mut columns, mut cells) = (vec![NAME], Vec::new());
+        let defaults = printers::columns("");
+        let (mut columns, mut cells) = (defaults[..1].to_vec(), Vec::new());
         for column in &served.columns {
             columns.push(column_of(column));
             cells.push(JsonPath::parse(&column.json_path).ok());
         }
         if cells.is_empty() {
             columns.push(Column {
-                kind: "date".into(),
-                ..AGE
+                name: "Age".into(),
+                ..defaults[1].clone()
             });
             cells.push(JsonPath::parse(".metadata.creationTimestamp").ok());
         }
@@ -209,14 +210,6 @@ impl Strategy for CustomResource {
         !self.version().has_status && new.get("status") != old.get("status")
     }
 
-    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
-        match subresource {
-            "" if self.version().has_status => &[&["status"]],
-            "status" => &[&["metadata"], &["spec"]],
-            _ => &[],
-        }
-    }
-
     fn default(&self, object: &mut Value) {
         self.version().schema.apply_defaults(object);
     }
@@ -256,24 +249,21 @@ impl Strategy for CustomResource {
         added.flat_map(finalizer_warnings).collect()
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let index = self.selectable_fields.iter().position(|f| *f == field)?;
-        Some(match self.selectable_paths[index].first_match(object) {
-            Some(Value::String(text)) => Cow::Borrowed(text),
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        let value = |path: &JsonPath| match path.first_match(object) {
+            Some(Value::String(text)) => Cow::Borrowed(text.as_str()),
             None | Some(Value::Null) => Cow::Borrowed(""),
             Some(other) => Cow::Owned(other.to_string()),
-        })
+        };
+        let names = self.selectable_fields.iter().copied();
+        names.zip(self.selectable_paths.iter().map(value)).collect()
     }
 
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        self.selectable_fields
-    }
-
-    fn columns(&self) -> &[Column] {
+    fn columns(&self, _kind: &str) -> &[Column] {
         &self.columns
     }
 
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn row(&self, _kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
         let cells = self.columns[1..].iter().zip(&self.column_paths);
         let cells = cells.map(|(column, path)| {
             let value = path.as_ref().and_then(|p| p.first_match(object));
@@ -330,10 +320,10 @@ mod tests {
             null,
             null
         ]);
-        assert_eq!(Value::from(widget.row(&object, now)), expected);
-        assert_eq!(widget.columns().len(), 10);
+        assert_eq!(Value::from(widget.row("Widget", &object, now)), expected);
+        assert_eq!(widget.columns("Widget").len(), 10);
         let plain = resource(json!({}));
-        let names: Vec<&str> = plain.columns().iter().map(|c| &*c.name).collect();
+        let names: Vec<&str> = plain.columns("Widget").iter().map(|c| &*c.name).collect();
         assert_eq!(names, ["Name", "Age"]);
     }
 
@@ -366,25 +356,12 @@ mod tests {
         let widget = resource(
             json!({"selectableFields": [{"jsonPath": ".spec.color"}, {"jsonPath": ".spec.n"}]}),
         );
-        assert_eq!(widget.selectable_fields(), ["spec.color", "spec.n"]);
+        let fields = |color: &'static str, n: &'static str| {
+            [("spec.color", Cow::from(color)), ("spec.n", n.into())]
+        };
         let object = json!({"spec": {"color": "red", "n": 1}});
-        assert_eq!(
-            widget
-                .selectable_field_value(&object, "spec.color")
-                .as_deref(),
-            Some("red")
-        );
-        assert_eq!(
-            widget.selectable_field_value(&object, "spec.n").as_deref(),
-            Some("1")
-        );
-        assert_eq!(
-            widget
-                .selectable_field_value(&json!({}), "spec.n")
-                .as_deref(),
-            Some("")
-        );
-        assert_eq!(widget.selectable_field_value(&object, "spec.other"), None);
+        assert_eq!(widget.selectable_fields(&object), fields("red", "1"));
+        assert_eq!(widget.selectable_fields(&json!({})), fields("", ""));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The API server's strategy for APIServices: defaults, validation and table columns.
+//! The API server's strategy for APIServices: defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -6,23 +6,12 @@ use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType, Con
 use kontiki_model::{Enum, Report};
 use serde_json::{Value, json};
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::validate_service_reference_port;
 
 pub(crate) struct ApiService;
-
-static COLUMNS: [Column; 4] = [
-    NAME,
-    string_column(
-        "Service",
-        "The reference to the service that hosts this API endpoint.",
-    ),
-    string_column("Available", "Whether this service is available."),
-    AGE,
-];
 
 const GROUP_PRIORITY_MAX: i64 = 20000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
@@ -33,13 +22,13 @@ impl Strategy for ApiService {
             allow_unqualified_finalizers: true,
             categories: &["api-extensions"],
             allow_unconditional_update: false,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
-            metadata_writable_via_status: &[
+            status_metadata: WritableMetadata::Only(&[
+                "uid",
                 "generateName",
                 "deletionTimestamp",
                 "deletionGracePeriodSeconds",
-            ],
+            ]),
             ..KindOptions::default()
         }
     }
@@ -128,11 +117,7 @@ impl Strategy for ApiService {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let api = APIService::of(object);
         let service = api.spec().service().present().map_or("Local".into(), |s| {
             format!("{}/{}", s.namespace().get(), s.name().get())
@@ -147,7 +132,7 @@ impl Strategy for ApiService {
             Some(c) if c.status().is(ConditionStatus::True) => "True".into(),
             Some(c) => format!("{} ({})", c.status().get(), c.reason().get()),
         };
-        row_with_name_and_age(object, now, [service.into(), available.into()])
+        vec![service.into(), available.into()]
     }
 }
 
@@ -193,7 +178,7 @@ mod tests {
         ApiService.prepare_for_create(&empty_cluster_context(), &mut o);
         assert!(ApiService.validate(&empty_cluster_context(), &o).is_empty());
         assert_eq!(
-            ApiService.row(&o, Timestamp::UNIX_EPOCH)[1..3],
+            ApiService.row("APIService", &o, Timestamp::UNIX_EPOCH)[1..3],
             ["Local", "True"]
         );
     }

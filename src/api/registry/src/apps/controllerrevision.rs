@@ -1,30 +1,18 @@
-//! The strategy for ControllerRevisions: validation and table columns.
+//! The strategy for ControllerRevisions: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::{Report, apps_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::values::validate_non_negative;
 
 pub(crate) struct ControllerRevision;
 
-static COLUMNS: [Column; 4] = [
-    NAME,
-    string_column("Controller", "Controller of the object"),
-    string_column(
-        "Revision",
-        "Revision indicates the revision of the state represented by Data.",
-    ),
-    AGE,
-];
-
 impl Strategy for ControllerRevision {
     fn options(&self) -> KindOptions {
         KindOptions {
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 5,
             ..KindOptions::default()
         }
@@ -52,11 +40,7 @@ impl Strategy for ControllerRevision {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let revision = apps_v1::ControllerRevision::of(object);
         let owner = revision
             .metadata()
@@ -70,11 +54,7 @@ impl Strategy for ControllerRevision {
                 None => format!("{kind}/{}", owner.name().get()),
             }
         });
-        row_with_name_and_age(
-            object,
-            now,
-            [controller.into(), revision.revision().get().into()],
-        )
+        vec![controller.into(), revision.revision().get().into()]
     }
 }
 

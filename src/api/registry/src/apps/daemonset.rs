@@ -1,4 +1,4 @@
-//! The strategy for DaemonSets: defaults, validation, warnings and table columns.
+//! The strategy for DaemonSets: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::field::ErrorKind;
@@ -11,10 +11,7 @@ use serde_json::{Value, json};
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_warnings;
-use crate::printers::cells::{container_and_image_cells, labels_cell, selector_cell};
-use crate::printers::{
-    AGE, Column, NAME, integer_column, row_with_name_and_age, string_column, wide_column,
-};
+use crate::printers::cells::{labels_cell, selector_cell, workload_cells};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::values::{
     int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
@@ -23,44 +20,6 @@ use crate::validation::values::{
 use crate::validation::{Errors, workload};
 
 pub(crate) struct DaemonSet;
-
-static COLUMNS: [Column; 11] = [
-    NAME,
-    integer_column(
-        "Desired",
-        "The total number of nodes that should be running the daemon pod (including nodes correctly running the daemon pod). More info: https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/",
-    ),
-    integer_column(
-        "Current",
-        "The number of nodes that are running at least 1 daemon pod and are supposed to run the daemon pod. More info: https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/",
-    ),
-    integer_column(
-        "Ready",
-        "numberReady is the number of nodes that should be running the daemon pod and have one or more of the daemon pod running with a Ready Condition.",
-    ),
-    integer_column(
-        "Up-to-date",
-        "The total number of nodes that are running updated daemon pod",
-    ),
-    integer_column(
-        "Available",
-        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod running and available (ready for at least spec.minReadySeconds)",
-    ),
-    string_column(
-        "Node Selector",
-        "NodeSelector is a selector which must be true for the pod to fit on a node. Selector which must match a node's labels for the pod to be scheduled on that node. More info: https://kubernetes.io/docs/concepts/configuration/assign-pod-node/",
-    ),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    wide_column(
-        "Selector",
-        "A label query over pods that are managed by the daemon set. Must match in order to be controlled. It must match the pod template's labels. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
-    ),
-];
 
 /// The annotation that counts changes of the pod template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -98,12 +57,13 @@ impl Strategy for DaemonSet {
         strategy
             .type_()
             .default_zero_to(StrategyType::RollingUpdate);
-        if strategy.read().type_().is(StrategyType::RollingUpdate) {
-            strategy
-                .rolling_update()
+        let is_rolling = strategy.read().type_().is(StrategyType::RollingUpdate);
+        let mut amounts = strategy.rolling_update();
+        if is_rolling || amounts.read().is_set() {
+            amounts
                 .max_unavailable()
-                .default_to_json(1);
-            strategy.rolling_update().max_surge().default_to_json(0);
+                .default_to_json(i64::from(is_rolling));
+            amounts.max_surge().default_to_json(0);
         }
         default_pod_template(spec.template());
     }
@@ -172,11 +132,7 @@ impl Strategy for DaemonSet {
         template_warnings(apps_v1::DaemonSet::of(new).spec().template(), new, None)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = apps_v1::DaemonSet::of(object).spec();
         let status = apps_v1::DaemonSet::of(object).status();
         let cells = [
@@ -187,10 +143,7 @@ impl Strategy for DaemonSet {
             status.number_available().get().into(),
             labels_cell(spec.template().spec().node_selector()),
         ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.extend(container_and_image_cells(spec.template()));
-        row.push(selector_cell(spec.selector()));
-        row
+        workload_cells(cells, spec.template(), Some(selector_cell(spec.selector())))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The strategy for Deployments: defaults, validation, warnings and table columns.
+//! The strategy for Deployments: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::field::ErrorKind;
@@ -10,9 +10,8 @@ use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;
-use crate::printers::cells::{container_and_image_cells, selector_cell};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::cells::{selector_cell, workload_cells};
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::checks::Checks;
 use crate::validation::values::{
     int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
@@ -22,52 +21,14 @@ use crate::validation::{Errors, workload};
 
 pub(crate) struct Deployment;
 
-static COLUMNS: [Column; 8] = [
-    NAME,
-    string_column("Ready", "Number of the pod with ready state"),
-    string_column(
-        "Up-to-date",
-        "Total number of non-terminating pods targeted by this deployment that have the desired template spec.",
-    ),
-    string_column(
-        "Available",
-        "Total number of available non-terminating pods (ready for at least minReadySeconds) targeted by this deployment.",
-    ),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    wide_column(
-        "Selector",
-        "Label selector for pods. Existing ReplicaSets whose pods are selected by this will be the ones affected by this deployment. It must match the pod template's labels.",
-    ),
-];
-
 impl Strategy for Deployment {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["deploy"],
             categories: &["all"],
             has_generation: true,
-            metadata_writable_via_status: &[
-                "annotations",
-                "finalizers",
-                "ownerReferences",
-                "generateName",
-                "deletionTimestamp",
-                "deletionGracePeriodSeconds",
-            ],
+            status_metadata: WritableMetadata::Except(&["labels"]),
             ..KindOptions::default()
-        }
-    }
-
-    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
-        match subresource {
-            "" => &[&["status"]],
-            "status" => &[&["spec"], &["metadata", "labels"]],
-            _ => &[],
         }
     }
 
@@ -153,11 +114,7 @@ impl Strategy for Deployment {
         template_and_name_warnings(apps_v1::Deployment::of(new).spec().template(), new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = apps_v1::Deployment::of(object).spec();
         let status = apps_v1::Deployment::of(object).status();
         let cells = [
@@ -170,10 +127,7 @@ impl Strategy for Deployment {
             status.updated_replicas().get().into(),
             status.available_replicas().get().into(),
         ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.extend(container_and_image_cells(spec.template()));
-        row.push(selector_cell(spec.selector()));
-        row
+        workload_cells(cells, spec.template(), Some(selector_cell(spec.selector())))
     }
 }
 

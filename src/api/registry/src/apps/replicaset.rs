@@ -1,4 +1,4 @@
-//! The strategy for ReplicaSets: defaults, validation, warnings and table columns.
+//! The strategy for ReplicaSets: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::{Report, apps_v1};
@@ -6,38 +6,11 @@ use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;
-use crate::printers::cells::{container_and_image_cells, selector_cell};
-use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
+use crate::printers::cells::{selector_cell, workload_cells};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, workload};
 
 pub(crate) struct ReplicaSet;
-
-static COLUMNS: [Column; 8] = [
-    NAME,
-    integer_column(
-        "Desired",
-        "Replicas is the number of desired pods. This is a pointer to distinguish between explicit zero and unspecified. Defaults to 1. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicaset",
-    ),
-    integer_column(
-        "Current",
-        "Replicas is the most recently observed number of non-terminating pods. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicaset",
-    ),
-    integer_column(
-        "Ready",
-        "The number of non-terminating pods targeted by this ReplicaSet with a Ready Condition.",
-    ),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    wide_column(
-        "Selector",
-        "Selector is a label query over pods that should match the replica count. Label keys and values that must match in order to be controlled by this replica set. It must match the pod template's labels. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
-    ),
-];
 
 impl Strategy for ReplicaSet {
     fn options(&self) -> KindOptions {
@@ -97,21 +70,19 @@ impl Strategy for ReplicaSet {
         template_and_name_warnings(apps_v1::ReplicaSet::of(new).spec().template(), new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let set = apps_v1::ReplicaSet::of(object);
         let counts = [
             set.spec().replicas(),
             set.status().replicas(),
             set.status().ready_replicas(),
         ];
-        let mut row = row_with_name_and_age(object, now, counts.map(|n| n.get().into()));
-        row.extend(container_and_image_cells(set.spec().template()));
-        row.push(selector_cell(set.spec().selector()));
-        row
+        let selector = selector_cell(set.spec().selector());
+        workload_cells(
+            counts.map(|n| n.get().into()),
+            set.spec().template(),
+            Some(selector),
+        )
     }
 }
 

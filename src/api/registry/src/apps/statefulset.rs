@@ -1,4 +1,4 @@
-//! The strategy for StatefulSets: defaults, validation, warnings and table columns.
+//! The strategy for StatefulSets: defaults, validation, warnings and table cells.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,7 @@ use serde_json::{Value, json};
 use crate::core::persistentvolumeclaim::default_claim;
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_warnings;
-use crate::printers::cells::container_and_image_cells;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
+use crate::printers::cells::workload_cells;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::pvc_spec::{add_claim_warnings, validate_claim_spec};
@@ -29,17 +28,6 @@ use crate::validation::warnings::Warn;
 use crate::validation::{Errors, workload};
 
 pub(crate) struct StatefulSet;
-
-static COLUMNS: [Column; 5] = [
-    NAME,
-    string_column("Ready", "Number of the pod with ready state"),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-];
 
 impl Strategy for StatefulSet {
     fn options(&self) -> KindOptions {
@@ -161,20 +149,14 @@ impl Strategy for StatefulSet {
         out
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let set = apps_v1::StatefulSet::of(object);
         let ready = format!(
             "{}/{}",
             set.status().ready_replicas().get(),
             set.spec().replicas().get()
         );
-        let mut row = row_with_name_and_age(object, now, [ready.into()]);
-        row.extend(container_and_image_cells(set.spec().template()));
-        row
+        workload_cells([ready.into()], set.spec().template(), None)
     }
 }
 

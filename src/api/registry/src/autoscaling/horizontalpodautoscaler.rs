@@ -1,10 +1,8 @@
-//! The API server's strategy for HorizontalPodAutoscalers: defaults, validation and table columns.
+//! The API server's strategy for HorizontalPodAutoscalers: defaults, validation and table cells.
 //! Objects are stored as `autoscaling/v2`, and the strategy's methods receive them in that version.
 
 mod conversion;
 mod targets;
-
-use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_api::object::map_mut;
@@ -19,38 +17,12 @@ use serde_json::{Value, json};
 use targets::targets_cell;
 
 use crate::pod_spec::resources::validate_container_resource_name;
-use crate::printers::{
-    AGE, Column, NAME, field_description_in_version, row_with_name_and_age, string_column,
-};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::values::validate_non_negative;
 use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
 
 pub(crate) struct HorizontalPodAutoscaler;
-
-static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let column = |title, kind, field| {
-        string_column(
-            title,
-            field_description_in_version("autoscaling", "v2", kind, &[field]),
-        )
-    };
-    let spec = "HorizontalPodAutoscalerSpec";
-    [
-        NAME,
-        column("Reference", spec, "scaleTargetRef"),
-        column("Targets", spec, "metrics"),
-        column("MinPods", spec, "minReplicas"),
-        column("MaxPods", spec, "maxReplicas"),
-        column(
-            "Replicas",
-            "HorizontalPodAutoscalerStatus",
-            "currentReplicas",
-        ),
-        AGE,
-    ]
-});
 
 const CPU_PERCENT_DEFAULT: i64 = 80;
 const STABILIZATION_WINDOW_MAX_SECONDS: i64 = 3600;
@@ -164,28 +136,20 @@ impl Strategy for HorizontalPodAutoscaler {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &*COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let autoscaler = Autoscaler::of(object);
         let spec = autoscaler.spec();
         let target = spec.scale_target_ref();
-        row_with_name_and_age(
-            object,
-            now,
-            [
-                format!("{}/{}", target.kind().get(), target.name().get()).into(),
-                targets_cell(object).into(),
-                spec.min_replicas()
-                    .opt()
-                    .map_or("<unset>".into(), |m| m.to_string())
-                    .into(),
-                spec.max_replicas().get().into(),
-                autoscaler.status().current_replicas().get().into(),
-            ],
-        )
+        vec![
+            format!("{}/{}", target.kind().get(), target.name().get()).into(),
+            targets_cell(object).into(),
+            spec.min_replicas()
+                .opt()
+                .map_or("<unset>".into(), |m| m.to_string())
+                .into(),
+            spec.max_replicas().get().into(),
+            autoscaler.status().current_replicas().get().into(),
+        ]
     }
 }
 

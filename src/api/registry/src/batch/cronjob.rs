@@ -1,4 +1,4 @@
-//! The strategy for CronJobs: defaults, validation, warnings and table columns.
+//! The strategy for CronJobs: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::cron::Schedule;
@@ -8,48 +8,13 @@ use serde_json::{Value, json};
 
 use super::job;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
-use crate::printers::cells::{container_and_image_cells, selector_cell, since_cell};
-use crate::printers::{
-    AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column,
-    wide_column,
-};
+use crate::printers::cells::{selector_cell, since_cell, workload_cells};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::workload::validate_all_non_negative;
 
 pub(crate) struct CronJob;
-
-static COLUMNS: [Column; 10] = [
-    NAME,
-    string_column(
-        "Schedule",
-        "The schedule in Cron format, see https://en.wikipedia.org/wiki/Cron.",
-    ),
-    string_column(
-        "Timezone",
-        "The time zone name for the given schedule, see https://en.wikipedia.org/wiki/List_of_tz_database_time_zones. If not specified, this will default to the time zone of the kube-controller-manager process. The set of valid time zone names and the time zone offset is loaded from the system-wide time zone database by the API server during CronJob validation and the controller manager during execution. If no system-wide time zone database can be found a bundled version of the database is used instead. If the time zone name becomes invalid during the lifetime of a CronJob or due to a change in host configuration, the controller will stop creating new new Jobs and will create a system event with the reason UnknownTimeZone. More information can be found in https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#time-zones",
-    ),
-    boolean_column(
-        "Suspend",
-        "This flag tells the controller to suspend subsequent executions, it does not apply to already started executions.  Defaults to false.",
-    ),
-    integer_column("Active", "A list of pointers to currently running jobs."),
-    string_column(
-        "Last Schedule",
-        "Information when was the last time the job was successfully scheduled.",
-    ),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    wide_column(
-        "Selector",
-        "A label query over pods that should match the pod count. Normally, the system sets this field for you. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
-    ),
-];
 
 /// The limit for names: Jobs append a timestamp of 11 characters.
 const NAME_BYTES_MAX: usize = 52;
@@ -133,11 +98,7 @@ impl Strategy for CronJob {
         )
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let spec = batch_v1::CronJob::of(object).spec();
         let status = batch_v1::CronJob::of(object).status();
         let last = status.last_schedule_time();
@@ -157,12 +118,8 @@ impl Strategy for CronJob {
                 since_cell(last, now)
             },
         ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.extend(container_and_image_cells(
-            spec.job_template().spec().template(),
-        ));
-        row.push(selector_cell(spec.job_template().spec().selector()));
-        row
+        let job = spec.job_template().spec();
+        workload_cells(cells, job.template(), Some(selector_cell(job.selector())))
     }
 }
 

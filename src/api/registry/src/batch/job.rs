@@ -1,11 +1,9 @@
-//! The strategy for Jobs: defaults, validation, warnings, field selectors and table columns.
+//! The strategy for Jobs: defaults, validation, warnings, field selectors and table cells.
 
 mod indexes;
 mod policies;
 mod status;
 mod validation;
-
-use std::borrow::Cow;
 
 use jiff::Timestamp;
 use kontiki_model::batch_v1::{
@@ -17,37 +15,15 @@ use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::{is_same_generation, template_and_name_warnings};
-use crate::printers::cells::{container_and_image_cells, selector_cell};
-use crate::printers::{
-    AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, wide_column,
-};
-use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::printers::cells::{selector_cell, workload_cells};
+use crate::printers::human_duration;
+use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy};
 use crate::validation::warnings::Warn;
 use crate::validation::{Errors, workload};
 
 pub(crate) use validation::validate_spec;
 
 pub(crate) struct Job;
-
-static COLUMNS: [Column; 8] = [
-    NAME,
-    string_column("Status", "Status of the job."),
-    string_column(
-        "Completions",
-        "The number of pods which reached phase Succeeded. The value increases monotonically for a given spec. However, it may decrease in reaction to scale down of elastic indexed jobs.",
-    ),
-    string_column("Duration", "Time required to complete the job."),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    wide_column(
-        "Selector",
-        "A label query over pods that should match the pod count. Normally, the system sets this field for you. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
-    ),
-];
 
 /// The label of pods with the uid of their Job.
 pub(crate) const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -66,7 +42,6 @@ impl Strategy for Job {
             categories: &["all"],
             has_generation: true,
             garbage_collection: GarbageCollectionPolicy::OrphanDependents,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             propagation_warning: Some(
                 "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
@@ -110,34 +85,24 @@ impl Strategy for Job {
         status::validate(batch_v1::Job::of(new), batch_v1::Job::of(old))
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
         let succeeded = batch_v1::Job::of(object).status().succeeded();
-        (field == "status.successful").then(|| succeeded.get().to_string().into())
-    }
-
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["status.successful"]
+        vec![("status.successful", succeeded.get().to_string().into())]
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         spec_warnings(batch_v1::Job::of(new).spec(), new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let job = batch_v1::Job::of(object);
         let cells = [
             status_cell(job).into(),
             completions_cell(job).into(),
             duration_cell(job.status(), now).into(),
         ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.extend(container_and_image_cells(job.spec().template()));
-        row.push(selector_cell(job.spec().selector()));
-        row
+        let selector = selector_cell(job.spec().selector());
+        workload_cells(cells, job.spec().template(), Some(selector))
     }
 }
 

@@ -1,20 +1,16 @@
-//! The API server's strategy for CertificateSigningRequests: validation and table columns. It
+//! The API server's strategy for CertificateSigningRequests: validation and table cells. It
 //! records the requesting user, and lets each subresource change only its own fields.
 
 mod spec;
 mod status;
 
-use std::borrow::Cow;
-use std::sync::LazyLock;
-
 use jiff::Timestamp;
-use kontiki_api::object::name;
 use kontiki_model::certificates_v1::{CertificateSigningRequest as Request, RequestConditionType};
 use kontiki_model::{Enum, authentication_v1};
 use serde_json::{Value, json};
 
-use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::human_duration;
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 
 pub use spec::parse_request;
@@ -23,30 +19,10 @@ pub(crate) struct CertificateSigningRequest;
 
 const APPROVAL: &str = "approval";
 
-/// The column description of `v1beta1`, which upstream still shows.
-const SIGNER_DESCRIPTION: &str = "Requested signer for the request. It is a qualified name in the form: `scope-hostname.io/name`. If empty, it will be defaulted:\n 1. If it's a kubelet client certificate, it is assigned\n    \"kubernetes.io/kube-apiserver-client-kubelet\".\n 2. If it's a kubelet serving certificate, it is assigned\n    \"kubernetes.io/kubelet-serving\".\n 3. Otherwise, it is assigned \"kubernetes.io/legacy-unknown\".\nDistribution of trust for signers happens out of band. You can select on this field using `spec.signerName`.";
-
-static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
-    let spec_type = "CertificateSigningRequestSpec";
-    let duration = field_description("certificates.k8s.io", spec_type, &["expirationSeconds"]);
-    [
-        NAME,
-        AGE,
-        string_column("SignerName", SIGNER_DESCRIPTION),
-        string_column("Requestor", "Base64-encoded PKCS#10 CSR data"),
-        string_column("RequestedDuration", duration),
-        string_column(
-            "Condition",
-            "Conditions applied to the request, such as approval or denial.",
-        ),
-    ]
-});
-
 impl Strategy for CertificateSigningRequest {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["csr"],
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -102,27 +78,18 @@ impl Strategy for CertificateSigningRequest {
         status::validate(new, old, cx.subresource == APPROVAL)
     }
 
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["spec.signerName"]
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        let signer = Request::of(object).spec().signer_name();
+        vec![("spec.signerName", signer.get().into())]
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "spec.signerName").then(|| Request::of(object).spec().signer_name().get().into())
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &*COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Request::of(object).spec();
         let lifetime = spec
             .expiration_seconds()
             .opt()
             .map_or("<none>".into(), human_duration);
         vec![
-            name(object).into(),
-            age(object, now),
             spec.signer_name().get().into(),
             spec.username().get().into(),
             lifetime.into(),

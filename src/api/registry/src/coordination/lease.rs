@@ -1,24 +1,14 @@
-//! The API server's strategy for Leases: validation and table columns.
+//! The API server's strategy for Leases: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::{Report, coordination_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::values::validate_non_negative;
 
 pub(crate) struct Lease;
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "Holder",
-        "holderIdentity contains the identity of the holder of a current lease. If Coordinated Leader Election is used, the holder identity must be equal to the elected LeaseCandidate.metadata.name field.",
-    ),
-    AGE,
-];
 
 impl Strategy for Lease {
     fn options(&self) -> KindOptions {
@@ -55,20 +45,14 @@ impl Strategy for Lease {
         self.prepare_for_create(cx, new);
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(
-            object,
-            now,
-            [coordination_v1::Lease::of(object)
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![
+            coordination_v1::Lease::of(object)
                 .spec()
                 .holder_identity()
                 .get()
-                .into()],
-        )
+                .into(),
+        ]
     }
 }
 

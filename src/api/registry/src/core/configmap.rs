@@ -1,11 +1,10 @@
-//! The API server's strategy for ConfigMaps: validation and table columns.
+//! The API server's strategy for ConfigMaps: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_model::{Bytes, Field, Map, Report, core_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::{Errors, add_invalid_per_message, config_key_errors};
@@ -15,20 +14,10 @@ pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 pub(crate) struct ConfigMap;
 
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "Data",
-        "Data contains the configuration data. Each key must consist of alphanumeric characters, '-', '_' or '.'. Values with non-UTF-8 byte sequences must use the BinaryData field. The keys stored in Data must not overlap with the keys in the BinaryData field, this is enforced during validation process.",
-    ),
-    AGE,
-];
-
 impl Strategy for ConfigMap {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["cm"],
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -69,17 +58,9 @@ impl Strategy for ConfigMap {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let map = core_v1::ConfigMap::of(object);
-        row_with_name_and_age(
-            object,
-            now,
-            [(map.data().len() + map.binary_data().len()).into()],
-        )
+        vec![(map.data().len() + map.binary_data().len()).into()]
     }
 }
 

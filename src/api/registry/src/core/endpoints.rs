@@ -1,4 +1,4 @@
-//! The API server's strategy for Endpoints: defaults, validation and table columns.
+//! The API server's strategy for Endpoints: defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -6,22 +6,13 @@ use kontiki_model::core_v1::{EndpointAddress, EndpointSubset, Protocol};
 use kontiki_model::{Field, Report, core_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
+use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::{ip_warning, validate_endpoint_ip, validate_ip, validate_port};
 
 pub(crate) struct Endpoints;
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "Endpoints",
-        "The set of all endpoints is the union of all subsets. Addresses are placed into subsets according to the IPs they share. A single address with multiple ports, some of which are ready and some of which are not (because they come from different containers) will result in the address being displayed in different subsets for the different ports. No address will appear in both Addresses and NotReadyAddresses in the same subset. Sets of addresses and ports that comprise a service.",
-    ),
-    AGE,
-];
 
 /// The number of endpoints in a table row.
 const SHOWN_MAX: usize = 3;
@@ -31,7 +22,6 @@ impl Strategy for Endpoints {
         KindOptions {
             short_names: &["ep"],
             allow_create_on_update: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             deprecation_warning: Some(
                 "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
@@ -83,12 +73,8 @@ impl Strategy for Endpoints {
             .collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [endpoints_cell(object)])
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![endpoints_cell(object)]
     }
 }
 

@@ -1,5 +1,5 @@
 //! The API server's strategy for the Events of `v1` and of `events.k8s.io/v1`: validation, field
-//! selectors and table columns.
+//! selectors and table cells.
 //!
 //! The two versions name some fields differently. Events are stored as `v1`, and the strategy's
 //! methods receive them in that version. Writes through `events.k8s.io` have to meet its stricter
@@ -15,8 +15,8 @@ use kontiki_model::core_v1::EventSeries;
 use kontiki_model::{Field, Report, Text, core_v1, events_v1};
 use serde_json::Value;
 
-use crate::printers::{Column, WIDE_NAME, format_time_since, string_column, wide_column};
-use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::printers::format_time_since;
+use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
@@ -24,40 +24,6 @@ pub(crate) struct Event {
     /// Whether the rules of `events.k8s.io/v1` apply.
     pub(crate) is_events_group: bool,
 }
-
-static COLUMNS: [Column; 10] = [
-    string_column(
-        "Last Seen",
-        "The time at which the most recent occurrence of this event was recorded.",
-    ),
-    string_column(
-        "Type",
-        "Type of this event (Normal, Warning), new types could be added in the future",
-    ),
-    string_column(
-        "Reason",
-        "This should be a short, machine understandable string that gives the reason for the transition into the object's current status.",
-    ),
-    string_column("Object", "The object that this event is about."),
-    wide_column(
-        "Subobject",
-        "If referring to a piece of an object instead of an entire object, this string should contain a valid JSON/Go field access statement, such as desiredState.manifest.containers[2]. For example, if the object reference is to a container within a pod, this would take on a value like: \"spec.containers{name}\" (where \"name\" refers to the name of the container that triggered the event) or if no container name is specified \"spec.containers[2]\" (container with index 2 in this pod). This syntax is chosen only to have some well-defined way of referencing a part of an object.",
-    ),
-    wide_column(
-        "Source",
-        "The component reporting this event. Should be a short machine understandable string.",
-    ),
-    string_column(
-        "Message",
-        "A human-readable description of the status of this operation.",
-    ),
-    wide_column(
-        "First Seen",
-        "The time at which the event was first recorded. (Time of server receipt is in TypeMeta.)",
-    ),
-    wide_column("Count", "The number of times this event has occurred."),
-    WIDE_NAME,
-];
 
 /// Namespaces for events about cluster-scoped objects.
 const NAMESPACES_FOR_CLUSTER_SCOPED_OBJECTS: [&str; 2] = ["default", "kube-system"];
@@ -73,7 +39,6 @@ impl Strategy for Event {
             allow_create_on_update: true,
             allow_unqualified_finalizers: !self.is_events_group,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: if self.is_events_group { 3 } else { 2 },
             ..KindOptions::default()
         }
@@ -156,53 +121,38 @@ impl Strategy for Event {
         errors
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        if !self.selectable_fields().contains(&field) {
-            return None;
-        }
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
         let event = core_v1::Event::of(object);
-        Some(Cow::Borrowed(match field {
-            "source" => first_non_empty(event.source().component(), event.reporting_component()),
-            _ => kontiki_api::object::text(object, &Vec::from_iter(field.split('.'))),
-        }))
-    }
-
-    fn selectable_fields(&self) -> &'static [&'static str] {
+        let (involved, reporter) = (event.involved_object(), event.reporting_component());
         // The API server has already translated the field names to `v1`.
-        if self.is_events_group {
-            return &[
-                "involvedObject.kind",
-                "involvedObject.namespace",
-                "involvedObject.name",
-                "involvedObject.uid",
-                "involvedObject.apiVersion",
+        let fields = [
+            ("involvedObject.kind", involved.kind().get()),
+            ("involvedObject.namespace", involved.namespace().get()),
+            ("involvedObject.name", involved.name().get()),
+            ("involvedObject.uid", involved.uid().get()),
+            ("involvedObject.apiVersion", involved.api_version().get()),
+            (
                 "involvedObject.resourceVersion",
-                "involvedObject.fieldPath",
-                "reason",
+                involved.resource_version().get(),
+            ),
+            ("involvedObject.fieldPath", involved.field_path().get()),
+            ("reason", event.reason().get()),
+            (
                 "source",
-                "type",
-            ];
-        }
-        &[
-            "involvedObject.kind",
-            "involvedObject.namespace",
-            "involvedObject.name",
-            "involvedObject.uid",
-            "involvedObject.apiVersion",
-            "involvedObject.resourceVersion",
-            "involvedObject.fieldPath",
-            "reason",
-            "reportingComponent",
-            "source",
-            "type",
-        ]
+                first_non_empty(event.source().component(), reporter),
+            ),
+            ("type", event.type_().get()),
+        ];
+        let of_core = (!self.is_events_group).then(|| ("reportingComponent", reporter.get()));
+        Vec::from_iter(
+            fields
+                .into_iter()
+                .chain(of_core)
+                .map(|(name, value)| (name, value.into())),
+        )
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         // Rows are made from the version that is served.
         let mut object = Cow::Borrowed(object);
         if self.is_events_group
@@ -237,7 +187,6 @@ impl Strategy for Event {
             event.message().get().trim().into(),
             format_time_since(first, now).into(),
             count.unwrap_or(1).into(),
-            event.metadata().name().get().into(),
         ]
     }
 }
@@ -406,14 +355,14 @@ mod tests {
         let now = "2020-01-01T00:01:00Z".parse().expect("a time");
         let old = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "name": "p"}, "type": "Normal",
             "source": {"component": "c", "host": "h"}, "lastTimestamp": "2020-01-01T00:00:00Z", "count": 2});
-        let row = CORE_EVENT.row(&old, now);
+        let row = CORE_EVENT.row("Event", &old, now);
         assert_eq!(
             (&row[0], &row[3], &row[5], &row[8]),
             (&json!("60s"), &json!("pod/p"), &json!("c, h"), &json!(2))
         );
         let new = json!({"regarding": {"kind": "Pod", "name": "p"}, "reportingController": "c", "reportingInstance": "i",
             "note": "n ", "eventTime": "2020-01-01T00:00:30.000000Z", "series": {"count": 3}});
-        let row = EVENTS_GROUP_EVENT.row(&new, now);
+        let row = EVENTS_GROUP_EVENT.row("Event", &new, now);
         assert_eq!(
             (&row[0], &row[5], &row[6], &row[8]),
             (&json!("30s"), &json!("c, i"), &json!("n"), &json!(3))
@@ -423,27 +372,15 @@ mod tests {
     #[test]
     fn selectable_fields_depend_on_the_group() {
         let o = json!({"involvedObject": {"name": "p"}, "source": {"component": "c"}});
-        assert_eq!(
-            CORE_EVENT
-                .selectable_field_value(&o, "involvedObject.name")
-                .as_deref(),
-            Some("p")
-        );
-        assert_eq!(
-            EVENTS_GROUP_EVENT
-                .selectable_field_value(&o, "involvedObject.name")
-                .as_deref(),
-            Some("p")
-        );
-        assert_eq!(
-            CORE_EVENT.selectable_field_value(&o, "source").as_deref(),
-            Some("c")
-        );
-        assert!(
-            EVENTS_GROUP_EVENT
-                .selectable_field_value(&o, "reportingComponent")
-                .is_none()
-        );
+        for kind in [CORE_EVENT, EVENTS_GROUP_EVENT] {
+            let fields = kind.selectable_fields(&o);
+            assert!(fields.contains(&("involvedObject.name", "p".into())));
+            assert!(fields.contains(&("source", "c".into())));
+            assert_eq!(
+                fields.contains(&("reportingComponent", "".into())),
+                !kind.is_events_group
+            );
+        }
     }
 
     #[test]

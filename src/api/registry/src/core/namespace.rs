@@ -1,8 +1,6 @@
 //! The API server's strategy for Namespaces: defaults, validation, field selectors and table
 //! columns.
 
-use std::borrow::Cow;
-
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
@@ -11,18 +9,11 @@ use kontiki_model::core_v1::{FinalizerName, NamespacePhase};
 use kontiki_model::{Field, Report, core_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct Namespace;
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column("Status", "The status of the namespace"),
-    AGE,
-];
 
 /// The label with the namespace's name, for selectors.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
@@ -33,7 +24,6 @@ impl Strategy for Namespace {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ns"],
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             has_spec_finalizers: true,
             ..KindOptions::default()
@@ -112,25 +102,13 @@ impl Strategy for Namespace {
         vec![Error::invalid(&Path::new("status.Phase"), phase.get(), why)]
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "status.phase")
-            .then(|| core_v1::Namespace::of(object).status().phase().get().into())
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        let phase = core_v1::Namespace::of(object).status().phase();
+        vec![("status.phase", phase.get().into())]
     }
 
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["status.phase"]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(
-            object,
-            now,
-            [core_v1::Namespace::of(object).status().phase().get().into()],
-        )
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![core_v1::Namespace::of(object).status().phase().get().into()]
     }
 }
 

@@ -1,7 +1,6 @@
 //! The API server's strategy for Nodes: defaults, validation, warnings, field selectors and table
 //! columns.
 
-use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 
 use jiff::Timestamp;
@@ -16,40 +15,14 @@ use serde_json::Value;
 
 use crate::pod_spec::resources::{round_to_millis, validate_quantity};
 use crate::printers::cells::joined;
-use crate::printers::{
-    AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column,
-};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::text_or_none_cell;
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::{cidr_warning, validate_cidr};
 use crate::validation::warnings::warning;
 
 pub(crate) struct Node;
-
-const ADDRESSES_DESCRIPTION: &str = "List of addresses reachable to the node. Queried from cloud provider, if available. More info: https://kubernetes.io/docs/reference/node/node-status/#addresses Note: This field is declared as mergeable, but the merge key is not sufficiently unique, which can cause data corruption when it is merged. Callers should instead use a full-replacement patch. See https://pr.k8s.io/79391 for an example. Consumers should assume that addresses can change during the lifetime of a Node. However, there are some exceptions where this may not be possible, such as Pods that inherit a Node's address in its own status or consumers of the downward API (status.hostIP).";
-
-static COLUMNS: [Column; 10] = [
-    NAME,
-    string_column("Status", "The status of the node"),
-    string_column("Roles", "The roles of the node"),
-    AGE,
-    string_column("Version", "Kubelet Version reported by the node."),
-    wide_column("Internal-IP", ADDRESSES_DESCRIPTION),
-    wide_column("External-IP", ADDRESSES_DESCRIPTION),
-    wide_column(
-        "OS-Image",
-        "OS Image reported by the node from /etc/os-release (e.g. Debian GNU/Linux 7 (wheezy)).",
-    ),
-    wide_column(
-        "Kernel-Version",
-        "Kernel Version reported by the node from 'uname -r' (e.g. 3.16.0-0.bpo.4-amd64).",
-    ),
-    wide_column(
-        "Container-Runtime",
-        "ContainerRuntime Version reported by the node through runtime remote API (e.g. containerd://1.4.2).",
-    ),
-];
 
 /// The prefix of labels of the form `<prefix><role>`.
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
@@ -65,7 +38,6 @@ impl Strategy for Node {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["no"],
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -184,13 +156,9 @@ impl Strategy for Node {
         errors
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
         let value = core_v1::Node::of(object).spec().unschedulable();
-        (field == "spec.unschedulable").then(|| if value.get() { "true" } else { "false" }.into())
-    }
-
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["spec.unschedulable"]
+        vec![("spec.unschedulable", value.get().to_string().into())]
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
@@ -199,11 +167,7 @@ impl Strategy for Node {
         }
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let node = core_v1::Node::of(object);
         let info = node.status().node_info();
         let or_unknown = |s: &str| Value::from(if s.is_empty() { "<unknown>" } else { s });
@@ -211,17 +175,16 @@ impl Strategy for Node {
             (k, "") | (k @ "", _) => k.to_owned(),
             (k, a) => format!("{k} ({a})"),
         };
-        let mut row =
-            row_with_name_and_age(object, now, [status_cell(node).into(), roles_cell(node)]);
-        row.extend([
+        vec![
+            status_cell(node).into(),
+            roles_cell(node),
             info.kubelet_version().get().into(),
             address_cell(node, NodeAddressType::InternalIP),
             address_cell(node, NodeAddressType::ExternalIP),
             or_unknown(info.os_image().get()),
             or_unknown(&kernel),
             or_unknown(info.container_runtime_version().get()),
-        ]);
-        row
+        ]
     }
 }
 
@@ -442,7 +405,7 @@ mod tests {
         let o = json!({"metadata": {"name": "n", "labels": {"node-role.kubernetes.io/worker": "", "kubernetes.io/role": "x"}},
             "spec": {"unschedulable": true}, "status": {"conditions": [{"type": "Ready", "status": "True"}],
             "nodeInfo": {"kernelVersion": "k", "architecture": "a"}, "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}});
-        let row = Node.row(&o, Timestamp::UNIX_EPOCH);
+        let row = Node.row("Node", &o, Timestamp::UNIX_EPOCH);
         assert_eq!(
             (&row[1], &row[2]),
             (&json!("Ready,SchedulingDisabled"), &json!("worker,x"))

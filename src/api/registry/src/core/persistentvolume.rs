@@ -1,4 +1,4 @@
-//! The strategy for PersistentVolumes: defaults, validation, warnings and table columns.
+//! The strategy for PersistentVolumes: defaults, validation, warnings and table cells.
 
 pub(crate) mod spec;
 mod update;
@@ -15,7 +15,6 @@ use super::persistentvolumeclaim::{class_annotation_warning, phase_cell, short_a
 use crate::pod_spec::defaults::default_volume_source;
 use crate::pod_spec::resources::round_to_millis;
 use crate::pod_spec::warnings::add_removed_source_warnings;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
@@ -25,41 +24,6 @@ use crate::validation::warnings::Warn;
 
 pub(crate) struct PersistentVolume;
 
-static COLUMNS: [Column; 11] = [
-    NAME,
-    string_column(
-        "Capacity",
-        "capacity is the description of the persistent volume's resources and capacity. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#capacity",
-    ),
-    string_column(
-        "Access Modes",
-        "accessModes contains all ways the volume can be mounted. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#access-modes",
-    ),
-    string_column(
-        "Reclaim Policy",
-        "persistentVolumeReclaimPolicy defines what happens to a persistent volume when released from its claim. Valid options are Retain (default for manually created PersistentVolumes), Delete (default for dynamically provisioned PersistentVolumes), and Recycle (deprecated). Recycle must be supported by the volume plugin underlying this PersistentVolume. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#reclaiming",
-    ),
-    string_column(
-        "Status",
-        "phase indicates if a volume is available, bound to a claim, or released by a claim. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#phase",
-    ),
-    string_column(
-        "Claim",
-        "claimRef is part of a bi-directional binding between PersistentVolume and PersistentVolumeClaim. Expected to be non-nil when bound. claim.VolumeName is the authoritative bind between PV and PVC. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#binding",
-    ),
-    string_column("StorageClass", "StorageClass of the pv"),
-    string_column("VolumeAttributesClass", "VolumeAttributesClass of the pv"),
-    string_column(
-        "Reason",
-        "reason is a brief CamelCase string that describes any failure and is meant for machine parsing and tidy display in the CLI.",
-    ),
-    AGE,
-    wide_column(
-        "VolumeMode",
-        "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in raw block state. Value of Filesystem is implied when not included in spec.",
-    ),
-];
-
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 impl Strategy for PersistentVolume {
@@ -67,7 +31,6 @@ impl Strategy for PersistentVolume {
         KindOptions {
             short_names: &["pv"],
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "fc"],
@@ -167,18 +130,14 @@ impl Strategy for PersistentVolume {
         out
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let volume = core_v1::PersistentVolume::of(object);
         let spec = volume.spec();
         let claim = spec
             .claim_ref()
             .present()
             .map(|c| format!("{}/{}", c.namespace().get(), c.name().get()));
-        let cells = [
+        vec![
             storage(spec.capacity()).cast::<str>().get().into(),
             short_access_modes(spec.access_modes()).into(),
             spec.persistent_volume_reclaim_policy().get().into(),
@@ -190,10 +149,8 @@ impl Strategy for PersistentVolume {
                 .unwrap_or("<unset>")
                 .into(),
             volume.status().reason().get().into(),
-        ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.push(spec.volume_mode().opt().unwrap_or("<unset>").into());
-        row
+            spec.volume_mode().opt().unwrap_or("<unset>").into(),
+        ]
     }
 }
 

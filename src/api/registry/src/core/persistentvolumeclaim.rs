@@ -1,4 +1,4 @@
-//! The strategy for PersistentVolumeClaims: defaults, validation, warnings and table columns.
+//! The strategy for PersistentVolumeClaims: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names::qualified_name_errors;
@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use crate::pod_spec::resources::{is_native_resource, round_to_millis};
 use crate::printers::cells::joined;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -25,33 +24,6 @@ use crate::validation::warnings::warning;
 type Claim<'a> = Field<'a, core_v1::PersistentVolumeClaim>;
 
 pub(crate) struct PersistentVolumeClaim;
-
-static COLUMNS: [Column; 9] = [
-    NAME,
-    string_column(
-        "Status",
-        "phase represents the current phase of PersistentVolumeClaim.",
-    ),
-    string_column(
-        "Volume",
-        "volumeName is the binding reference to the PersistentVolume backing this claim.",
-    ),
-    string_column(
-        "Capacity",
-        "capacity represents the actual resources of the underlying volume.",
-    ),
-    string_column(
-        "Access Modes",
-        "accessModes contains the actual access modes the volume backing the PVC has. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#access-modes-1",
-    ),
-    string_column("StorageClass", "StorageClass of the pvc"),
-    string_column("VolumeAttributesClass", "VolumeAttributesClass of the pvc"),
-    AGE,
-    wide_column(
-        "VolumeMode",
-        "volumeMode defines what type of volume is required by the claim. Value of Filesystem is implied when not included in claim spec.",
-    ),
-];
 
 /// Sets the defaults of a claim, or of a claim template.
 pub(crate) fn default_claim(mut claim: FieldMut<'_, core_v1::PersistentVolumeClaim>) {
@@ -78,7 +50,6 @@ impl Strategy for PersistentVolumeClaim {
         KindOptions {
             short_names: &["pvc"],
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -138,11 +109,7 @@ impl Strategy for PersistentVolumeClaim {
         out
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let claim = Claim::root(object);
         let spec = claim.spec();
         let bound = if spec.volume_name().is_empty() {
@@ -150,7 +117,7 @@ impl Strategy for PersistentVolumeClaim {
         } else {
             claim.status()
         };
-        let cells = [
+        vec![
             phase_cell(claim.metadata(), claim.status().phase().get()),
             spec.volume_name().get().into(),
             storage(bound.capacity()).cast::<str>().get().into(),
@@ -160,10 +127,8 @@ impl Strategy for PersistentVolumeClaim {
                 .opt()
                 .unwrap_or("<unset>")
                 .into(),
-        ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.push(spec.volume_mode().opt().unwrap_or("<unset>").into());
-        row
+            spec.volume_mode().opt().unwrap_or("<unset>").into(),
+        ]
     }
 }
 

@@ -1,12 +1,10 @@
-//! The strategy for Pods: defaults, validation, warnings, field selectors and table columns.
+//! The strategy for Pods: defaults, validation, warnings, field selectors and table cells.
 
 mod label_keys;
 mod resize;
 mod status;
 mod table;
 mod update;
-
-use std::borrow::Cow;
 
 use jiff::Timestamp;
 use kontiki_model::core_v1::{
@@ -20,8 +18,7 @@ use crate::pod_spec::resources::CPU_AND_MEMORY;
 use crate::pod_spec::spec::validate_pod;
 use crate::pod_spec::warnings::pod_warnings;
 use crate::pod_spec::{annotations, defaults};
-use crate::printers::Column;
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy, WritableMetadata};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
 
@@ -34,32 +31,13 @@ impl Strategy for Pod {
             categories: &["all"],
             has_generation: true,
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "volumes", "*", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,
             )],
-            metadata_writable_via_status: &[
-                "labels",
-                "annotations",
-                "finalizers",
-                "generateName",
-                "deletionGracePeriodSeconds",
-            ],
+            status_metadata: WritableMetadata::Except(&["deletionTimestamp", "ownerReferences"]),
             ..KindOptions::default()
-        }
-    }
-
-    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
-        match subresource {
-            "" => &[&["status"]],
-            "status" => &[
-                &["spec"],
-                &["metadata", "deletionTimestamp"],
-                &["metadata", "ownerReferences"],
-            ],
-            _ => &[],
         }
     }
 
@@ -146,35 +124,25 @@ impl Strategy for Pod {
         kontiki_model::pod_references::referenced_objects(object)
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
         let pod = core_v1::Pod::of(object);
-        Some(Cow::Borrowed(match field {
-            "spec.nodeName" => pod.spec().node_name().get(),
-            "spec.restartPolicy" => pod.spec().restart_policy().get(),
-            "spec.schedulerName" => pod.spec().scheduler_name().get(),
-            "spec.serviceAccountName" => pod.spec().service_account_name().get(),
-            "spec.hostNetwork" if pod.spec().host_network().get() => "true",
-            "spec.hostNetwork" => "false",
-            "status.phase" => pod.status().phase().get(),
-            "status.podIP" => pod.status().pod_ip().get(),
-            "status.podIPs" => "",
-            "status.nominatedNodeName" => pod.status().nominated_node_name().get(),
-            _ => return None,
-        }))
-    }
-
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &[
-            "spec.nodeName",
-            "spec.restartPolicy",
-            "spec.schedulerName",
-            "spec.serviceAccountName",
-            "spec.hostNetwork",
-            "status.phase",
-            "status.podIP",
-            "status.podIPs",
-            "status.nominatedNodeName",
-        ]
+        let (spec, status) = (pod.spec(), pod.status());
+        let host_network = spec.host_network().get().then_some("true");
+        let fields = [
+            ("spec.nodeName", spec.node_name().get()),
+            ("spec.restartPolicy", spec.restart_policy().get()),
+            ("spec.schedulerName", spec.scheduler_name().get()),
+            ("spec.serviceAccountName", spec.service_account_name().get()),
+            ("spec.hostNetwork", host_network.unwrap_or("false")),
+            ("status.phase", status.phase().get()),
+            ("status.podIP", status.pod_ip().get()),
+            ("status.podIPs", ""),
+            (
+                "status.nominatedNodeName",
+                status.nominated_node_name().get(),
+            ),
+        ];
+        fields.map(|(name, value)| (name, value.into())).into()
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -182,10 +150,6 @@ impl Strategy for Pod {
             None => pod_warnings(core_v1::Pod::of(new)),
             Some(_) => Vec::new(),
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &table::COLUMNS
     }
 
     fn row_conditions(&self, object: &Value) -> Vec<Value> {
@@ -199,8 +163,8 @@ impl Strategy for Pod {
         vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
     }
 
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        table::row(object, now)
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        table::cells(object, now)
     }
 }
 

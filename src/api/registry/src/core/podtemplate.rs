@@ -1,4 +1,4 @@
-//! The strategy for PodTemplates: defaults, validation, warnings and table columns.
+//! The strategy for PodTemplates: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::{Field, core_v1};
@@ -8,22 +8,11 @@ use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_warnings;
-use crate::printers::cells::{container_and_image_cells, labels_cell};
-use crate::printers::{Column, NAME, string_column};
+use crate::printers::cells::{labels_cell, workload_cells};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 pub(crate) struct PodTemplate;
-
-static COLUMNS: [Column; 4] = [
-    NAME,
-    string_column("Containers", "Names of each container in the template."),
-    string_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    string_column("Pod Labels", "The labels for the pod template."),
-];
 
 impl Strategy for PodTemplate {
     fn options(&self) -> KindOptions {
@@ -60,15 +49,10 @@ impl Strategy for PodTemplate {
         template_warnings(core_v1::PodTemplate::of(new).template(), new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
-        let object = core_v1::PodTemplate::of(object);
-        let [names, images] = container_and_image_cells(object.template());
-        let labels = labels_cell(object.template().metadata().labels());
-        vec![object.metadata().name().get().into(), names, images, labels]
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        let template = core_v1::PodTemplate::of(object).template();
+        let labels = labels_cell(template.metadata().labels());
+        workload_cells([], template, Some(labels))
     }
 }
 

@@ -1,7 +1,5 @@
 //! The strategy for ReplicationControllers: defaults, validation, warnings, field selectors and
-//! table columns.
-
-use std::borrow::Cow;
+//! table cells.
 
 use jiff::Timestamp;
 use kontiki_api::labels::Selector;
@@ -11,40 +9,13 @@ use serde_json::{Value, json};
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;
-use crate::printers::cells::{container_and_image_cells, labels_cell};
-use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
-use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::printers::cells::{labels_cell, workload_cells};
+use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::values::validate_non_negative;
 use crate::validation::workload;
 
 pub(crate) struct ReplicationController;
-
-static COLUMNS: [Column; 8] = [
-    NAME,
-    integer_column(
-        "Desired",
-        "Replicas is the number of desired replicas. This is a pointer to distinguish between explicit zero and unspecified. Defaults to 1. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicationcontroller#what-is-a-replicationcontroller",
-    ),
-    integer_column(
-        "Current",
-        "Replicas is the most recently observed number of replicas. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicationcontroller#what-is-a-replicationcontroller",
-    ),
-    integer_column(
-        "Ready",
-        "The number of ready replicas for this replication controller.",
-    ),
-    AGE,
-    wide_column("Containers", "Names of each container in the template."),
-    wide_column(
-        "Images",
-        "Images referenced by each container in the template.",
-    ),
-    wide_column(
-        "Selector",
-        "Selector is a label query over pods that should match the Replicas count. If Selector is empty, it is defaulted to the labels present on the Pod template. Label keys and values that must match in order to be controlled by this replication controller, if empty defaulted to labels on Pod template. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
-    ),
-];
 
 impl Strategy for ReplicationController {
     fn options(&self) -> KindOptions {
@@ -114,15 +85,10 @@ impl Strategy for ReplicationController {
         workload::validate_replica_status(status.cast(), &[status.fully_labeled_replicas()])
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let replicas = core_v1::ReplicationController::of(object)
-            .status()
-            .replicas();
-        (field == "status.replicas").then(|| replicas.get().to_string().into())
-    }
-
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["status.replicas"]
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        let status = core_v1::ReplicationController::of(object).status();
+        let replicas = status.replicas().get();
+        vec![("status.replicas", replicas.to_string().into())]
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -133,11 +99,7 @@ impl Strategy for ReplicationController {
         )
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let controller = core_v1::ReplicationController::of(object);
         let spec = controller.spec();
         let counts = [
@@ -145,10 +107,12 @@ impl Strategy for ReplicationController {
             controller.status().replicas(),
             controller.status().ready_replicas(),
         ];
-        let mut row = row_with_name_and_age(object, now, counts.map(|n| n.get().into()));
-        row.extend(container_and_image_cells(spec.template()));
-        row.push(labels_cell(spec.selector()));
-        row
+        let selector = labels_cell(spec.selector());
+        workload_cells(
+            counts.map(|n| n.get().into()),
+            spec.template(),
+            Some(selector),
+        )
     }
 }
 

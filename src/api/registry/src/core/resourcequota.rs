@@ -1,4 +1,4 @@
-//! The API server's strategy for ResourceQuotas: validation and table columns.
+//! The API server's strategy for ResourceQuotas: validation and table cells.
 
 mod scopes;
 
@@ -9,25 +9,11 @@ use kontiki_model::{Field, Map, Quantity, Report, core_v1};
 use serde_json::{Value, json};
 
 use crate::pod_spec::resources::{round_to_millis, validate_quantity, validate_resource_name};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct ResourceQuota;
-
-static COLUMNS: [Column; 4] = [
-    NAME,
-    string_column(
-        "Request",
-        "Request represents a minimum amount of cpu/memory that a container may consume.",
-    ),
-    string_column(
-        "Limit",
-        "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
-    ),
-    AGE,
-];
 
 impl Strategy for ResourceQuota {
     fn options(&self) -> KindOptions {
@@ -100,11 +86,7 @@ impl Strategy for ResourceQuota {
             .collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let status = core_v1::ResourceQuota::of(object).status();
         let cell = |of_limits: bool| {
             let hard = status
@@ -117,7 +99,7 @@ impl Strategy for ResourceQuota {
             });
             Vec::from_iter(usages).join(", ").into()
         };
-        row_with_name_and_age(object, now, [cell(false), cell(true)])
+        vec![cell(false), cell(true)]
     }
 }
 
@@ -168,7 +150,7 @@ mod tests {
     #[test]
     fn the_row_separates_requests_and_limits() {
         let o = json!({"metadata": {"name": "q"}, "status": {"hard": {"pods": "2", "limits.cpu": "1"}, "used": {"pods": "1"}}});
-        let row = ResourceQuota.row(&o, Timestamp::UNIX_EPOCH);
+        let row = ResourceQuota.row("ResourceQuota", &o, Timestamp::UNIX_EPOCH);
         assert_eq!(
             (&row[1], &row[2]),
             (&json!("pods: 1/2"), &json!("limits.cpu: 0/1"))

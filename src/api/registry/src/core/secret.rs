@@ -1,6 +1,4 @@
-//! The API server's strategy for Secrets: defaults, validation, field selectors and table columns.
-
-use std::borrow::Cow;
+//! The API server's strategy for Secrets: defaults, validation, field selectors and table cells.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,30 +9,15 @@ use kontiki_model::{Bytes, Field, Map, Report, core_v1};
 use serde_json::Value;
 
 use super::configmap::{DATA_BYTES_MAX, forbid_change, validate_binary_data};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct Secret;
 
-static COLUMNS: [Column; 4] = [
-    NAME,
-    string_column(
-        "Type",
-        "Used to facilitate programmatic handling of secret data. More info: https://kubernetes.io/docs/concepts/configuration/secret/#secret-types",
-    ),
-    string_column(
-        "Data",
-        "Data contains the secret data. Each key must consist of alphanumeric characters, '-', '_' or '.'. The serialized form of the secret data is a base64 encoded string, representing the arbitrary (possibly non-string) data value here. Described in https://tools.ietf.org/html/rfc4648#section-4",
-    ),
-    AGE,
-];
-
 impl Strategy for Secret {
     fn options(&self) -> KindOptions {
         KindOptions {
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -73,12 +56,8 @@ impl Strategy for Secret {
         errors
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "type").then(|| core_v1::Secret::of(object).type_().get().into())
-    }
-
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["type"]
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        vec![("type", core_v1::Secret::of(object).type_().get().into())]
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -97,17 +76,9 @@ impl Strategy for Secret {
         vec![format!("tls: failed to find any PEM data in {input} input")]
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let secret = core_v1::Secret::of(object);
-        row_with_name_and_age(
-            object,
-            now,
-            [secret.type_().get().into(), secret.data().len().into()],
-        )
+        vec![secret.type_().get().into(), secret.data().len().into()]
     }
 }
 

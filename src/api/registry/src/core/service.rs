@@ -1,13 +1,11 @@
 //! The API server's strategy for Services: defaults, validation, allocation of addresses and ports,
-//! warnings, field selectors and table columns.
+//! warnings, field selectors and table cells.
 
 mod allocation;
 mod ip_families;
 mod node_ports;
 mod validation;
 mod warnings;
-
-use std::borrow::Cow;
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -19,10 +17,8 @@ use kontiki_model::{Field, core_v1};
 use serde_json::{Value, json};
 
 use crate::printers::cells::{joined, labels_cell};
-use crate::printers::{
-    AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column,
-};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::text_or_none_cell;
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 
 pub(crate) use allocation::ipaddress_reserves_its_address;
@@ -33,31 +29,6 @@ pub(crate) struct Service;
 const AFFINITY_SECONDS_DEFAULT: i64 = 10_800;
 /// The `clusterIP` of headless Services.
 const HEADLESS_CLUSTER_IP: &str = "None";
-
-static COLUMNS: [Column; 7] = [
-    NAME,
-    string_column(
-        "Type",
-        "type determines how the Service is exposed. Defaults to ClusterIP. Valid options are ExternalName, ClusterIP, NodePort, and LoadBalancer. \"ClusterIP\" allocates a cluster-internal IP address for load-balancing to endpoints. Endpoints are determined by the selector or if that is not specified, by manual construction of an Endpoints object or EndpointSlice objects. If clusterIP is \"None\", no virtual IP is allocated and the endpoints are published as a set of endpoints rather than a virtual IP. \"NodePort\" builds on ClusterIP and allocates a port on every node which routes to the same endpoints as the clusterIP. \"LoadBalancer\" builds on NodePort and creates an external load-balancer (if supported in the current cloud) which routes to the same endpoints as the clusterIP. \"ExternalName\" aliases this service to the specified externalName. Several other fields do not apply to ExternalName services. More info: https://kubernetes.io/docs/concepts/services-networking/service/#publishing-services-service-types",
-    ),
-    string_column(
-        "Cluster-IP",
-        "clusterIP is the IP address of the service and is usually assigned randomly. If an address is specified manually, is in-range (as per system configuration), and is not in use, it will be allocated to the service; otherwise creation of the service will fail. This field may not be changed through updates unless the type field is also being changed to ExternalName (which requires this field to be blank) or the type field is being changed from ExternalName (in which case this field may optionally be specified, as describe above).  Valid values are \"None\", empty string (\"\"), or a valid IP address. Setting this to \"None\" makes a \"headless service\" (no virtual IP), which is useful when direct endpoint connections are preferred and proxying is not required.  Only applies to types ClusterIP, NodePort, and LoadBalancer. If this field is specified when creating a Service of type ExternalName, creation will fail. This field will be wiped when updating a Service to type ExternalName. More info: https://kubernetes.io/docs/concepts/services-networking/service/#virtual-ips-and-service-proxies",
-    ),
-    string_column(
-        "External-IP",
-        "externalIPs is a list of IP addresses for which nodes in the cluster will also accept traffic for this service.  These IPs are not managed by Kubernetes.  The user is responsible for ensuring that traffic arrives at a node with this IP.  A common example is external load-balancers that are not part of the Kubernetes system.",
-    ),
-    string_column(
-        "Port(s)",
-        "The list of ports that are exposed by this service. More info: https://kubernetes.io/docs/concepts/services-networking/service/#virtual-ips-and-service-proxies",
-    ),
-    AGE,
-    wide_column(
-        "Selector",
-        "Route service traffic to pods with label keys and values matching this selector. If empty or not present, the service is assumed to have an external process managing its endpoints, which Kubernetes will not modify. Only applies to types ClusterIP, NodePort, and LoadBalancer. Ignored if type is ExternalName. More info: https://kubernetes.io/docs/concepts/services-networking/service/",
-    ),
-];
 
 impl Strategy for Service {
     fn options(&self) -> KindOptions {
@@ -176,34 +147,24 @@ impl Strategy for Service {
         warnings::of(core_v1::Service::of(new))
     }
 
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        match field {
-            "spec.clusterIP" => Some(spec_of(object).cluster_ip().get().into()),
-            "spec.type" => Some(spec_of(object).type_().get().into()),
-            _ => None,
-        }
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        let spec = spec_of(object);
+        vec![
+            ("spec.clusterIP", spec.cluster_ip().get().into()),
+            ("spec.type", spec.type_().get().into()),
+        ]
     }
 
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["spec.clusterIP", "spec.type"]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let service = core_v1::Service::of(object);
         let spec = service.spec();
-        let cells = [
+        vec![
             spec.type_().get().into(),
             text_or_none_cell(spec.cluster_ips().item(0).get()),
             external_ips(service),
             port_list(spec),
-        ];
-        let mut row = row_with_name_and_age(object, now, cells);
-        row.push(labels_cell(spec.selector()));
-        row
+            labels_cell(spec.selector()),
+        ]
     }
 }
 
@@ -484,7 +445,7 @@ mod tests {
 
     #[test]
     fn the_row_shows_addresses_and_ports() {
-        let row = |o: Value| Service.row(&o, Timestamp::UNIX_EPOCH);
+        let row = |o: Value| Service.row("Service", &o, Timestamp::UNIX_EPOCH);
         let lb = json!({"spec": {"type": "LoadBalancer", "clusterIPs": ["10.0.0.1"], "ports":
             [{"port": 80, "nodePort": 30080, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}]}});
         assert_eq!(

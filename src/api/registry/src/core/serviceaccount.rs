@@ -1,18 +1,14 @@
 //! The API server's strategy for ServiceAccounts: references to Secrets, warnings and table
 //! columns.
 
-use jiff::Timestamp;
 use kontiki_model::core_v1;
 use kontiki_model::core_v1::ObjectReference;
 use serde_json::{Value, json};
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::warnings::warning;
 
 pub(crate) struct ServiceAccount;
-
-static COLUMNS: [Column; 2] = [NAME, AGE];
 
 const MOUNTABLE_SECRETS_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
@@ -21,7 +17,6 @@ impl Strategy for ServiceAccount {
         KindOptions {
             short_names: &["sa"],
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -52,14 +47,6 @@ impl Strategy for ServiceAccount {
         let why = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted \
             secrets";
         Vec::from_iter(is_added.then(|| warning(annotation(new), why)))
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [])
     }
 }
 

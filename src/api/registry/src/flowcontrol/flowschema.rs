@@ -1,6 +1,4 @@
-//! The API server's strategy for FlowSchemas: defaults, validation and table columns.
-
-use std::sync::LazyLock;
+//! The API server's strategy for FlowSchemas: defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::field::Error;
@@ -13,39 +11,12 @@ use kontiki_model::flowcontrol_v1::{
 use kontiki_model::{Enum, Field, List, Report, flowcontrol_v1};
 use serde_json::{Value, json};
 
-use crate::printers::{
-    AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none_cell,
-};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::text_or_none_cell;
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct FlowSchema;
-
-const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
-    let column =
-        |title, kind, field| string_column(title, field_description(GROUP, kind, &[field]));
-    [
-        NAME,
-        column(
-            "PriorityLevel",
-            "PriorityLevelConfigurationReference",
-            "name",
-        ),
-        column("MatchingPrecedence", "FlowSchemaSpec", "matchingPrecedence"),
-        column(
-            "DistinguisherMethod",
-            "FlowSchemaSpec",
-            "distinguisherMethod",
-        ),
-        AGE,
-        string_column(
-            "MissingPL",
-            "references a broken or non-existent PriorityLevelConfiguration",
-        ),
-    ]
-});
 
 const VERBS: [&str; 9] = [
     "create",
@@ -66,16 +37,8 @@ impl Strategy for FlowSchema {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            metadata_writable_via_status: &[],
+            status_metadata: WritableMetadata::Only(&[]),
             ..KindOptions::default()
-        }
-    }
-
-    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
-        match subresource {
-            "" => &[&["status"]],
-            "status" => &[&["spec"], &["metadata"]],
-            _ => &[],
         }
     }
 
@@ -135,11 +98,7 @@ impl Strategy for FlowSchema {
         super::validate_condition_types(new)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &*COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let schema = flowcontrol_v1::FlowSchema::of(object);
         let spec = schema.spec();
         let dangling = schema
@@ -147,17 +106,12 @@ impl Strategy for FlowSchema {
             .conditions()
             .iter()
             .find(|c| c.type_().get() == "Dangling");
-        let mut row = row_with_name_and_age(
-            object,
-            now,
-            [
-                spec.priority_level_configuration().name().get().into(),
-                spec.matching_precedence().opt().into(),
-                text_or_none_cell(spec.distinguisher_method().type_().get()),
-            ],
-        );
-        row.push(dangling.map_or("?", |c| c.status().get()).into());
-        row
+        vec![
+            spec.priority_level_configuration().name().get().into(),
+            spec.matching_precedence().opt().into(),
+            text_or_none_cell(spec.distinguisher_method().type_().get()),
+            dangling.map_or("?", |c| c.status().get()).into(),
+        ]
     }
 }
 

@@ -1,8 +1,6 @@
 //! The API server's strategy for PriorityLevelConfigurations: defaults, validation and table
 //! columns.
 
-use std::sync::LazyLock;
-
 use jiff::Timestamp;
 use kontiki_api::object::name;
 use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
@@ -13,37 +11,12 @@ use kontiki_model::flowcontrol_v1::{
 use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
-use crate::printers::{
-    AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none_cell,
-};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::printers::text_or_none_cell;
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct PriorityLevelConfiguration;
-
-const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let column =
-        |title, kind, field| string_column(title, field_description(GROUP, kind, &[field]));
-    [
-        NAME,
-        column("Type", "PriorityLevelConfigurationSpec", "type"),
-        column(
-            "NominalConcurrencyShares",
-            "LimitedPriorityLevelConfiguration",
-            "nominalConcurrencyShares",
-        ),
-        column("Queues", "QueuingConfiguration", "queues"),
-        column("HandSize", "QueuingConfiguration", "handSize"),
-        column(
-            "QueueLengthLimit",
-            "QueuingConfiguration",
-            "queueLengthLimit",
-        ),
-        AGE,
-    ]
-});
 
 /// The only priority level of type `Exempt`.
 const EXEMPT: &str = "exempt";
@@ -65,16 +38,8 @@ impl Strategy for PriorityLevelConfiguration {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            metadata_writable_via_status: &[],
+            status_metadata: WritableMetadata::Only(&[]),
             ..KindOptions::default()
-        }
-    }
-
-    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
-        match subresource {
-            "" => &[&["status"]],
-            "status" => &[&["spec"], &["metadata"]],
-            _ => &[],
         }
     }
 
@@ -144,11 +109,7 @@ impl Strategy for PriorityLevelConfiguration {
         super::validate_condition_types(new)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &*COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Level::of(object).spec();
         let queuing = spec.limited().limit_response().queuing();
         let shares = spec
@@ -157,17 +118,13 @@ impl Strategy for PriorityLevelConfiguration {
             .opt()
             .or(spec.exempt().nominal_concurrency_shares().opt());
         let cell = |number: Option<i64>| number.map_or_else(|| text_or_none_cell(""), Value::from);
-        row_with_name_and_age(
-            object,
-            now,
-            [
-                spec.type_().get().into(),
-                cell(shares),
-                cell(queuing.queues().opt()),
-                cell(queuing.hand_size().opt()),
-                cell(queuing.queue_length_limit().opt()),
-            ],
-        )
+        vec![
+            spec.type_().get().into(),
+            cell(shares),
+            cell(queuing.queues().opt()),
+            cell(queuing.hand_size().opt()),
+            cell(queuing.queue_length_limit().opt()),
+        ]
     }
 }
 

@@ -1,4 +1,4 @@
-//! The API server's strategy for Ingresses: validation, warnings and table columns.
+//! The API server's strategy for Ingresses: validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
@@ -12,31 +12,13 @@ use kontiki_model::{Field, Report, networking_v1};
 use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
+use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::network::{parse_legacy_ip, validate_hostname, validate_ip, validate_port};
 use crate::validation::{Errors, port_name_errors};
 
 pub(crate) struct Ingress;
-
-static COLUMNS: [Column; 6] = [
-    NAME,
-    string_column(
-        "Class",
-        "The name of the IngressClass resource that should be used for additional configuration",
-    ),
-    string_column(
-        "Hosts",
-        "Hosts that incoming requests are matched against before the ingress rule",
-    ),
-    string_column(
-        "Address",
-        "Address is a list containing ingress points for the load-balancer",
-    ),
-    string_column("Ports", "Ports of TLS configurations that open"),
-    AGE,
-];
 
 /// The number of hosts in a table row.
 const HOSTS_SHOWN_MAX: usize = 3;
@@ -46,7 +28,6 @@ impl Strategy for Ingress {
         KindOptions {
             short_names: &["ing"],
             has_generation: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -106,11 +87,7 @@ impl Strategy for Ingress {
         )]
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let ingress = networking_v1::Ingress::of(object);
         let spec = ingress.spec();
         let class = match spec.ingress_class_name().get() {
@@ -132,16 +109,12 @@ impl Strategy for Ingress {
         } else {
             "80, 443"
         };
-        row_with_name_and_age(
-            object,
-            now,
-            [
-                text_or_none_cell(class),
-                hosts_cell(spec).into(),
-                joined(addresses.filter(|a| !a.is_empty())).into(),
-                ports.into(),
-            ],
-        )
+        vec![
+            text_or_none_cell(class),
+            hosts_cell(spec).into(),
+            joined(addresses.filter(|a| !a.is_empty())).into(),
+            ports.into(),
+        ]
     }
 }
 

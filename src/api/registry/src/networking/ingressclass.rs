@@ -1,4 +1,4 @@
-//! The API server's strategy for IngressClasses: defaults, validation and table columns.
+//! The API server's strategy for IngressClasses: defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -6,26 +6,13 @@ use kontiki_model::{Report, networking_v1};
 use serde_json::Value;
 
 use super::ingress::validate_reference;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
+use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::domain_prefixed_path_errors;
 
 pub(crate) struct IngressClass;
-
-static COLUMNS: [Column; 4] = [
-    NAME,
-    string_column(
-        "Controller",
-        "Controller that is responsible for handling this class",
-    ),
-    string_column(
-        "Parameters",
-        "A reference to a resource with additional parameters",
-    ),
-    AGE,
-];
 
 const SCOPES: [&str; 2] = ["Cluster", "Namespace"];
 
@@ -35,7 +22,6 @@ impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -82,11 +68,7 @@ impl Strategy for IngressClass {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = networking_v1::IngressClass::of(object).spec();
         let parameters =
             spec.parameters()
@@ -95,14 +77,10 @@ impl Strategy for IngressClass {
                     "" => format!("{}/{}", p.kind().get(), p.name().get()),
                     group => format!("{}.{group}/{}", p.kind().get(), p.name().get()),
                 });
-        row_with_name_and_age(
-            object,
-            now,
-            [
-                spec.controller().get().into(),
-                text_or_none_cell(&parameters),
-            ],
-        )
+        vec![
+            spec.controller().get().into(),
+            text_or_none_cell(&parameters),
+        ]
     }
 }
 

@@ -1,4 +1,4 @@
-//! The API server's strategy for IPAddresses: validation and table columns.
+//! The API server's strategy for IPAddresses: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -8,7 +8,7 @@ use kontiki_model::{Field, Report};
 use serde_json::Value;
 
 use crate::core::service::ipaddress_reserves_its_address;
-use crate::printers::{Column, NAME, row_with_name_and_age, string_column};
+use crate::printers::age;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::network::{validate_canonical, validate_ip};
@@ -16,20 +16,10 @@ use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct IpAddress;
 
-/// Rows also have a cell with the age, which has no column, as upstream.
-static COLUMNS: [Column; 2] = [
-    NAME,
-    string_column(
-        "ParentRef",
-        "ParentRef references the resource that an IPAddress is attached to. An IPAddress must reference a parent object.",
-    ),
-];
-
 impl Strategy for IpAddress {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ip"],
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -92,11 +82,7 @@ impl Strategy for IpAddress {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let parent = IPAddress::of(object).spec().parent_ref();
         let mut text = parent.resource().get().to_owned();
         for (separator, part) in [('.', parent.group()), ('/', parent.namespace())] {
@@ -104,11 +90,9 @@ impl Strategy for IpAddress {
                 text = format!("{text}{separator}{}", part.get());
             }
         }
-        row_with_name_and_age(
-            object,
-            now,
-            [format!("{text}/{}", parent.name().get()).into()],
-        )
+        // Like upstream, it has a cell for the age, and no column.
+        let parent = format!("{text}/{}", parent.name().get());
+        vec![parent.into(), age(object, now)]
     }
 }
 
@@ -146,7 +130,7 @@ mod tests {
     fn the_row_shows_the_parent() {
         let o = json!({"spec": {"parentRef": {"group": "example.com", "resource": "things", "namespace": "n", "name": "s"}}});
         assert_eq!(
-            IpAddress.row(&o, Timestamp::UNIX_EPOCH)[1],
+            IpAddress.row("IPAddress", &o, Timestamp::UNIX_EPOCH)[1],
             "things.example.com/n/s"
         );
     }

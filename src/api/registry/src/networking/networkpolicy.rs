@@ -1,4 +1,4 @@
-//! The API server's strategy for NetworkPolicies: defaults, validation and table columns.
+//! The API server's strategy for NetworkPolicies: defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::core_v1::Protocol;
@@ -9,7 +9,6 @@ use kontiki_model::{Enum, Field, FieldMut, List, Report, networking_v1};
 use serde_json::{Value, json};
 
 use crate::printers::cells::selector_cell;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -19,15 +18,6 @@ use crate::validation::network::{
 };
 
 pub(crate) struct NetworkPolicy;
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "Pod-Selector",
-        "podSelector selects the pods to which this NetworkPolicy object applies. The array of rules is applied to any pods selected by this field. An empty selector matches all pods in the policy's namespace. Multiple network policies can select the same set of pods. In this case, the ingress rules for each are combined additively. This field is optional. If it is not specified, it defaults to an empty selector.",
-    ),
-    AGE,
-];
 
 impl Strategy for NetworkPolicy {
     fn options(&self) -> KindOptions {
@@ -97,20 +87,12 @@ impl Strategy for NetworkPolicy {
         cidrs.filter_map(cidr_warning).collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(
-            object,
-            now,
-            [selector_cell(
-                networking_v1::NetworkPolicy::of(object)
-                    .spec()
-                    .pod_selector(),
-            )],
-        )
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![selector_cell(
+            networking_v1::NetworkPolicy::of(object)
+                .spec()
+                .pod_selector(),
+        )]
     }
 }
 

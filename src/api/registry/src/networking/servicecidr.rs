@@ -1,4 +1,4 @@
-//! The API server's strategy for ServiceCIDRs: validation and table columns.
+//! The API server's strategy for ServiceCIDRs: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::Report;
@@ -6,35 +6,17 @@ use kontiki_model::networking_v1::ServiceCIDR;
 use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 use crate::validation::network::{parse_legacy_cidr, validate_canonical, validate_cidr};
 
 pub(crate) struct ServiceCidr;
 
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "CIDRs",
-        "CIDRs defines the IP blocks in CIDR notation (e.g. \"192.168.0.0/24\" or \"2001:db8::/64\") from which to assign service cluster IPs. Max of two CIDRs is allowed, one of each IP family. This field is immutable.",
-    ),
-    AGE,
-];
-
 impl Strategy for ServiceCidr {
     fn options(&self) -> KindOptions {
         KindOptions {
-            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
+            status_metadata: WritableMetadata::UNRESET,
             ..KindOptions::default()
-        }
-    }
-
-    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
-        match subresource {
-            "" => &[&["status"]],
-            "status" => &[&["spec"], &["metadata"]],
-            _ => &[],
         }
     }
 
@@ -83,16 +65,8 @@ impl Strategy for ServiceCidr {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(
-            object,
-            now,
-            [joined(ServiceCIDR::of(object).spec().cidrs().texts()).into()],
-        )
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![joined(ServiceCIDR::of(object).spec().cidrs().texts()).into()]
     }
 }
 

@@ -1,4 +1,4 @@
-//! The strategy for RuntimeClasses: validation, warnings and table columns.
+//! The strategy for RuntimeClasses: validation, warnings and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names::dns1123_label_errors;
@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use crate::pod_spec::resources::validate_overhead;
 use crate::pod_spec::scheduling::{toleration_identity, validate_tolerations};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -18,15 +17,12 @@ use crate::validation::warnings::warning;
 
 pub(crate) struct RuntimeClass;
 
-static COLUMNS: [Column; 3] = [NAME, string_column("Handler", ""), AGE];
-
 impl Strategy for RuntimeClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unqualified_finalizers: true,
             allow_create_on_update: true,
             allow_unconditional_update: false,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -66,13 +62,9 @@ impl Strategy for RuntimeClass {
         reasons.map(|why| warning(selector, why)).collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let handler = node_v1::RuntimeClass::of(object).handler();
-        row_with_name_and_age(object, now, [handler.get().into()])
+        vec![handler.get().into()]
     }
 }
 

@@ -1,11 +1,10 @@
-//! The strategy for PodDisruptionBudgets: validation and table columns.
+//! The strategy for PodDisruptionBudgets: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::policy_v1;
 use serde_json::{Value, json};
 
 use crate::printers::cells::int_or_string_cell;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::conditions::validate_conditions;
@@ -16,30 +15,12 @@ use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct PodDisruptionBudget;
 
-static COLUMNS: [Column; 5] = [
-    NAME,
-    string_column(
-        "Min Available",
-        "The minimum number of pods that must be available.",
-    ),
-    string_column(
-        "Max Unavailable",
-        "The maximum number of pods that may be unavailable.",
-    ),
-    crate::printers::integer_column(
-        "Allowed Disruptions",
-        "Calculated number of pods that may be disrupted at this time.",
-    ),
-    AGE,
-];
-
 impl Strategy for PodDisruptionBudget {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["pdb"],
             has_generation: true,
             allow_unconditional_update: false,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 2,
             allow_unqualified_finalizers: true,
             ..KindOptions::default()
@@ -97,18 +78,13 @@ impl Strategy for PodDisruptionBudget {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let budget = policy_v1::PodDisruptionBudget::of(object);
-        let cells = [
+        vec![
             int_or_string_cell(budget.spec().min_available(), "N/A"),
             int_or_string_cell(budget.spec().max_unavailable(), "N/A"),
             budget.status().disruptions_allowed().get().into(),
-        ];
-        row_with_name_and_age(object, now, cells)
+        ]
     }
 }
 

@@ -29,13 +29,20 @@ pub(crate) fn int_or_string_cell(amount: Field<'_, IntOrString>, unset: &str) ->
     }
 }
 
-/// The names and the images of the containers.
-pub(crate) fn container_and_image_cells(template: Field<'_, PodTemplateSpec>) -> [Value; 2] {
+/// A workload's own cells, then the names and the images of its containers, then its selector.
+pub(crate) fn workload_cells<const N: usize>(
+    own: [Value; N],
+    template: Field<'_, PodTemplateSpec>,
+    selector: Option<Value>,
+) -> Vec<Value> {
     let containers = template.spec().containers();
-    [
-        joined(containers.iter().map(|c| c.name().get())).into(),
-        joined(containers.iter().map(|c| c.image().get())).into(),
-    ]
+    let names = joined(containers.iter().map(|c| c.name().get()));
+    let images = joined(containers.iter().map(|c| c.image().get()));
+    Vec::from_iter(
+        own.into_iter()
+            .chain([names.into(), images.into()])
+            .chain(selector),
+    )
 }
 
 /// A label selector as text; `<none>` if it is empty.

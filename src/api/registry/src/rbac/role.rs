@@ -19,7 +19,6 @@ impl Strategy for Role {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }

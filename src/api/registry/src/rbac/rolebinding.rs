@@ -1,5 +1,5 @@
 //! The API server's strategy for RoleBindings and ClusterRoleBindings: defaults, validation and
-//! table columns.
+//! table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -7,7 +7,6 @@ use kontiki_model::rbac_v1::Subject;
 use kontiki_model::{Field, Report, rbac_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::{Errors, invalid_with_go_value};
@@ -17,33 +16,6 @@ pub(crate) struct RoleBinding {
     pub(crate) namespaced: bool,
 }
 
-static COLUMNS: [Column; 6] = [
-    NAME,
-    string_column(
-        "Role",
-        "RoleRef can reference a Role in the current namespace or a ClusterRole in the global namespace. If the RoleRef cannot be resolved, the Authorizer must return an error.",
-    ),
-    AGE,
-    wide_column("Users", "Users in the roleBinding"),
-    wide_column("Groups", "Groups in the roleBinding"),
-    wide_column("ServiceAccounts", "ServiceAccounts in the roleBinding"),
-];
-
-static CLUSTER_COLUMNS: [Column; 6] = [
-    NAME,
-    string_column(
-        "Role",
-        "RoleRef can only reference a ClusterRole in the global namespace. If the RoleRef cannot be resolved, the Authorizer must return an error.",
-    ),
-    AGE,
-    wide_column("Users", "Users in the clusterRoleBinding"),
-    wide_column("Groups", "Groups in the clusterRoleBinding"),
-    wide_column(
-        "ServiceAccounts",
-        "ServiceAccounts in the clusterRoleBinding",
-    ),
-];
-
 /// The API group of roles, users and groups.
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -51,7 +23,6 @@ impl Strategy for RoleBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -110,15 +81,7 @@ impl Strategy for RoleBinding {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        if self.namespaced {
-            &COLUMNS
-        } else {
-            &CLUSTER_COLUMNS
-        }
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let binding = rbac_v1::RoleBinding::of(object);
         let subjects_cell = |kind: &str| {
             let subjects = binding.subjects().iter().filter(|s| s.kind().get() == kind);
@@ -129,13 +92,9 @@ impl Strategy for RoleBinding {
             Value::from(Vec::from_iter(names).join(", "))
         };
         let role = binding.role_ref();
-        let mut row = row_with_name_and_age(
-            object,
-            now,
-            [format!("{}/{}", role.kind().get(), role.name().get()).into()],
-        );
-        row.extend(["User", "Group", "ServiceAccount"].map(subjects_cell));
-        row
+        let role = format!("{}/{}", role.kind().get(), role.name().get());
+        let [users, groups, accounts] = ["User", "Group", "ServiceAccount"].map(subjects_cell);
+        vec![role.into(), users, groups, accounts]
     }
 }
 

@@ -1,7 +1,6 @@
 //! The API server's strategy for DeviceClasses (selectors for devices): validation and table
 //! columns.
 
-use jiff::Timestamp;
 use kontiki_model::{Report, resource_v1};
 use serde_json::Value;
 
@@ -9,7 +8,6 @@ use super::validation::{
     ITEMS_MAX, items_within_limit, validate_opaque_config, validate_selectors,
 };
 use crate::pod_spec::resources::is_extended_resource;
-use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -20,7 +18,6 @@ impl Strategy for DeviceClass {
         KindOptions {
             has_generation: true,
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             // Validation compiles the CEL selectors, so the server keeps it from blocking other
             // requests.
@@ -45,13 +42,5 @@ impl Strategy for DeviceClass {
             );
         }
         errors
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &NAME_AND_AGE
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [])
     }
 }

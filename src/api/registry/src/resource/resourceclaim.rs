@@ -1,5 +1,5 @@
 //! The API server's strategy for ResourceClaims (requests for devices): defaults, validation and
-//! table columns.
+//! table cells.
 
 mod spec;
 mod status;
@@ -13,32 +13,21 @@ use kontiki_model::{FieldMut, List, Report, resource_v1};
 use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 
 pub(super) use self::spec::validate_spec;
 
 pub(crate) struct ResourceClaim;
 
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "State",
-        "A summary of the current state (allocated, pending, reserved, etc.).",
-    ),
-    AGE,
-];
-
 impl Strategy for ResourceClaim {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             // Validation compiles CEL selectors, so it runs as CPU-bound work.
             has_costly_validation: true,
-            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
+            status_metadata: WritableMetadata::UNRESET,
             ..KindOptions::default()
         }
     }
@@ -82,12 +71,8 @@ impl Strategy for ResourceClaim {
         status::validate_status(cx, new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [state(object).into()])
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![state(object).into()]
     }
 }
 

@@ -1,12 +1,10 @@
 //! The API server's strategy for ResourceClaimTemplates (the ResourceClaims that are created for
-//! pods): defaults, validation and table columns.
+//! pods): defaults, validation and table cells.
 
-use jiff::Timestamp;
 use kontiki_model::{Report, resource_v1};
 use serde_json::Value;
 
 use super::resourceclaim::{default_spec, validate_spec};
-use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::labels::validate_claim_metadata;
@@ -17,7 +15,6 @@ impl Strategy for ResourceClaimTemplate {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             // Validation can take long, so it runs in a way that does not block other requests.
             has_costly_validation: true,
@@ -48,14 +45,6 @@ impl Strategy for ResourceClaimTemplate {
         let [new, old] = [new, old].map(resource_v1::ResourceClaimTemplate::of);
         errors.check_immutable(new.spec(), old.spec());
         errors
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        &NAME_AND_AGE
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [])
     }
 }
 

@@ -1,40 +1,20 @@
 //! The API server's strategy for ResourceSlices (the devices of a driver): validation, field
-//! selectors and table columns.
+//! selectors and table cells.
 
 mod spec;
 
-use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_model::resource_v1::{Device, ResourceSlice as Slice};
 use kontiki_model::{Field, FieldMut, Report};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, field_description, row_with_name_and_age, string_column};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::warnings::warning;
 
 pub(crate) struct ResourceSlice;
-
-const GROUP: &str = "resource.k8s.io";
-static COLUMNS: LazyLock<[Column; 5]> = LazyLock::new(|| {
-    [
-        NAME,
-        string_column(
-            "Node",
-            field_description(GROUP, "ResourceSliceSpec", &["nodeName"]),
-        ),
-        string_column(
-            "Driver",
-            field_description(GROUP, "ResourceSliceSpec", &["driver"]),
-        ),
-        string_column("Pool", field_description(GROUP, "ResourcePool", &["name"])),
-        AGE,
-    ]
-});
 
 impl Strategy for ResourceSlice {
     fn options(&self) -> KindOptions {
@@ -81,16 +61,12 @@ impl Strategy for ResourceSlice {
         errors
     }
 
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["spec.driver", "spec.nodeName"]
-    }
-
-    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        match field {
-            "spec.driver" => Some(Slice::of(object).spec().driver().get().into()),
-            "spec.nodeName" => Some(Slice::of(object).spec().node_name().get().into()),
-            _ => None,
-        }
+    fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {
+        let spec = Slice::of(object).spec();
+        vec![
+            ("spec.driver", spec.driver().get().into()),
+            ("spec.nodeName", spec.node_name().get().into()),
+        ]
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -105,17 +81,9 @@ impl Strategy for ResourceSlice {
         Vec::from_iter(name.contains(char::is_uppercase).then(why))
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &*COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Slice::of(object).spec();
-        row_with_name_and_age(
-            object,
-            now,
-            [spec.node_name(), spec.driver(), spec.pool().name()].map(|f| f.get().into()),
-        )
+        Vec::from([spec.node_name(), spec.driver(), spec.pool().name()].map(|f| f.get().into()))
     }
 }
 

@@ -1,35 +1,15 @@
-//! The API server's strategy for PriorityClasses: defaults, validation and table columns.
+//! The API server's strategy for PriorityClasses: defaults, validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::core_v1::PreemptionPolicy;
 use kontiki_model::{Enum, Report, scheduling_v1};
 use serde_json::Value;
 
-use crate::printers::{
-    AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column,
-};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct PriorityClass;
-
-static COLUMNS: [Column; 5] = [
-    NAME,
-    integer_column(
-        "Value",
-        "value represents the integer value of this priority class. This is the actual priority that pods receive when they have the name of this class in their pod spec.",
-    ),
-    boolean_column(
-        "Global-Default",
-        "globalDefault specifies whether this PriorityClass should be considered as the default priority for pods that do not have any priority class. Only one PriorityClass can be marked as `globalDefault`. However, if more than one PriorityClasses exists with their `globalDefault` field set to true, the smallest value of such global default PriorityClasses will be used as the default priority.",
-    ),
-    AGE,
-    string_column(
-        "PreemptionPolicy",
-        "preemptionPolicy is the Policy for preempting pods with lower priority. One of Never, PreemptLowerPriority. Defaults to PreemptLowerPriority if unset.",
-    ),
-];
 
 /// The limit for priorities of users' classes.
 const USER_PRIORITY_MAX: i64 = 1_000_000_000;
@@ -107,22 +87,13 @@ impl Strategy for PriorityClass {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let class = scheduling_v1::PriorityClass::of(object);
-        let mut row = row_with_name_and_age(
-            object,
-            now,
-            [
-                class.value().get().into(),
-                class.global_default().get().into(),
-            ],
-        );
-        row.push(class.preemption_policy().get().into());
-        row
+        vec![
+            class.value().get().into(),
+            class.global_default().get().into(),
+            class.preemption_policy().get().into(),
+        ]
     }
 }
 

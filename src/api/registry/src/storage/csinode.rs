@@ -1,4 +1,4 @@
-//! The API server's strategy for CSINodes: validation and table columns.
+//! The API server's strategy for CSINodes: validation and table cells.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,6 @@ use kontiki_model::storage_v1::CSINode;
 use serde_json::Value;
 
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
-use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -17,15 +16,6 @@ use crate::validation::seen::Seen;
 use crate::validation::values::validate_non_negative;
 
 pub(crate) struct CsiNode;
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    integer_column(
-        "Drivers",
-        "Drivers indicates the number of CSI drivers registered on the node",
-    ),
-    AGE,
-];
 
 /// The limit for the node ID of a driver.
 const NODE_ID_BYTES_MAX: usize = 256;
@@ -84,16 +74,8 @@ impl Strategy for CsiNode {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(
-            object,
-            now,
-            [CSINode::of(object).spec().drivers().len().into()],
-        )
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![CSINode::of(object).spec().drivers().len().into()]
     }
 }
 

@@ -18,7 +18,6 @@ impl Strategy for CsiStorageCapacity {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unconditional_update: false,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }

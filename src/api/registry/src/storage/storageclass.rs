@@ -1,4 +1,4 @@
-//! The API server's strategy for StorageClasses: defaults, validation and table columns.
+//! The API server's strategy for StorageClasses: defaults, validation and table cells.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -13,7 +13,7 @@ use kontiki_model::storage_v1::VolumeBindingMode;
 use kontiki_model::{Field, List, Map, Report, storage_v1};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
+use crate::printers;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -22,27 +22,6 @@ use crate::validation::seen::Seen;
 use crate::validation::warnings::warning;
 
 pub(crate) struct StorageClass;
-
-static COLUMNS: [Column; 6] = [
-    NAME,
-    string_column(
-        "Provisioner",
-        "provisioner indicates the type of the provisioner.",
-    ),
-    string_column(
-        "ReclaimPolicy",
-        "reclaimPolicy controls the reclaimPolicy for dynamically provisioned PersistentVolumes of this storage class. Defaults to Delete.",
-    ),
-    string_column(
-        "VolumeBindingMode",
-        "volumeBindingMode indicates how PersistentVolumeClaims should be provisioned and bound.  When unset, VolumeBindingImmediate is used. This field is only honored by servers that enable the VolumeScheduling feature.",
-    ),
-    string_column(
-        "AllowVolumeExpansion",
-        "allowVolumeExpansion shows whether the storage class allow volume expand.",
-    ),
-    AGE,
-];
 
 const PARAMETERS_MAX: usize = 512;
 
@@ -53,7 +32,6 @@ impl Strategy for StorageClass {
         KindOptions {
             short_names: &["sc"],
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -104,22 +82,15 @@ impl Strategy for StorageClass {
             .collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn row(&self, kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
         let class = storage_v1::StorageClass::of(object);
-        let mut row = row_with_name_and_age(
-            object,
-            now,
-            [
-                class.provisioner().get().into(),
-                class.reclaim_policy().get().into(),
-                class.volume_binding_mode().get().into(),
-                class.allow_volume_expansion().get().into(),
-            ],
-        );
+        let cells = vec![
+            class.provisioner().get().into(),
+            class.reclaim_policy().get().into(),
+            class.volume_binding_mode().get().into(),
+            class.allow_volume_expansion().get().into(),
+        ];
+        let mut row = printers::row(kind, object, now, cells);
         if class
             .metadata()
             .annotations()
@@ -214,7 +185,7 @@ mod tests {
     fn the_row_marks_the_default_class() {
         let o = json!({"metadata": {"name": "a", "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: "true"}}});
         assert_eq!(
-            StorageClass.row(&o, Timestamp::UNIX_EPOCH)[0],
+            StorageClass.row("StorageClass", &o, Timestamp::UNIX_EPOCH)[0],
             "a (default)"
         );
     }

@@ -1,4 +1,4 @@
-//! The API server's strategy for VolumeAttachments: validation and table columns.
+//! The API server's strategy for VolumeAttachments: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_api::names;
@@ -6,36 +6,11 @@ use kontiki_model::{Report, storage_v1};
 use serde_json::{Value, json};
 
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
-use crate::printers::{
-    AGE, Column, NAME, boolean_column, object_name_column, row_with_name_and_age, string_column,
-};
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 pub(crate) struct VolumeAttachment;
-
-static COLUMNS: [Column; 6] = [
-    NAME,
-    // A string column with the OpenAPI format `name`.
-    object_name_column(
-        "Attacher",
-        "attacher indicates the name of the volume driver that MUST handle this request. This is the name returned by GetPluginName().",
-    ),
-    string_column(
-        "PV",
-        "persistentVolumeName represents the name of the persistent volume to attach.",
-    ),
-    string_column(
-        "Node",
-        "nodeName represents the node that the volume should be attached to.",
-    ),
-    boolean_column(
-        "Attached",
-        "attached indicates the volume is successfully attached. This field must only be set by the entity completing the attach operation, i.e. the external-attacher.",
-    ),
-    AGE,
-];
 
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 
@@ -46,7 +21,7 @@ impl Strategy for VolumeAttachment {
         KindOptions {
             allow_unconditional_update: false,
             returns_deleted_object: true,
-            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
+            status_metadata: WritableMetadata::UNRESET,
             ..KindOptions::default()
         }
     }
@@ -109,23 +84,15 @@ impl Strategy for VolumeAttachment {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let attachment = storage_v1::VolumeAttachment::of(object);
         let spec = attachment.spec();
-        row_with_name_and_age(
-            object,
-            now,
-            [
-                spec.attacher().get().into(),
-                spec.source().persistent_volume_name().get().into(),
-                spec.node_name().get().into(),
-                attachment.status().attached().get().into(),
-            ],
-        )
+        vec![
+            spec.attacher().get().into(),
+            spec.source().persistent_volume_name().get().into(),
+            spec.node_name().get().into(),
+            attachment.status().attached().get().into(),
+        ]
     }
 }
 

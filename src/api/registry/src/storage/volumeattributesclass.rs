@@ -1,31 +1,20 @@
-//! The API server's strategy for VolumeAttributesClasses: validation and table columns.
+//! The API server's strategy for VolumeAttributesClasses: validation and table cells.
 
 use jiff::Timestamp;
 use kontiki_model::{Report, storage_v1};
 use serde_json::Value;
 
 use super::storageclass::validate_provisioner;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 pub(crate) struct VolumeAttributesClass;
-
-static COLUMNS: [Column; 3] = [
-    NAME,
-    string_column(
-        "DriverName",
-        "Name of the CSI driver This field is immutable.",
-    ),
-    AGE,
-];
 
 impl Strategy for VolumeAttributesClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["vac"],
             returns_deleted_object: true,
-            // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
             ..KindOptions::default()
         }
@@ -56,19 +45,13 @@ impl Strategy for VolumeAttributesClass {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &COLUMNS
-    }
-
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(
-            object,
-            now,
-            [storage_v1::VolumeAttributesClass::of(object)
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        vec![
+            storage_v1::VolumeAttributesClass::of(object)
                 .driver_name()
                 .get()
-                .into()],
-        )
+                .into(),
+        ]
     }
 }
 

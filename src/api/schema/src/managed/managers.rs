@@ -83,6 +83,9 @@ impl Manager {
         };
         let (time, name) = (text("time"), text("manager"));
         let (api_version, subresource) = (text("apiVersion"), text("subresource"));
+        if api_version.is_empty() || text("fieldsType") != "FieldsV1" {
+            return None;
+        }
         let operation = match entry.get("operation")?.as_str()? {
             "Apply" => ManagerOperation::Apply,
             "Update" => ManagerOperation::Update,
@@ -123,11 +126,7 @@ pub(super) fn decode(list: Option<Value>) -> Option<Vec<Manager>> {
     let Some(Value::Array(entries)) = list else {
         return Some(Vec::new());
     };
-    let managers: Option<Vec<Manager>> = entries.into_iter().map(Manager::decode).collect();
-    managers.map(|mut m| {
-        m.retain(|m| !m.fields.is_empty());
-        m
-    })
+    entries.into_iter().map(Manager::decode).collect()
 }
 
 /// Sets an object's `managedFields`, or removes it if there are no managers.
@@ -135,14 +134,7 @@ pub(super) fn encode(object: &mut Value, mut managers: Vec<Manager>) {
     managers.retain(|m| !m.fields.is_empty());
     managers.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     let list: Vec<Value> = managers.into_iter().map(Manager::encode).collect();
-    set_managed_fields(
-        object,
-        if list.is_empty() {
-            None
-        } else {
-            Some(Value::Array(list))
-        },
-    );
+    set_managed_fields(object, (!list.is_empty()).then(|| list.into()));
 }
 
 /// Removes `managedFields` from an object, and returns it.

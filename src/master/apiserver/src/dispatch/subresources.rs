@@ -89,7 +89,7 @@ impl AuthorizedOperation<'_> {
     fn scale_reply(&self, scale: Value) -> Reply {
         let now = self.engine.now();
         let scale = table::in_requested_representation(
-            &kontiki_registry::Scale,
+            ("Scale", &kontiki_registry::Scale),
             scale,
             &self.accepted_media_type,
             now,

@@ -62,18 +62,11 @@ pub(crate) fn resolve(
 ) -> Result<ServiceEndpoint, String> {
     let service = objects.get("", "services", namespace, name);
     let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
-    if Service::of(&service)
-        .spec()
-        .type_()
-        .is(ServiceType::ExternalName)
-    {
+    let spec = Service::of(&service).spec();
+    if spec.type_().is(ServiceType::ExternalName) {
         return Ok(ServiceEndpoint {
             node: String::new(),
-            host: Service::of(&service)
-                .spec()
-                .external_name()
-                .get()
-                .to_owned(),
+            host: spec.external_name().get().to_owned(),
             port: u16::try_from(port).map_err(|e| e.to_string())?,
         });
     }
@@ -94,15 +87,11 @@ pub(crate) fn find_for_proxy(
 ) -> Result<ServiceEndpoint, ApiError> {
     let (namespace, name) = (object::namespace(service), object::name(service));
     let is_pod = |target: &str, host: &str| {
-        objects
+        let pod = objects
             .get("", "pods", namespace, target)
-            .is_some_and(|pod| {
-                Pod::of(&pod)
-                    .status()
-                    .pod_ips()
-                    .iter()
-                    .any(|a| a.ip().get() == host)
-            })
+            .unwrap_or_default();
+        let addresses = Pod::of(&pod).status().pod_ips();
+        addresses.iter().any(|a| a.ip().get() == host)
     };
     ready_endpoint(objects, service, port, &is_pod)?.ok_or_else(|| {
         match objects.get_metadata("", "endpoints", namespace, name) {

@@ -25,20 +25,25 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        new: Value,
+        mut new: Value,
         call: &RequestContext<'_>,
     ) -> Result<WriteResult, ApiError> {
-        let generates_name = object::name(&new).is_empty()
-            && !object::text(&new, &["metadata", "generateName"]).is_empty();
-        if !generates_name {
-            return self.create_once(kind, namespace, new, call).await;
-        }
-        let mut tries = 0;
+        let now = object::time_text(self.now());
+        Self::prepare_metadata(kind, namespace, &mut new, call, &now)?;
+        let meta = kontiki_model::metadata(&new);
+        let generates_name = meta.name().is_empty() && !meta.generate_name().is_empty();
+        let mut tries = if generates_name {
+            GENERATE_NAME_TRIES_MAX
+        } else {
+            1
+        };
         loop {
-            tries += 1;
-            match self.create_once(kind, namespace, new.clone(), call).await {
-                Err(e)
-                    if e.reason() == Reason::AlreadyExists && tries < GENERATE_NAME_TRIES_MAX => {}
+            tries -= 1;
+            match self
+                .store_with_retries(kind, namespace, &new, call, &now)
+                .await
+            {
+                Err(e) if e.reason() == Reason::AlreadyExists && tries > 0 => {}
                 other => return other,
             }
         }
@@ -67,28 +72,27 @@ impl Engine {
         object: &mut Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
-        let now = object::time_text(self.now());
+        Self::prepare_metadata(
+            kind,
+            namespace,
+            object,
+            call,
+            &object::time_text(self.now()),
+        )
+    }
+
+    fn prepare_metadata(
+        kind: &Kind,
+        namespace: &str,
+        object: &mut Value,
+        call: &RequestContext<'_>,
+        now: &str,
+    ) -> Result<(), ApiError> {
         ensure_request_namespace(object, kind, namespace)?;
         metadata::remove_system_fields(object);
         metadata::remove_duplicate_owners(object, call);
-        managed_fields::on_create(kind, object, &call.options.field_manager, &now);
+        managed_fields::on_create(kind, object, &call.options.field_manager, now);
         Ok(())
-    }
-
-    async fn create_once(
-        &self,
-        kind: &Kind,
-        namespace: &str,
-        mut object: Value,
-        call: &RequestContext<'_>,
-    ) -> Result<WriteResult, ApiError> {
-        let now = object::time_text(self.now());
-        ensure_request_namespace(&mut object, kind, namespace)?;
-        metadata::remove_system_fields(&mut object);
-        metadata::remove_duplicate_owners(&mut object, call);
-        managed_fields::on_create(kind, &mut object, &call.options.field_manager, &now);
-        self.store_with_retries(kind, namespace, &object, call, &now)
-            .await
     }
 
     /// Stores a new object. Admission and validation run again if a precondition of the transaction
@@ -194,7 +198,12 @@ impl Engine {
             // whenever it reads the object.
             kind.strategy.default(&mut new);
         }
-        let exists = || ApiError::already_exists(kind.resource, &name);
+        let exists = || {
+            let mut error = ApiError::already_exists(kind.resource, &name);
+            // Another generated name may be free.
+            error.0.retry_after_seconds = u32::from(!name_prefix.is_empty());
+            error
+        };
         if call.options.dry_run {
             if kind.cache.get(namespace, &name).is_some() {
                 return Err(exists());

@@ -3,6 +3,7 @@
 
 use kontiki_api::{ApiError, Cause, object};
 use kontiki_model::core_v1::{Pod, PodConditionType, PodPhase};
+use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 use kontiki_model::policy_v1::{Eviction, PodDisruptionBudget, UnhealthyPodEvictionPolicyType};
 use kontiki_model::{disruption, metadata};
 use serde_json::{Value, json};
@@ -276,19 +277,15 @@ fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result
         return Err(budget_exceeded_error(name, 0, explain_budget(budget)));
     }
     let mut new = budget.clone();
-    PodDisruptionBudget::of_mut(&mut new)
-        .status()
-        .disruptions_allowed()
-        .set(allowed - 1);
+    let mut status = PodDisruptionBudgetStatus::of_mut(&mut new["status"]);
+    status.disruptions_allowed().set(allowed - 1);
+    status.disrupted_pods().insert(pod, object::time_text(now));
     if allowed == 1 {
         disruption::set_disruption_allowed_condition(&mut new["status"], None, now);
     }
     // The disruption controller does not count a listed pod as healthy while its deletion is
     // pending.
-    PodDisruptionBudget::of_mut(&mut new)
-        .status()
-        .disrupted_pods()
-        .insert(pod, object::time_text(now));
+
     Ok(new)
 }
 

@@ -9,6 +9,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, field_selector, labels};
 use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{Engine, read, store_api_error};
 use crate::engine::request::RequestQuery;
@@ -154,7 +155,7 @@ pub(super) fn parse_selectors(
     fields
         .terms
         .retain(|term| !(term.field.is_empty() && term.value.is_empty()));
-    let selectable = kind.strategy.selectable_fields();
+    let selectable = kind.strategy.selectable_fields(&Value::Null);
     for term in &mut fields.terms {
         if !kind.is_storage_version() {
             term.field = kind.strategy.to_storage_field_name(&term.field);
@@ -162,7 +163,7 @@ pub(super) fn parse_selectors(
         let field = term.field.as_str();
         let is_supported = field == "metadata.name"
             || (field == "metadata.namespace")
-            || selectable.contains(&field);
+            || selectable.iter().any(|(name, _)| *name == field);
         if !is_supported {
             return Err(ApiError::bad_request(
                 if selectable.is_empty() && kind.custom_resource().is_none() {

@@ -3,6 +3,8 @@
 
 use kontiki_api::object::{map_mut, text};
 use kontiki_api::{ApiError, Cause, Reason};
+use kontiki_model::{metadata, metadata_mut};
+use kontiki_registry::WritableMetadata;
 use kontiki_schema::Strictness;
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::managed::{self, ApplyError, FieldSet, VersionChanges, WriteContext};
@@ -34,8 +36,17 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Option<FieldSet> {
     if subresource.is_empty() && kind.resource.subresource("status").is_none() {
         return None;
     }
-    let fields = kind.strategy.reset_fields(subresource);
-    (!fields.is_empty()).then(|| FieldSet::from_paths(fields))
+    let mut fields = kind.strategy.reset_fields(subresource).to_vec();
+    let kept: Vec<[&str; 2]>;
+    match kind.options.status_metadata {
+        _ if subresource != "status" => {}
+        WritableMetadata::Only(_) => fields.push(&["metadata"]),
+        WritableMetadata::Except(names) => {
+            kept = names.iter().map(|name| ["metadata", name]).collect();
+            fields.extend(kept.iter().map(|path| &path[..]));
+        }
+    }
+    Some(FieldSet::from_paths(&fields))
 }
 
 /// Sets the managed fields of a new object.
@@ -74,6 +85,11 @@ pub(crate) fn on_write(
         ignored_fields: ignored.as_ref(),
         changes_in_other_api_versions: versions,
     };
+    // The metadata of a custom resource loses an empty list when it is decoded, so only `[{}]` resets
+    // its managers.
+    if kind.custom_resource().is_some() && metadata(new).managed_fields().is_empty() {
+        metadata_mut(new).managed_fields().remove();
+    }
     if kind.is_converted_when_served() {
         let old = old.map(|o| kind.to_served_version(o));
         let mut served = kind.to_served_version(new);
@@ -111,11 +127,19 @@ pub(crate) fn apply(
         ignored_fields: ignored.as_ref(),
         changes_in_other_api_versions: versions,
     };
-    let live = live.map(|l| kind.to_served_version(l));
+    let converted = live
+        .filter(|_| kind.is_converted_when_served())
+        .map(|l| kind.to_served_version(l));
     let force = on_conflict == OnFieldConflict::Force;
     check_applied_kind(config, kind.resource.kind)?;
-    let mut applied = managed::apply(kind.schema(), live.as_ref(), config, &ctx, force)
-        .map_err(|e| to_api_error(&e))?;
+    let mut applied = managed::apply(
+        kind.schema(),
+        converted.as_ref().or(live),
+        config,
+        &ctx,
+        force,
+    )
+    .map_err(|e| to_api_error(&e))?;
     // Apply configurations lack the zero values of fields that upstream always serializes. Both
     // checks also bring the object into canonical form, and drop unknown fields without reporting
     // them.
@@ -173,9 +197,4 @@ pub(crate) fn to_api_error(error: &ApplyError) -> ApiError {
         ApplyError::BadRequest(_) => ApiError::bad_request(error.to_string()),
         ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, error.to_string()),
     }
-}
-
-/// Restores the times of managed fields if the write changes nothing else.
-pub(crate) fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
-    managed::keep_times_if_unchanged(old, new);
 }

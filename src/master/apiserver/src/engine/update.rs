@@ -109,67 +109,34 @@ impl Engine {
                 is_retried = true;
                 continue;
             }
-            let plan = plan?;
-            let written = |object| WriteResult {
-                object,
-                created: false,
+            let (key, revision) = ((target.namespace, target.name), entry.revision);
+            let (kind, dry_run) = (target.kind, call.options.dry_run);
+            let put = |new: Value, extras| async move {
+                let written = self.put(kind, key, &new, revision, extras, call).await?;
+                Ok::<_, ApiError>(written.into_written())
             };
-            let object_key = (target.namespace, target.name);
-            match plan {
-                UpdatePlan::Unchanged(updated) => {
-                    let needs_no_write = call.options.dry_run
-                        || !self
-                            .needs_storage_migration(target.kind, object_key, &updated)
-                            .await?;
-                    if needs_no_write {
-                        return Ok(written(entry.bytes().clone()));
-                    }
-                    let extras = ExtraTxnParts::default();
-                    let put = self.put(
-                        target.kind,
-                        object_key,
-                        &updated,
-                        entry.revision,
-                        extras,
-                        call,
-                    );
-                    if let Some(object) = put.await?.into_written() {
-                        return Ok(written(object));
+            let written = match plan? {
+                UpdatePlan::Unchanged(new) => {
+                    if dry_run || !self.needs_storage_migration(kind, key, &new).await? {
+                        Some(entry.bytes().clone())
+                    } else {
+                        put(new, ExtraTxnParts::default()).await?
                     }
                 }
-                UpdatePlan::Put(updated, _) if call.options.dry_run => {
-                    return Ok(written(encode_with_resource_version(
-                        updated,
-                        entry.revision,
-                    )));
+                UpdatePlan::Put(new, _) | UpdatePlan::Remove(new) if dry_run => {
+                    Some(encode_with_resource_version(new, revision))
                 }
-                UpdatePlan::Put(updated, extras) => {
-                    let put = self
-                        .put(
-                            target.kind,
-                            object_key,
-                            &updated,
-                            entry.revision,
-                            extras,
-                            call,
-                        )
-                        .await?;
-                    if let Some(object) = put.into_written() {
-                        return Ok(written(object));
-                    }
+                UpdatePlan::Put(new, extras) => put(new, extras).await?,
+                UpdatePlan::Remove(new) => {
+                    let is_removed = self.remove_if_unchanged(kind, key, revision, call).await?;
+                    is_removed.then(|| encode_with_resource_version(new, revision))
                 }
-                UpdatePlan::Remove(updated) => {
-                    if call.options.dry_run
-                        || self
-                            .remove_if_unchanged(target.kind, object_key, entry.revision, call)
-                            .await?
-                    {
-                        return Ok(written(encode_with_resource_version(
-                            updated,
-                            entry.revision,
-                        )));
-                    }
-                }
+            };
+            if let Some(object) = written {
+                return Ok(WriteResult {
+                    object,
+                    created: false,
+                });
             }
             // The write met a conflict or a failed precondition: the cache catches up before the
             // next attempt.
@@ -212,7 +179,10 @@ impl Engine {
         if !owns_all_sent_fields {
             part.reset_other_fields(kind, &mut new, old);
         }
-        metadata::remove_duplicate_owners(&mut new, call);
+        // As in upstream, the client of a patch becomes a manager of the references that it repeats.
+        if source != UpdateSource::Patch {
+            metadata::remove_duplicate_owners(&mut new, call);
+        }
         if matches!(source, UpdateSource::Replace | UpdateSource::Patch) {
             let subresource = part.subresource();
             let versions = self.field_changes_in_other_versions(kind, old, &new, subresource);
@@ -226,6 +196,7 @@ impl Engine {
             };
             managed_fields::on_write(kind, Some(old), &mut new, write, &versions);
         }
+        metadata::remove_duplicate_owners(&mut new, call);
         if owns_all_sent_fields {
             part.reset_other_fields(kind, &mut new, old);
         }
@@ -273,7 +244,7 @@ impl Engine {
         // that field.
         let revision = object::text(old, &["metadata", "resourceVersion"]);
         metadata::get_mut(&mut new).insert("resourceVersion".into(), revision.into());
-        managed_fields::keep_times_if_unchanged(old, &mut new);
+        kontiki_schema::managed::keep_times_if_unchanged(old, &mut new);
         request.object = Some(new);
         let validated = match source {
             UpdateSource::Scale => ExtraTxnParts::default(),

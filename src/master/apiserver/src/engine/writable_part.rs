@@ -2,6 +2,7 @@
 //! in the request are reset to their stored values. No I/O.
 
 use kontiki_api::object;
+use kontiki_registry::WritableMetadata;
 use serde_json::Value;
 
 use crate::kinds::kind::Kind;
@@ -23,9 +24,6 @@ pub(crate) enum WritablePart {
     /// The conditions of a certificate signing request.
     Approval,
 }
-
-/// The metadata that a write to `resize` or `ephemeralcontainers` may change.
-const POD_METADATA: &[&str] = &["generateName", "deletionGracePeriodSeconds"];
 
 /// The portion of a value that a write may change.
 #[derive(Clone, Copy)]
@@ -75,28 +73,24 @@ impl WritablePart {
     /// Restores all fields that a write to this part may not change. For the object itself the
     /// strategy decides.
     pub(super) fn reset_other_fields(self, kind: &Kind, new: &mut Value, old: &Value) {
-        let status_metadata = kind.options.metadata_writable_via_status;
-        let (section, writable, metadata): (&str, Writable, &[&str]) = match self {
+        let (section, writable) = match self {
             WritablePart::Object => return,
-            WritablePart::Status => ("status", All, status_metadata),
-            WritablePart::Approval => ("status", Fields(&[("conditions", All)]), status_metadata),
-            WritablePart::Finalize => ("spec", Fields(&[("finalizers", All)]), status_metadata),
-            WritablePart::EphemeralContainers => (
-                "spec",
-                Fields(&[("ephemeralContainers", All)]),
-                POD_METADATA,
-            ),
-            WritablePart::Resize => ("spec", POD_RESOURCES, POD_METADATA),
+            WritablePart::Status => ("status", All),
+            WritablePart::Approval => ("status", Fields(&[("conditions", All)])),
+            WritablePart::Finalize => ("spec", Fields(&[("finalizers", All)])),
+            WritablePart::EphemeralContainers => ("spec", Fields(&[("ephemeralContainers", All)])),
+            WritablePart::Resize => ("spec", POD_RESOURCES),
         };
         reset_fields(new, old, &|name| match name {
             "metadata" => Some(All),
             _ => (name == section).then_some(writable),
         });
-        // A patch names the uid so that it is refused for another object of the same name.
-        let checks_uid = self != WritablePart::Finalize && kind.custom_resource().is_none();
+        let metadata = match self {
+            WritablePart::EphemeralContainers | WritablePart::Resize => WritableMetadata::UNRESET,
+            _ => kind.options.status_metadata,
+        };
         reset_fields(&mut new["metadata"], &old["metadata"], &|name| {
-            let is_kept = name == "managedFields" || name == "uid" && checks_uid;
-            (is_kept || metadata.contains(&name)).then_some(All)
+            (name == "managedFields" || metadata.contains(name)).then_some(All)
         });
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_api::{Resource, catalogue};
-use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, convert};
+use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, Strategy, convert};
 use kontiki_schema::Schema;
 use serde_json::Value;
 
@@ -81,6 +81,11 @@ impl Kind {
             // kinds have.
             Some(custom) => custom.version().schema.as_builtin_schema(),
         }
+    }
+
+    /// What makes its tables.
+    pub(crate) fn printer(&self) -> (&str, &dyn Strategy) {
+        (self.resource.kind, &*self.strategy)
     }
 
     /// Converts an object of the engine to the version that is served.

@@ -128,7 +128,7 @@ pub(crate) fn object(
         return compress_if_large(with_content_type(status, "application/json", bytes), format);
     }
     let v = kind.decode_served(&bytes);
-    let v = table::in_requested_representation(&*kind.strategy, v, &format.accepted, format.now);
+    let v = table::in_requested_representation(kind.printer(), v, &format.accepted, format.now);
     encoded(status, &v, format)
 }
 

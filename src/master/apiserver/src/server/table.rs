@@ -9,14 +9,8 @@ use crate::kinds::kind::Kind;
 use crate::server::negotiate::{AcceptedMediaType, IncludeObject, Transform};
 use crate::server::pod_addresses;
 
-/// The columns of a kind's table.
-pub(crate) fn columns(strategy: &dyn Strategy) -> Value {
-    strategy
-        .columns()
-        .iter()
-        .map(|c| json!({"name": c.name, "type": c.kind, "format": c.format, "description": c.description, "priority": c.priority}))
-        .collect()
-}
+/// The kind, as in `Pod`, and the strategy that makes its tables.
+pub(crate) type Printer<'a> = (&'a str, &'a dyn Strategy);
 
 /// Whether a table describes its columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,16 +21,16 @@ pub(crate) enum ColumnDefinitions {
 
 /// A table of these objects. `meta` is the list's metadata.
 pub(crate) fn table(
-    strategy: &dyn Strategy,
+    printer: Printer<'_>,
     objects: impl IntoIterator<Item = Value>,
     meta: &Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
     column_definitions: ColumnDefinitions,
 ) -> Value {
-    let rows = objects.into_iter().map(|o| row(strategy, o, accepted, now));
+    let rows = objects.into_iter().map(|o| row(printer, o, accepted, now));
     let column_definitions = match column_definitions {
-        ColumnDefinitions::Included => columns(strategy),
+        ColumnDefinitions::Included => json!(printer.1.columns(printer.0)),
         ColumnDefinitions::Omitted => Value::Null,
     };
     let table = json!({
@@ -55,12 +49,13 @@ fn with_field(mut object: Value, name: &str, value: Value) -> Value {
 }
 
 fn row(
-    strategy: &dyn Strategy,
+    printer: Printer<'_>,
     object: Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
-    let cells = strategy.row(&object, now);
+    let (kind, strategy) = printer;
+    let cells = strategy.row(kind, &object, now);
     let mut row = with_field(json!({}), "cells", cells.into());
     let conditions = strategy.row_conditions(&object);
     if !conditions.is_empty() {
@@ -105,7 +100,7 @@ fn remove_annotation(meta: &mut Value, key: &str) {
 
 /// The requested representation of an object.
 pub(crate) fn in_requested_representation(
-    strategy: &dyn Strategy,
+    printer: Printer<'_>,
     value: Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
@@ -114,7 +109,7 @@ pub(crate) fn in_requested_representation(
         Transform::None => value,
         Transform::PodAddresses => pod_addresses::reduce(&value),
         Transform::PartialMetadata | Transform::PartialMetadataList => {
-            partial_metadata(strategy, value, accepted)
+            partial_metadata(printer.1, value, accepted)
         }
         Transform::Table => {
             let revision = object::text(&value, &["metadata", "resourceVersion"]);
@@ -124,7 +119,7 @@ pub(crate) fn in_requested_representation(
                 json!({"resourceVersion": revision})
             };
             table(
-                strategy,
+                printer,
                 [value],
                 &meta,
                 accepted,
@@ -145,7 +140,7 @@ pub(crate) fn list_in_requested_representation(
 ) -> Value {
     match accepted.transform {
         Transform::Table => table(
-            &*kind.strategy,
+            kind.printer(),
             objects,
             meta,
             accepted,

@@ -97,7 +97,7 @@ impl WatchEncoder {
                     event_type != "BOOKMARK" || object["metadata"].get("annotations").is_some();
                 let rows = if has_row { vec![object] } else { vec![] };
                 table::table(
-                    &*self.kind.strategy,
+                    self.kind.printer(),
                     rows,
                     &json!({"resourceVersion": revision}),
                     &self.accepted,
@@ -106,7 +106,7 @@ impl WatchEncoder {
                 )
             }
             _ => table::in_requested_representation(
-                &*self.kind.strategy,
+                self.kind.printer(),
                 object,
                 &self.accepted,
                 self.clock.now(),

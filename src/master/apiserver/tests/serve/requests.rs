@@ -569,3 +569,101 @@ async fn a_patch_of_a_pods_subresource_is_refused_for_another_uid() {
         assert_eq!(refused.status, 422, "{subresource}");
     }
 }
+
+#[tokio::test]
+async fn an_update_keeps_the_status_of_a_namespace() {
+    let c = start_apiserver().await;
+    send(
+        &c,
+        "POST /api/v1/namespaces",
+        JSON,
+        json!({"metadata": {"name": "a"}}),
+    )
+    .await;
+    let patch = json!({"status": {"phase": "Terminating"}});
+    let updated = send(&c, "PATCH /api/v1/namespaces/a", MERGE, patch).await;
+    assert_eq!(updated.json()["status"], json!({"phase": "Active"}));
+}
+
+#[tokio::test]
+async fn a_write_of_the_status_changes_and_owns_metadata_as_in_upstream() {
+    let c = start_apiserver().await;
+    let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let claim = json!({"metadata": {"name": "a", "generateName": "a"}});
+    let created = send(&c, &format!("POST {claims}"), JSON, claim)
+        .await
+        .json();
+    let patch = json!({"metadata": {"generateName": "b"}});
+    let patched = send(&c, &format!("PATCH {claims}/a/status"), MERGE, patch)
+        .await
+        .json();
+    assert_eq!(patched["metadata"]["generateName"], "b");
+    assert_eq!(
+        patched["metadata"]["managedFields"],
+        created["metadata"]["managedFields"]
+    );
+
+    let path = "PATCH /apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+    let schema =
+        json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "a"}}});
+    send(&c, &path.replace("PATCH", "POST"), JSON, schema).await;
+    let patched = send(
+        &c,
+        &format!("{path}/a/status"),
+        MERGE,
+        json!({"metadata": {"uid": "b"}}),
+    )
+    .await;
+    assert_eq!(patched.status, 200);
+}
+
+#[tokio::test]
+async fn sent_managers_replace_the_stored_ones_only_if_they_are_well_formed() {
+    let c = start_apiserver().await;
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let map = json!({"metadata": {"name": "a"}, "data": {"a": "a"}});
+    send(&c, &format!("POST {maps}?fieldManager=one"), JSON, map).await;
+    let without_version = json!({"manager": "two", "operation": "Apply", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {}}});
+    let without_fields = json!({"manager": "two", "operation": "Apply", "fieldsType": "FieldsV1", "apiVersion": "v1"});
+    for (sent, left) in [
+        (without_version, json!("one")),
+        (without_fields, Value::Null),
+    ] {
+        let patch = json!({"metadata": {"managedFields": [sent]}});
+        let patched = send(&c, &format!("PATCH {maps}/a"), MERGE, patch)
+            .await
+            .json();
+        assert_eq!(patched["metadata"]["name"], "a");
+        assert_eq!(patched["metadata"]["managedFields"][0]["manager"], left);
+    }
+}
+
+#[tokio::test]
+async fn a_taken_name_can_be_retried_if_there_is_a_prefix() {
+    let c = start_apiserver().await;
+    let create = "POST /api/v1/namespaces/default/configmaps";
+    let map = json!({"metadata": {"name": "a", "generateName": "a"}});
+    send(&c, create, JSON, map.clone()).await;
+    let refused = send(&c, create, JSON, map).await.json();
+    assert_eq!(refused["details"]["retryAfterSeconds"], 1);
+}
+
+#[tokio::test]
+async fn a_daemon_set_that_does_not_roll_has_zero_for_missing_amounts() {
+    let c = start_apiserver().await;
+    let template = json!({"metadata": {"labels": {"a": "a"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    let set = json!({"metadata": {"name": "a"}, "spec": {"selector": {"matchLabels": {"a": "a"}}, "template": template,
+        "updateStrategy": {"type": "OnDelete", "rollingUpdate": {}}}});
+    let created = send(
+        &c,
+        "POST /apis/apps/v1/namespaces/default/daemonsets",
+        JSON,
+        set,
+    )
+    .await
+    .json();
+    assert_eq!(
+        created["spec"]["updateStrategy"]["rollingUpdate"],
+        json!({"maxSurge": 0, "maxUnavailable": 0})
+    );
+}

@@ -157,11 +157,8 @@ fn conflict((group, kind): (&str, &str), name: &str, why: &str) -> ApiError {
 }
 
 fn expiration_seconds(request: &Value) -> Result<i64, ApiError> {
-    let seconds = TokenRequest::of(request)
-        .spec()
-        .expiration_seconds()
-        .opt()
-        .unwrap_or(EXPIRATION_SECONDS_DEFAULT);
+    let requested = TokenRequest::of(request).spec().expiration_seconds();
+    let seconds = requested.opt().unwrap_or(EXPIRATION_SECONDS_DEFAULT);
     let why = if seconds < EXPIRATION_SECONDS_MIN {
         "may not specify a duration less than 10 minutes"
     } else if seconds > EXPIRATION_SECONDS_MAX {
@@ -169,8 +166,7 @@ fn expiration_seconds(request: &Value) -> Result<i64, ApiError> {
     } else {
         return Ok(seconds);
     };
-    let path = field::Path::new("spec").child("expirationSeconds");
-    let e = field::Error::invalid(&path, seconds, why);
+    let e = field::Error::invalid(&requested.error_path(), seconds, why);
     Err(ApiError::invalid(
         "authentication.k8s.io",
         "TokenRequest",

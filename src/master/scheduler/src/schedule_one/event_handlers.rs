@@ -181,30 +181,21 @@ impl SchedulingLoop {
 }
 
 fn on_node_event(state: &mut SchedulerState, event: &InformerEvent<NodeView>) {
-    let parse = |node: &NodeView| Arc::new(SchedulerNode::from(node.clone()));
-    let (node, now) = (parse(event.object()), Instant::now());
-
-    let old = match event {
-        InformerEvent::Added(_) => None,
-        InformerEvent::Updated { old, .. } => Some(parse(old)),
-        InformerEvent::Deleted(_) => {
-            state.cache.remove_node(&node.metadata.name);
-            state
-                .queue
-                .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
-
-            return;
-        }
+    let name = &event.object().metadata.name;
+    let old = state.cache.node(name).and_then(|info| info.node.clone());
+    let change = if let InformerEvent::Deleted(_) = event {
+        state.cache.remove_node(name);
+        old.map(ClusterEvent::NodeRemoved)
+    } else {
+        let new = Arc::new(SchedulerNode::from(NodeView::clone(event.object())));
+        state.cache.update_node(new.clone());
+        let differs = old
+            .as_ref()
+            .is_none_or(|old| new.differs_for_scheduling(old));
+        differs.then_some(ClusterEvent::NodeChanged { old, new })
     };
-    state.cache.update_node(node.clone());
-    if old
-        .as_ref()
-        .is_none_or(|old| node.differs_for_scheduling(old))
-    {
-        let new = node.clone();
-        state
-            .queue
-            .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
+    if let Some(change) = change {
+        state.queue.retry_on_event(change, Instant::now());
     }
 }
 

@@ -418,17 +418,12 @@ async fn report(
                 "metadata": {"name": config.node_name, "labels": labels(config, &context.machine), "annotations": annotations},
                 "spec": {},
             });
+            let mut spec = NodeSpec::of_mut(&mut object["spec"]);
             if !config.provider_id.is_empty() {
-                core_v1::Node::of_mut(&mut object)
-                    .spec()
-                    .provider_id()
-                    .set(&config.provider_id);
+                spec.provider_id().set(&config.provider_id);
             }
             if !taints.is_empty() {
-                core_v1::Node::of_mut(&mut object)
-                    .spec()
-                    .taints()
-                    .set_json(taints);
+                spec.taints().set_json(taints);
             }
             match context.client.create(nodes, "", &object).await {
                 Ok(_) => tracing::info!(node = config.node_name, "the node is registered"),

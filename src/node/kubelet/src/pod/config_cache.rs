@@ -7,10 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kontiki_api::catalogue::known;
-use kontiki_api::meta::null_is_default;
+use kontiki_api::view;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
-use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::pod::view::Pod;
@@ -120,19 +119,11 @@ impl ConfigReferences {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ConfigMap {
-    #[serde(default, deserialize_with = "null_is_default")]
-    data: BTreeMap<String, String>,
-    #[serde(default, deserialize_with = "null_is_default")]
+/// A ConfigMap or a Secret.
+#[view]
+pub(crate) struct DataObject {
+    pub(crate) data: BTreeMap<String, String>,
     binary_data: BTreeMap<String, String>,
-}
-
-#[derive(Deserialize)]
-struct Secret {
-    #[serde(default, deserialize_with = "null_is_default")]
-    data: BTreeMap<String, String>,
 }
 
 fn decode(encoded: BTreeMap<String, String>) -> impl Iterator<Item = (String, Vec<u8>)> {
@@ -230,7 +221,7 @@ impl ConfigCache {
         let fetched = match kind {
             ObjectKind::ConfigMap => self
                 .client
-                .get::<ConfigMap>(known::configmaps(), ns, name)
+                .get::<DataObject>(known::configmaps(), ns, name)
                 .await
                 .map(|c| {
                     let text = c.data.into_iter().map(|(k, v)| (k, v.into_bytes()));
@@ -238,7 +229,7 @@ impl ConfigCache {
                 }),
             ObjectKind::Secret => self
                 .client
-                .get::<Secret>(known::secrets(), ns, name)
+                .get::<DataObject>(known::secrets(), ns, name)
                 .await
                 .map(|s| decode(s.data).collect()),
         };

@@ -77,10 +77,10 @@ fn the_row_shows_status_and_completions() {
     let now = "2020-01-01T00:01:00Z".parse().expect("a time");
     let o = json!({"metadata": {"name": "j"}, "spec": {"completions": 3, "parallelism": 1},
             "status": {"succeeded": 1, "startTime": "2020-01-01T00:00:00Z"}});
-    let row = Job.row(&o, now);
+    let row = Job.row("Job", &o, now);
     assert_eq!(row[1..4], ["Running", "1/3", "60s"].map(Value::from));
     let done = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
-    assert_eq!(Job.row(&done, now)[1], "Complete");
+    assert_eq!(Job.row("Job", &done, now)[1], "Complete");
 }
 
 #[test]

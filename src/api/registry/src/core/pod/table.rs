@@ -10,44 +10,8 @@ use kontiki_model::{Enum, Field};
 use serde_json::Value;
 
 use super::is_finished;
-use crate::printers::{
-    AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, text_or_none_cell,
-    wide_column,
-};
+use crate::printers::{human_duration, text_or_none_cell};
 use crate::validation::seen::Seen;
-
-pub(super) static COLUMNS: [Column; 9] = [
-    NAME,
-    string_column(
-        "Ready",
-        "The aggregate readiness state of this pod for accepting traffic.",
-    ),
-    string_column(
-        "Status",
-        "The aggregate status of the containers in this pod.",
-    ),
-    string_column(
-        "Restarts",
-        "The number of times the containers in this pod have been restarted and when the last container in this pod has restarted.",
-    ),
-    AGE,
-    wide_column(
-        "IP",
-        "podIP address allocated to the pod. Routable at least within the cluster. Empty if not yet allocated.",
-    ),
-    wide_column(
-        "Node",
-        "NodeName indicates in which node this pod is scheduled. If empty, this pod is a candidate for scheduling by the scheduler defined in schedulerName. Once this field is set, the kubelet for this node becomes responsible for the lifecycle of this pod. This field should not be used to express a desire for the pod to be scheduled on a specific node. https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/#nodename",
-    ),
-    wide_column(
-        "Nominated Node",
-        "nominatedNodeName is set only when this pod preempts other pods on the node, but it cannot be scheduled right away as preemption victims receive their graceful termination periods. This field does not guarantee that the pod will be scheduled on this node. Scheduler may decide to place the pod elsewhere if other nodes become available sooner. Scheduler may also decide to give the resources on this node to a higher priority pod that is created after preemption. As a result, this field may be different than PodSpec.nodeName when the pod is scheduled.",
-    ),
-    wide_column(
-        "Readiness Gates",
-        "If specified, all readiness gates will be evaluated for pod readiness. A pod is ready when all its containers are ready AND all conditions specified in the readiness gates have status equal to \"True\" More info: https://git.k8s.io/enhancements/keps/sig-network/580-pod-readiness-gates",
-    ),
-];
 
 /// A summary of the containers of a pod.
 struct Summary {
@@ -72,7 +36,7 @@ impl Restarts {
     }
 }
 
-pub(super) fn row(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let pod = Pod::of(object);
     let conditions = pod
         .status()
@@ -94,7 +58,7 @@ pub(super) fn row(object: &Value, now: Timestamp) -> Vec<Value> {
         None => restarts.count.to_string(),
     };
     let cells = [format!("{ready}/{total}"), reason, restarts];
-    let mut row = row_with_name_and_age(object, now, cells.map(Value::from));
+    let mut row = Vec::from(cells.map(Value::from));
     let texts = [
         pod.status().pod_ip(),
         pod.spec().node_name(),
@@ -211,9 +175,9 @@ mod tests {
         if deleted {
             pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         }
-        let row = row(&pod, "2026-01-01T00:10:00Z".parse().expect("a time"));
+        let row = super::cells(&pod, "2026-01-01T00:10:00Z".parse().expect("a time"));
         let text = |i: usize| row[i].as_str().expect("text").to_owned();
-        (text(1), text(2), text(3))
+        (text(0), text(1), text(2))
     }
 
     fn assert_cells(status: Value, want: (&str, &str, &str)) {

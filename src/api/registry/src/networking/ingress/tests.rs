@@ -42,6 +42,7 @@ fn rules_are_validated() {
 fn the_row_shows_hosts_and_ports() {
     let rules: Vec<Value> = (1..=5).map(|i| json!({"host": format!("h{i}")})).collect();
     let row = Ingress.row(
+        "Ingress",
         &json!({"spec": {"rules": rules, "tls": [{}]}}),
         Timestamp::UNIX_EPOCH,
     );

@@ -374,19 +374,10 @@ fn needs_audience(pod: &Value, audience: &str, cx: &AdmissionContext<'_>) -> boo
         |plural, namespace: &str, name: &str| cx.objects.get("", plural, namespace, name);
     let driver_of_claim = |claim: &str| {
         let claim = get_core("persistentvolumeclaims", namespace, claim)?;
-        let volume = get_core(
-            "persistentvolumes",
-            "",
-            PersistentVolumeClaim::of(&claim).spec().volume_name().get(),
-        )?;
-        Some(
-            PersistentVolume::of(&volume)
-                .spec()
-                .csi()
-                .driver()
-                .get()
-                .to_owned(),
-        )
+        let name = PersistentVolumeClaim::of(&claim).spec().volume_name().get();
+        let volume = get_core("persistentvolumes", "", name)?;
+        let driver = PersistentVolume::of(&volume).spec().csi().driver();
+        Some(driver.get().to_owned())
     };
     let driver_needs = |driver: &str| {
         let driver = cx.objects.get("storage.k8s.io", "csidrivers", "", driver);

@@ -31,6 +31,8 @@ enum MeasuredResource {
 /// The table columns of NodeMetrics and PodMetrics.
 struct MetricsTable;
 
+const PRINTER: table::Printer<'_> = ("", &MetricsTable);
+
 static COLUMNS: LazyLock<[Column; 4]> = LazyLock::new(|| {
     let column = |name, format, description| Column {
         name: Cow::Borrowed(name),
@@ -48,11 +50,11 @@ static COLUMNS: LazyLock<[Column; 4]> = LazyLock::new(|| {
 });
 
 impl Strategy for MetricsTable {
-    fn columns(&self) -> &[Column] {
+    fn columns(&self, _kind: &str) -> &[Column] {
         &*COLUMNS
     }
 
-    fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+    fn row(&self, _kind: &str, object: &Value, _now: Timestamp) -> Vec<Value> {
         let usages: Vec<&Value> = match object.get("usage") {
             Some(usage) => vec![usage],
             None => list(object, &["containers"])
@@ -180,7 +182,7 @@ impl ResourceMetrics {
         let body = match verb {
             "get" => {
                 let object = self.get(resource, path, now).await?;
-                table::in_requested_representation(&MetricsTable, object, &accepted, now)
+                table::in_requested_representation(PRINTER, object, &accepted, now)
             }
             "list" => {
                 let filter = filter(resource, path, query)?;
@@ -263,12 +265,12 @@ fn list_of(
             } else {
                 ColumnDefinitions::Included
             };
-            table::table(&MetricsTable, objects, &json!({}), accepted, now, columns)
+            table::table(PRINTER, objects, &json!({}), accepted, now, columns)
         }
         Transform::PartialMetadata | Transform::PartialMetadataList => {
             let items = objects.into_iter();
             let items =
-                items.map(|o| table::in_requested_representation(&MetricsTable, o, accepted, now));
+                items.map(|o| table::in_requested_representation(PRINTER, o, accepted, now));
             json!({
                 "kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version),
                 "metadata": {}, "items": items.collect::<Vec<_>>(),
@@ -294,7 +296,7 @@ mod tests {
         };
         let pod = json!({"metadata": {"name": "p"}, "window": "15s", "containers": [usage(0.25), usage(0.000_001)]});
         assert_eq!(pod["containers"][1]["usage"]["cpu"], "1u");
-        let row = MetricsTable.row(&pod, Timestamp::UNIX_EPOCH);
+        let row = MetricsTable.row("", &pod, Timestamp::UNIX_EPOCH);
         assert_eq!(row, ["p", "250001u", "6Mi", "15s"]);
     }
 

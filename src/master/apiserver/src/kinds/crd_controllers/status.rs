@@ -117,21 +117,13 @@ impl DefinitionView {
     /// The resource in a served version; the storage version is preferred because it needs no
     /// conversion webhook.
     fn served_resource(&self) -> Option<CustomResource> {
-        let versions = CustomResourceDefinition::of(&self.definition)
-            .spec()
-            .versions()
-            .iter();
-        let served = versions.filter(|v| v.served().get());
+        let spec = CustomResourceDefinition::of(&self.definition).spec();
+        let served = spec.versions().iter().filter(|v| v.served().get());
         let served = served.max_by_key(|v| v.storage().get())?;
         Some(CustomResource {
             group: self.group().to_owned(),
             version: served.name().get().to_owned(),
-            plural: CustomResourceDefinition::of(&self.definition)
-                .spec()
-                .names()
-                .plural()
-                .get()
-                .to_owned(),
+            plural: spec.names().plural().get().to_owned(),
         })
     }
 }

@@ -81,7 +81,7 @@ impl Entry {
         strategy: &dyn Strategy,
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
-        let (labels, fields, references) = match strategy.selectable_fields() {
+        let (labels, fields, references) = match strategy.selectable_fields(&Value::Null)[..] {
             [] => {
                 // The rest of the object, perhaps a Secret of a megabyte, need not be parsed.
                 let metadata: MetadataView<'_> = first_value(stored::metadata(value)?)?;
@@ -188,14 +188,8 @@ fn first_value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, serde_json:
 }
 
 fn fields_of(object: &Value, strategy: &dyn Strategy) -> Box<[(&'static str, Box<str>)]> {
-    let names = strategy.selectable_fields().iter();
-    names
-        .filter_map(|f| {
-            strategy
-                .selectable_field_value(object, f)
-                .map(|v| (*f, v.into()))
-        })
-        .collect()
+    let fields = strategy.selectable_fields(object).into_iter();
+    fields.map(|(name, value)| (name, value.into())).collect()
 }
 
 fn labels_of(object: &Value) -> Box<[(Box<str>, Box<str>)]> {

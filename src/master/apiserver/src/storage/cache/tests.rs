@@ -15,15 +15,11 @@ use kontiki_registry::Strategy;
 
 struct NodeNameStrategy;
 impl Strategy for NodeNameStrategy {
-    fn selectable_fields(&self) -> &'static [&'static str] {
-        &["spec.nodeName"]
-    }
-    fn selectable_field_value<'a>(
-        &self,
-        object: &'a Value,
-        _field: &str,
-    ) -> Option<std::borrow::Cow<'a, str>> {
-        Some(kontiki_api::object::text(object, &["spec", "nodeName"]).into())
+    fn selectable_fields<'a>(&self, object: &'a Value) -> kontiki_registry::SelectableFields<'a> {
+        vec![(
+            "spec.nodeName",
+            kontiki_api::object::text(object, &["spec", "nodeName"]).into(),
+        )]
     }
 }
 

@@ -197,12 +197,9 @@ pub struct KeyRef {
 }
 
 /// `core/v1` ResourceRequirements.
-#[view(PartialEq, Serialize)]
+#[view(PartialEq, Serialize, omit_empty)]
 pub struct ResourceRequirements {
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, JsonQuantity>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, JsonQuantity>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub claims: Vec<serde_json::Value>,
 }

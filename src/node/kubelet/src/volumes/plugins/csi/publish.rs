@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
-use serde::Deserialize;
 
 use super::client::{CsiDriverClient, CsiNodeCapabilities};
 use super::driver_object::DriverOptions;
@@ -19,6 +18,7 @@ use super::v1::node_service_capability::rpc::Type;
 use super::v1::volume_usage::Unit;
 use super::volume::CsiVolume;
 use super::{CsiPlugin, v1};
+use crate::pod::config_cache::DataObject;
 use crate::pod::view::Pod;
 use crate::pod::view::volume::{CsiSource, SecretReference};
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, file_error, ownership};
@@ -36,13 +36,6 @@ pub(in crate::volumes) struct VolumeUsage {
     pub(in crate::volumes) inodes: i64,
     pub(in crate::volumes) inodes_free: i64,
     pub(in crate::volumes) inodes_used: i64,
-}
-
-/// The data of a Secret.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Secret {
-    data: HashMap<String, String>,
 }
 
 #[async_trait]
@@ -275,7 +268,9 @@ impl CsiPlugin {
         } else {
             secret_namespace
         };
-        let secret = self.client.get::<Secret>(known::secrets(), namespace, name);
+        let secret = self
+            .client
+            .get::<DataObject>(known::secrets(), namespace, name);
         let secret = secret.await.map_err(|e| {
             let message = format!("fetching the secret {namespace}/{name} failed: {e}");
             VolumeError::Invalid(message)
