@@ -33,6 +33,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("many_warnings", many_warnings),
     ("repeated_owners", repeated_owners),
     ("repeated_managers", repeated_managers),
+    ("managers_of_other_groups", managers_of_other_groups),
+    ("state_before_deletion", state_before_deletion),
     ("status_in_another_version", status_in_another_version),
     ("kind_in_a_status", kind_in_a_status),
     ("old_etcd", old_etcd),
@@ -107,6 +109,7 @@ fn internal_errors(request: &Request, answers: &mut Answers) -> bool {
         "strconv.ParseUint",
         "content is not a list",
         "invalid group/version: autoscaling/v1",
+        "finalizers: duplicate entries for key",
     ];
     let is_known = request.method == "HEAD" || known.iter().any(|k| message.contains(k));
     skip_if(answers.upstream.code == 500 && is_known, answers)
@@ -201,6 +204,28 @@ fn status_in_another_version(request: &Request, answers: &mut Answers) -> bool {
     skip_if(is_known && differ_only_in_managers(answers), answers)
 }
 
+fn managers_of_other_groups(request: &Request, answers: &mut Answers) -> bool {
+    let managers = list(&answers.kontiki.body, &["metadata", "managedFields"]);
+    let is_known =
+        request.path.starts_with("/apis/") && managers.iter().any(|m| m["apiVersion"] == "v1");
+    skip_if(is_known && differ_only_in_managers(answers), answers)
+}
+
+fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
+    let known = [
+        "metadata.finalizers: value only upstream",
+        "metadata.resourceVersion",
+    ];
+    let is_known = |d: &Difference| known.iter().any(|k| d.signature.starts_with(k));
+    let sent = request.to_string();
+    let drops_finalizers = sent.contains("Background") || sent.contains("orphanDependents");
+    let is_pod = request.method == "DELETE" && request.path.contains("/pods/");
+    skip_if(
+        is_pod && drops_finalizers && answers.differences().iter().all(is_known),
+        answers,
+    )
+}
+
 /// Another manager alone makes a write, and so another version.
 fn differ_only_in_managers(answers: &Answers) -> bool {
     let known = ["metadata.managedFields", "metadata.resourceVersion"];
@@ -286,8 +311,10 @@ fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
     let has_empty_item = answers.upstream.body.to_string().contains("{}")
         || sent.contains("{}")
         || sent.contains("conditions");
-    let finalizers = list(&answers.upstream.body, &["metadata", "finalizers"]);
-    let has_repeated_item = finalizers.windows(2).any(|pair| pair[0] == pair[1]);
+    let has_repeated_item = [&answers.upstream.body, &request.body].iter().any(|body| {
+        let finalizers = list(body, &["metadata", "finalizers"]);
+        finalizers.windows(2).any(|pair| pair[0] == pair[1])
+    });
     skip_if(
         (has_empty_item || has_repeated_item) && answers.differences().iter().all(is_known),
         answers,

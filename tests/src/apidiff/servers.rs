@@ -231,6 +231,14 @@ impl Client {
                 let patch = Request::new("PATCH", &path).with_body(MERGE_PATCH, patch);
                 object = self.send(&patch).await?.body;
             }
+            if object["code"] == 422 {
+                // A Node can be created with a status that its updates refuse.
+                let patch = json!({"metadata": {"finalizers": null}, "status": null});
+                self.send(
+                    &Request::new("PATCH", format!("{path}/status")).with_body(MERGE_PATCH, patch),
+                )
+                .await?;
+            }
             if object["kind"] == "Namespace" {
                 object["spec"] = json!({});
                 let finalize = Request::new("PUT", format!("{path}/finalize"));

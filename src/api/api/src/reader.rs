@@ -61,6 +61,15 @@ pub trait ObjectReader: Send + Sync {
         node: &str,
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
     ) -> bool;
+    /// Calls `visit` with the name of each Node and each of its `podCIDRs`. It is much cheaper than
+    /// decoding all Nodes.
+    fn for_each_pod_range(&self, visit: &mut dyn FnMut(&str, &str)) {
+        self.for_each("", "nodes", &mut |node| {
+            for range in object::list(node, &["spec", "podCIDRs"]) {
+                visit(object::name(node), object::text(range, &[]));
+            }
+        });
+    }
     /// The range of node ports for Services.
     fn node_port_range(&self) -> RangeInclusive<i64> {
         30000..=32767

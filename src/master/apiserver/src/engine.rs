@@ -523,6 +523,19 @@ impl ObjectReader for Engine {
         })
     }
 
+    fn for_each_pod_range(&self, visit: &mut dyn FnMut(&str, &str)) {
+        let nodes = self
+            .kinds
+            .kind_in_storage_version("", "nodes")
+            .expect("nodes are served");
+        let all = crate::storage::cache::CacheFilter::namespaced("");
+        for node in nodes.cache.snapshot(&all).entries {
+            node.referenced_objects
+                .lines()
+                .for_each(|range| visit(&node.name, range));
+        }
+    }
+
     fn node_port_range(&self) -> std::ops::RangeInclusive<i64> {
         i64::from(self.node_ports.0)..=i64::from(self.node_ports.1)
     }

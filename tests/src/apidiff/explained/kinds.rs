@@ -20,7 +20,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("causes_in_long_lists", causes_in_long_lists),
     ("more_causes_in_kontiki", more_causes_in_kontiki),
     ("attribute_names", attribute_names),
-    ("traffic_policy_of_alias", traffic_policy_of_alias),
+    ("hidden_fields_of_alias", hidden_fields_of_alias),
     (
         "scale_of_replication_controllers",
         scale_of_replication_controllers,
@@ -125,7 +125,7 @@ fn resize_of_other_containers(request: &Request, answers: &mut Answers) -> bool 
 fn patched_service_ca(request: &Request, answers: &mut Answers) -> bool {
     let is_known = answers.kontiki.code == 422
         && answers.kontiki.causes().is_empty()
-        && request.body.to_string().contains("/projected/sources/3");
+        && request.body.to_string().contains("/projected/sources/");
     skip_if(is_known, answers)
 }
 
@@ -135,7 +135,16 @@ fn node_port_errors(request: &Request, answers: &mut Answers) -> bool {
         && (message.contains("duplicate nodePort") || message.contains("HealthCheck NodePort"));
     let is_out_of_range =
         text(&answers.kontiki.body, &["message"]).contains("not in the valid range");
-    skip_if(is_known || is_out_of_range && !request.is_write(), answers)
+    let has_no_port = answers
+        .kontiki
+        .causes()
+        .iter()
+        .any(|c| c.0.ends_with("].port"));
+    let is_allocated_first = has_no_port && message.contains("already allocated");
+    skip_if(
+        is_known || is_allocated_first || is_out_of_range && !request.is_write(),
+        answers,
+    )
 }
 
 fn warnings_of_the_old_template(request: &Request, answers: &mut Answers) -> bool {
@@ -165,6 +174,9 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Upstream, |field, message| {
         field.starts_with("spec.behavior") && message.contains("at least one Policy")
             || has_empty_list && message.contains("cannot be set for an Ephemeral Container")
+            || has_empty_list && message.contains("only one of `sharedCounters` or `devices`")
+            || sent.contains(r#"/spec/affinity","value":{}"#)
+                && message.contains("pod updates may not change")
     }) || (has_empty_bundle || has_empty_list) && counts_generation(answers)
 }
 
@@ -198,6 +210,8 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
     (Side::Kontiki, "].addresses", "must be an IPv"),
     (Side::Kontiki, "].addresses[", "RFC 1123"),
     (Side::Kontiki, "status.storedVersions[", "missing from"),
+    (Side::Upstream, "spec.managedBy", "\"\": field is immutable"),
+    (Side::Upstream, "].ipMode", "must be specified"),
     (Side::Kontiki, "spec.resources.claims", ""),
     (Side::Kontiki, "spec.schedulingGates", "only deletion"),
     (
@@ -251,15 +265,19 @@ fn attribute_names(_: &Request, answers: &mut Answers) -> bool {
     })
 }
 
-fn traffic_policy_of_alias(request: &Request, answers: &mut Answers) -> bool {
-    let spec = answers
-        .upstream
-        .body
-        .get_mut("spec")
-        .and_then(Value::as_object_mut);
-    let alias = spec.filter(|spec| spec.get("type").is_some_and(|t| t == "ExternalName"));
-    request.path.ends_with("/status")
-        && alias.is_some_and(|spec| spec.remove("internalTrafficPolicy").is_some())
+fn hidden_fields_of_alias(request: &Request, answers: &mut Answers) -> bool {
+    let sent = request.body.to_string();
+    let is_alias = answers.upstream.body["spec"]["type"] == "ExternalName";
+    let has_policy = sent.contains("internalTrafficPolicy")
+        || request.method == "PATCH" && sent.contains("ExternalName");
+    // The difference would show only in later requests.
+    let is_stored = is_alias && has_policy && request.is_write();
+    answers.diverges |= is_stored;
+    remove_causes(answers, Side::Kontiki, |field, _| {
+        is_alias
+            && field == "spec.clusterIPs"
+            && sent.contains(r#""remove","path":"/spec/clusterIPs""#)
+    }) || is_stored
 }
 
 fn scale_of_replication_controllers(request: &Request, answers: &mut Answers) -> bool {

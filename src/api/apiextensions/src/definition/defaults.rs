@@ -24,6 +24,10 @@ pub fn set_defaults(definition: &mut Value) {
     }
     spec.conversion()
         .default_to_json(json!({"strategy": "None"}));
+    let webhook = spec.read().conversion().webhook();
+    if !webhook.client_config().is_set() && webhook.conversion_review_versions().is_empty() {
+        spec.conversion().webhook().remove();
+    }
     if let Some(mut service) = spec
         .conversion()
         .webhook()
@@ -89,5 +93,12 @@ mod tests {
         for mut odd in [json!(null), json!([]), json!({"spec": 1, "status": "x"})] {
             set_defaults(&mut odd);
         }
+    }
+
+    #[test]
+    fn an_empty_webhook_is_dropped() {
+        let mut v = json!({"spec": {"conversion": {"strategy": "None", "webhook": {"conversionReviewVersions": null}}}});
+        set_defaults(&mut v);
+        assert_eq!(v["spec"]["conversion"], json!({"strategy": "None"}));
     }
 }

@@ -96,6 +96,10 @@ impl Strategy for DaemonSet {
         set_template_generation(new, template_generation(old).saturating_add(changes));
     }
 
+    fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
+        set_template_generation(new, template_generation(old));
+    }
+
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         let [new, old] = [new, old].map(|set| apps_v1::DaemonSet::of(set).spec());

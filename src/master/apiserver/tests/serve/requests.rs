@@ -649,7 +649,7 @@ async fn a_taken_name_can_be_retried_if_there_is_a_prefix() {
 }
 
 #[tokio::test]
-async fn a_daemon_set_that_does_not_roll_has_zero_for_missing_amounts() {
+async fn a_daemon_set_gets_missing_amounts_and_keeps_its_template_generation() {
     let c = start_apiserver().await;
     let template = json!({"metadata": {"labels": {"a": "a"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     let set = json!({"metadata": {"name": "a"}, "spec": {"selector": {"matchLabels": {"a": "a"}}, "template": template,
@@ -665,5 +665,41 @@ async fn a_daemon_set_that_does_not_roll_has_zero_for_missing_amounts() {
     assert_eq!(
         created["spec"]["updateStrategy"]["rollingUpdate"],
         json!({"maxSurge": 0, "maxUnavailable": 0})
+    );
+    let patch = json!({"metadata": {"annotations": null}});
+    let patched = send(
+        &c,
+        "PATCH /apis/apps/v1/namespaces/default/daemonsets/a/status",
+        MERGE,
+        patch,
+    )
+    .await
+    .json();
+    assert_eq!(
+        patched["metadata"]["annotations"],
+        created["metadata"]["annotations"]
+    );
+}
+
+#[tokio::test]
+async fn the_valid_values_of_a_capacity_differ_in_whole_units() {
+    let c = start_apiserver().await;
+    let capacity =
+        json!({"value": "1", "requestPolicy": {"default": "1", "validValues": ["100m", "1"]}});
+    let device =
+        json!({"name": "a", "allowMultipleAllocations": true, "capacity": {"a": capacity}});
+    let slice = json!({"metadata": {"name": "a"}, "spec": {"driver": "a", "nodeName": "a",
+        "pool": {"name": "a", "resourceSliceCount": 1}, "devices": [device]}});
+    let refused = send(
+        &c,
+        "POST /apis/resource.k8s.io/v1/resourceslices",
+        JSON,
+        slice,
+    )
+    .await
+    .json();
+    assert_eq!(
+        refused["details"]["causes"][0]["reason"],
+        "FieldValueDuplicate"
     );
 }

@@ -8,6 +8,7 @@ use kontiki_model::resource_v1::{
 };
 use kontiki_model::{Field, Map, Report};
 use serde_json::Value;
+use std::collections::HashSet;
 
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
@@ -222,10 +223,13 @@ fn validate_request_policy(
         (true, false, Some(default)) => {
             let mut previous = None;
             let mut has_default = false;
-            for field in
-                unique_items_within_limit(errors, values, VALID_VALUES_MAX, |value| value.cast())
-            {
+            let mut seen = HashSet::new();
+            for field in items_within_limit(errors, values, VALID_VALUES_MAX) {
                 let value = field.get();
+                // Upstream tells values apart only by their whole units.
+                if !seen.insert(value.to_int_rounded_up()) {
+                    errors.duplicate(field);
+                }
                 if previous
                     .replace(value)
                     .is_some_and(|previous| previous > value)

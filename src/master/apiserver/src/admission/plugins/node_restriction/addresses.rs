@@ -11,7 +11,6 @@ use kontiki_api::object::{self};
 use kontiki_auth::authorizer::node::node_identity;
 use kontiki_model::core_v1::{Node, Pod};
 use kontiki_model::networking_v1::ServiceCIDR;
-use kontiki_model::{Field, List};
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
@@ -20,15 +19,9 @@ pub(in crate::admission) struct NodeAddressRestriction {
     pub(in crate::admission) are_pod_ranges_binding: bool,
 }
 
-fn parse_ranges(texts: Field<'_, List<str>>) -> Vec<IpNet> {
-    texts
-        .texts()
-        .filter_map(|range| range.parse().ok())
-        .collect()
-}
-
 fn pod_ranges(node: &Value) -> Vec<IpNet> {
-    parse_ranges(Node::of(node).spec().pod_cidrs())
+    let ranges = Node::of(node).spec().pod_cidrs().texts();
+    ranges.filter_map(|range| range.parse().ok()).collect()
 }
 
 /// The addresses in the status of a pod or a Node.
@@ -79,25 +72,25 @@ impl AdmissionPlugin for NodeAddressRestriction {
             return Ok(());
         }
         let mut refusal = None;
-        let mut check = |group, plural, ranges: fn(&Value) -> Vec<IpNet>| {
-            cx.objects.for_each(group, plural, &mut |other| {
-                let ranges = ranges(other);
-                let taken = added
-                    .iter()
-                    .find(|ip| ranges.iter().any(|r| r.contains(*ip)));
-                if let Some(ip) = taken {
-                    refusal = Some(format!(
-                        "node {node:?} cannot claim {ip}, which is in a range of {plural}/{}",
-                        object::name(other)
-                    ));
+        let mut check = |plural: &str, name: &str, range: &str| {
+            let Ok(range) = range.parse::<IpNet>() else {
+                return;
+            };
+            if let Some(ip) = added.iter().find(|ip| range.contains(*ip)) {
+                refusal = Some(format!(
+                    "node {node:?} cannot claim {ip}, which is in a range of {plural}/{name}"
+                ));
+            }
+        };
+        cx.objects
+            .for_each("networking.k8s.io", "servicecidrs", &mut |cidr| {
+                for range in ServiceCIDR::of(cidr).spec().cidrs().texts() {
+                    check("servicecidrs", object::name(cidr), range);
                 }
             });
-        };
-        check("networking.k8s.io", "servicecidrs", |cidr| {
-            parse_ranges(ServiceCIDR::of(cidr).spec().cidrs())
-        });
         if self.are_pod_ranges_binding {
-            check("", "nodes", pod_ranges);
+            cx.objects
+                .for_each_pod_range(&mut |name, range| check("nodes", name, range));
         }
         refusal.map_or(Ok(()), |reason| Err(request.forbidden(reason)))
     }
