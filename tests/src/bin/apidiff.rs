@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_tests::apidiff::{DiffPlan, run};
 
 const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--only KIND-OR-GROUP,…]";
@@ -19,15 +19,17 @@ fn plan() -> Result<DiffPlan> {
     let mut only = Vec::new();
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
+        ensure!(flag != "--help", "{USAGE}");
         let value = args
             .next()
             .with_context(|| format!("{flag} takes a value\n{USAGE}"))?;
+        let no_number = || format!("{flag} takes a number");
         match flag.as_str() {
             "--kontiki" => kontiki = Some(value.into()),
             "--reference" => reference = Some(value.into()),
-            "--seed" => seed = value.parse()?,
-            "--objects" => objects = value.parse()?,
-            "--requests" => requests = Some(value.parse()?),
+            "--seed" => seed = value.parse().with_context(no_number)?,
+            "--objects" => objects = value.parse().with_context(no_number)?,
+            "--requests" => requests = Some(value.parse().with_context(no_number)?),
             "--only" => only = value.split(',').map(str::to_owned).collect(),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }

@@ -1,7 +1,6 @@
 //! Maps each built-in kind to its [`Strategy`].
 //!
-//! A new kind needs a file for its strategy, a line here, and lines in `resources.tsv` of
-//! `kontiki-api`.
+//! A new kind needs a file for its strategy, and a line here.
 
 use std::ops::Deref;
 use std::sync::Arc;

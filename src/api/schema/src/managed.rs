@@ -22,7 +22,7 @@ mod scale;
 
 use std::collections::{BTreeSet, HashSet};
 
-use kontiki_api::object::{get, uid};
+use kontiki_api::object::{get, list, uid};
 use serde_json::Value;
 
 pub use fields::{FieldSet, FieldsError};
@@ -283,11 +283,22 @@ fn managers_before_write(
             if is_reset(&list) {
                 return Vec::new();
             }
-            managers::decode(Some(Value::Array(list)))
+            managers::decode_sent(list)
                 .filter(|m| !m.is_empty())
                 .unwrap_or_else(live)
         }
         _ => live(),
+    }
+}
+
+/// Restores the managed fields of `original` if admission has made them malformed in `mutated`.
+pub fn restore_if_malformed(original: &Value, mutated: &mut Value) {
+    let (before, after) = (
+        list(original, &MANAGED_FIELDS),
+        list(mutated, &MANAGED_FIELDS),
+    );
+    if after != before && managers::decode_sent(after.to_vec()).is_none() {
+        managers::set_managed_fields(mutated, get(original, &MANAGED_FIELDS).cloned());
     }
 }
 

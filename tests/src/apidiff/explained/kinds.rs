@@ -20,6 +20,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("causes_in_long_lists", causes_in_long_lists),
     ("more_causes_in_kontiki", more_causes_in_kontiki),
     ("attribute_names", attribute_names),
+    ("order_of_claim_templates", order_of_claim_templates),
     ("hidden_fields_of_alias", hidden_fields_of_alias),
     (
         "scale_of_replication_controllers",
@@ -115,7 +116,10 @@ fn resize_with_claims(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn resize_of_other_containers(request: &Request, answers: &mut Answers) -> bool {
-    let is_refused = |body: &Value| text(body, &["message"]).contains(" on resize");
+    let is_refused = |body: &Value| {
+        let message = text(body, &["message"]);
+        message.contains(" on resize") || message.contains("windows pods cannot be resized")
+    };
     let is_known = request.path.ends_with("/resize")
         && is_refused(&answers.upstream.body)
         && is_refused(&answers.kontiki.body);
@@ -170,10 +174,15 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
     let has_empty_bundle =
         sent.contains(r#"caBundle":"""#) || sent.contains(r#"caBundle","value":"""#);
     let has_empty_list = sent.contains(":[]");
+    let is_sent_empty = |field: &str| {
+        let name = field.rsplit('.').next().unwrap_or(field);
+        sent.contains(&format!(r#""{name}":[]"#))
+            || sent.contains(&format!(r#"/{name}","value":[]"#))
+    };
     answers.diverges |= has_empty_bundle || has_empty_list && is_for(request, "networkpolicies");
     remove_causes(answers, Side::Upstream, |field, message| {
         field.starts_with("spec.behavior") && message.contains("at least one Policy")
-            || has_empty_list && message.contains("cannot be set for an Ephemeral Container")
+            || message.starts_with("Forbidden") && is_sent_empty(field)
             || has_empty_list && message.contains("only one of `sharedCounters` or `devices`")
             || sent.contains(r#"/spec/affinity","value":{}"#)
                 && message.contains("pod updates may not change")
@@ -212,6 +221,11 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
     (Side::Kontiki, "status.storedVersions[", "missing from"),
     (Side::Upstream, "spec.managedBy", "\"\": field is immutable"),
     (Side::Upstream, "].ipMode", "must be specified"),
+    (
+        Side::Upstream,
+        "inlineVolumeSpec.nodeAffinity",
+        "Local volume",
+    ),
     (Side::Kontiki, "spec.resources.claims", ""),
     (Side::Kontiki, "spec.schedulingGates", "only deletion"),
     (
@@ -256,6 +270,15 @@ fn more_causes_in_kontiki(_: &Request, answers: &mut Answers) -> bool {
     !expected.is_empty()
         && expected.is_subset(&answers.kontiki.causes())
         && remove_causes(answers, Side::Kontiki, |_, _| true)
+}
+
+fn order_of_claim_templates(request: &Request, answers: &mut Answers) -> bool {
+    let is_volume = |field: &str, _: &str| field.starts_with("spec.template.spec.volumes[");
+    let is_refused = (answers.upstream.code, answers.kontiki.code) == (422, 422);
+    is_refused
+        && request.body.to_string().contains("volumeClaimTemplates")
+        && remove_causes(answers, Side::Upstream, is_volume)
+            | remove_causes(answers, Side::Kontiki, is_volume)
 }
 
 fn attribute_names(_: &Request, answers: &mut Answers) -> bool {
@@ -364,10 +387,15 @@ fn unused_generate_name(request: &Request, answers: &mut Answers) -> bool {
     let has_name =
         request.method == "PATCH" || !kontiki_api::object::name(&request.body).is_empty();
     let is_prefix = |field: &str, _: &str| field == "metadata.generateName";
-    let has_own_rule = ["customresourcedefinitions", "deviceclasses", "events"]
-        .iter()
-        .any(|plural| is_for(request, plural));
-    has_name
+    let has_own_rule = [
+        "customresourcedefinitions",
+        "deviceclasses",
+        "events",
+        "replicationcontrollers",
+    ]
+    .iter()
+    .any(|plural| is_for(request, plural));
+    (has_name || is_for(request, "customresourcedefinitions"))
         && (request.method == "PATCH" || has_own_rule)
         && remove_causes(answers, Side::Upstream, is_prefix)
             | (has_own_rule && remove_causes(answers, Side::Kontiki, is_prefix))

@@ -1,6 +1,7 @@
 //! Decodes, updates and encodes the entries of `metadata.managedFields`: field managers and the
 //! fields that they own. No I/O.
 
+use kontiki_api::object::text;
 use serde_json::{Map, Value};
 
 use super::fields::FieldSet;
@@ -83,9 +84,7 @@ impl Manager {
         };
         let (time, name) = (text("time"), text("manager"));
         let (api_version, subresource) = (text("apiVersion"), text("subresource"));
-        if api_version.is_empty() || text("fieldsType") != "FieldsV1" {
-            return None;
-        }
+
         let operation = match entry.get("operation")?.as_str()? {
             "Apply" => ManagerOperation::Apply,
             "Update" => ManagerOperation::Update,
@@ -127,6 +126,17 @@ pub(super) fn decode(list: Option<Value>) -> Option<Vec<Manager>> {
         return Some(Vec::new());
     };
     entries.into_iter().map(Manager::decode).collect()
+}
+
+/// Parses a list from a client or a webhook. It is stricter than [`decode`], which has to read what
+/// earlier versions have stored.
+pub(super) fn decode_sent(list: Vec<Value>) -> Option<Vec<Manager>> {
+    let is_complete = |entry: &Value| {
+        entry["fieldsType"] == "FieldsV1" && !text(entry, &["apiVersion"]).is_empty()
+    };
+    list.iter()
+        .all(is_complete)
+        .then(|| decode(Some(list.into())))?
 }
 
 /// Sets an object's `managedFields`, or removes it if there are no managers.

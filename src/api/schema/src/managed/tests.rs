@@ -488,3 +488,24 @@ fn custom_resource_definitions_with_nested_schemas_are_applied() {
     let applied = apply(schema.unwrap(), None, &config, &ctx, false).unwrap();
     assert_eq!(applied["spec"], config["spec"]);
 }
+
+#[test]
+fn a_stored_manager_without_a_version_does_not_cost_the_others_their_fields() {
+    let mut old = with_uid(after_write(
+        None,
+        &deployment(&json!([{"name": "a"}])),
+        &ctx("one", T1),
+    ));
+    let odd = json!({"manager": "odd", "operation": "Update", "apiVersion": "", "fieldsType": "FieldsV1", "fieldsV1": {"f:other": {}}});
+    old["metadata"]["managedFields"]
+        .as_array_mut()
+        .expect("a list")
+        .push(odd);
+    let mut new = old.clone();
+    new["metadata"]["labels"] = json!({"a": "a"});
+    let managers = owners(&after_write(Some(&old), &new, &ctx("two", T2)));
+    assert_eq!(
+        Vec::from_iter(managers.iter().map(|m| &*m.0)),
+        ["odd", "one", "two"]
+    );
+}

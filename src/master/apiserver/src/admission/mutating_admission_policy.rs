@@ -209,9 +209,13 @@ fn mutate(
     if changed == *object {
         return Ok(None);
     }
-    let stored =
-        cx.version_converter
-            .mutated_to_stored(changed, resource, subresource, Strictness::Strict);
+    let stored = cx.version_converter.mutated_to_stored(
+        object,
+        changed,
+        resource,
+        subresource,
+        Strictness::Strict,
+    );
     let stored = stored.map_err(|why| MutationError::InvalidResult(ApiError::internal(why)))?;
     Ok((request.object.as_ref() != Some(&stored)).then_some(stored))
 }

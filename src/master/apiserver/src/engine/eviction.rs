@@ -279,13 +279,12 @@ fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result
     let mut new = budget.clone();
     let mut status = PodDisruptionBudgetStatus::of_mut(&mut new["status"]);
     status.disruptions_allowed().set(allowed - 1);
+    // The disruption controller does not count a listed pod as healthy while its deletion is
+    // pending.
     status.disrupted_pods().insert(pod, object::time_text(now));
     if allowed == 1 {
         disruption::set_disruption_allowed_condition(&mut new["status"], None, now);
     }
-    // The disruption controller does not count a listed pod as healthy while its deletion is
-    // pending.
-
     Ok(new)
 }
 

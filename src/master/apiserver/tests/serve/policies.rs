@@ -339,9 +339,11 @@ async fn mutating_policies_change_built_in_and_custom_kinds() {
     let label =
         "Object{metadata: Object.metadata{labels: {'namespace': namespaceObject.metadata.name}}}";
     let size = "object.kind != 'Widget' ? [JSONPatch{op: 'test', path: '/kind', value: 'none'}] : [JSONPatch{op: 'replace', path: '/spec/size', value: 'large'}]";
+    let damage = "object.kind != 'ConfigMap' ? [] : [JSONPatch{op: 'remove', path: '/metadata/managedFields/0/fieldsType'}]";
     let mutations = json!([
         {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": label}},
         {"patchType": "JSONPatch", "jsonPatch": {"expression": size}},
+        {"patchType": "JSONPatch", "jsonPatch": {"expression": damage}},
     ]);
     let policy = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingAdmissionPolicy", "metadata": {"name": "p"}, "spec": {
         "matchConstraints": {"resourceRules": [rule("", "configmaps"), rule("example.com", "widgets")]},
@@ -358,6 +360,10 @@ async fn mutating_policies_change_built_in_and_custom_kinds() {
     let labels = json!({"namespace": "default"});
     let created = create(&c, CONFIGMAPS, configmap("a")).await;
     assert_eq!(created["metadata"]["labels"]["namespace"], "default");
+    assert_eq!(
+        created["metadata"]["managedFields"][0]["fieldsType"],
+        "FieldsV1"
+    );
     let created = create(&c, WIDGETS, widget("w", json!({"replicas": 1}))).await;
     assert_eq!(created["metadata"]["labels"], labels);
     assert_eq!(created["spec"], json!({"replicas": 1, "size": "large"}));

@@ -215,9 +215,13 @@ impl WebhookCall<'_> {
         if patched == *object {
             return Ok(None);
         }
-        let stored =
-            self.kinds
-                .mutated_to_stored(patched, self.resource, subresource, Strictness::Ignore);
+        let stored = self.kinds.mutated_to_stored(
+            &object,
+            patched,
+            self.resource,
+            subresource,
+            Strictness::Ignore,
+        );
         Ok(Some(stored.map_err(ApiError::internal)?))
     }
 }

@@ -78,11 +78,13 @@ impl dyn KindVersions + '_ {
     /// The object does not match the schema of the kind.
     pub(in crate::admission) fn mutated_to_stored(
         &self,
-        changed: Value,
+        original: &Value,
+        mut changed: Value,
         resource: &Resource,
         subresource: &str,
         strictness: Strictness,
     ) -> Result<Value, String> {
+        kontiki_schema::managed::restore_if_malformed(original, &mut changed);
         if subresource_has_own_kind(resource, subresource) {
             self.check_subresource_body(changed, request_gvk(resource, subresource))
         } else {
