@@ -28,7 +28,7 @@ pub struct Column {
     pub priority: i32,
 }
 
-/// The columns by kind, which `cargo xtask upstream` writes. The empty kind has those of all others.
+/// The columns by kind, which `cargo xtask upstream` writes. The empty kind has the default.
 static COLUMNS: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| {
     let mut all = HashMap::<_, Vec<_>>::new();
     for line in include_str!("../columns.tsv").lines().skip(1) {

@@ -85,8 +85,8 @@ pub(crate) fn on_write(
         ignored_fields: ignored.as_ref(),
         changes_in_other_api_versions: versions,
     };
-    // The metadata of a custom resource loses an empty list when it is decoded, so only `[{}]` resets
-    // its managers.
+    // The metadata of a custom resource loses an empty list when it is decoded, so only `[{}]`
+    // resets its managers.
     if kind.custom_resource().is_some() && metadata(new).managed_fields().is_empty() {
         metadata_mut(new).managed_fields().remove();
     }

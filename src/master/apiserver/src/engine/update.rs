@@ -179,7 +179,7 @@ impl Engine {
         if !owns_all_sent_fields {
             part.reset_other_fields(kind, &mut new, old);
         }
-        // As in upstream, the client of a patch becomes a manager of the references that it repeats.
+        // As in upstream, the client of a patch becomes a manager of references that it repeats.
         if source != UpdateSource::Patch {
             metadata::remove_duplicate_owners(&mut new, call);
         }
