@@ -90,8 +90,8 @@ build-bench: setup-build
 	  --bin kontiki --bin kontiki-stage1 --bin bench --example step_costs --example scheduling_throughput --example gateway_bench
 	@tests/scripts/setup bench
 
-bench: build-bench setup-test ## Measures speed, memory and start-up: make bench [ONLY=server,definitions,steps,...] [REFERENCE=PATH/TO/kube-apiserver]
-	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(call option,--only,$(ONLY)) $(call option,--reference,$(REFERENCE))
+bench: build-bench setup-test ## Measures speed, memory and start-up: make bench [ONLY=server,instructions,master,...] [BASELINE=PATH/TO/kontiki] [REFERENCE=PATH/TO/kube-apiserver]
+	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(call option,--only,$(ONLY)) $(call option,--baseline,$(BASELINE)) $(call option,--reference,$(REFERENCE))
 
 bench-ha: build-bench ## Measures three masters beside etcd: writes, reads, catching up, restart, joining, failover (DIR=, ONLY=store,catch-up,restart,join,failover)
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(or $(call option,--only,$(ONLY)),--ha) $(call option,--dir,$(DIR))

@@ -26,6 +26,8 @@ pub mod network_policies;
 pub mod node;
 pub mod pod_network;
 pub mod restart;
+// Helper: the statistics of alternating rounds.
+mod rounds;
 // One master with many fake nodes.
 pub mod scale;
 // The API server, compared with upstream's.
@@ -38,3 +40,14 @@ pub mod store;
 pub mod store_child;
 pub mod store_cluster;
 pub mod worker_join;
+
+/// The programs that a benchmark measures side by side.
+#[derive(Clone, Copy, Debug)]
+pub struct Programs<'a> {
+    /// The build of `kontiki` that is measured.
+    pub kontiki: &'a std::path::Path,
+    /// An earlier build.
+    pub baseline: Option<&'a std::path::Path>,
+    /// Upstream's `kube-apiserver`.
+    pub reference: Option<&'a std::path::Path>,
+}

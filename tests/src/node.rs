@@ -22,11 +22,21 @@ pub enum Role {
     SingleNode,
 }
 
+/// Changes to the command that starts a node.
+#[derive(Clone, Debug, Default)]
+pub struct Launch {
+    /// A program, with its arguments, that runs the node in its own process.
+    pub wrapper: Vec<String>,
+    /// Further options of the node.
+    pub options: Vec<String>,
+}
+
 /// A running node. Dropping it kills the process and removes everything that it created.
 #[derive(Debug)]
 pub struct TestNode {
     program: PathBuf,
     role: Role,
+    launch: Launch,
     dir: tempfile::TempDir,
     child: Child,
     /// The time from the start of the process until `/readyz` succeeds (a server) or the Node is
@@ -40,12 +50,21 @@ impl TestNode {
     /// # Errors
     /// The node does not become ready; the message has the end of its log.
     pub fn start(program: &Path, role: Role) -> Result<TestNode> {
+        TestNode::start_with(program, role, Launch::default())
+    }
+
+    /// As [`TestNode::start`], with a changed command.
+    ///
+    /// # Errors
+    /// The node does not become ready; the message has the end of its log.
+    pub fn start_with(program: &Path, role: Role, launch: Launch) -> Result<TestNode> {
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
         let start = Instant::now();
-        let child = spawn(program, role, dir.path())?;
+        let child = spawn(program, role, &launch, dir.path())?;
         let mut node = TestNode {
             program: program.to_owned(),
             role,
+            launch,
             dir,
             child,
             ready_after: Duration::ZERO,
@@ -130,7 +149,7 @@ impl TestNode {
     /// # Errors
     /// The node does not become ready.
     pub fn restart(&mut self) -> Result<()> {
-        self.child = spawn(&self.program, self.role, self.dir.path())?;
+        self.child = spawn(&self.program, self.role, &self.launch, self.dir.path())?;
         self.wait_ready()
     }
 
@@ -228,12 +247,15 @@ fn directories(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
+fn spawn(program: &Path, role: Role, launch: &Launch, dir: &Path) -> Result<Child> {
     let log = File::options()
         .create(true)
         .append(true)
         .open(dir.join("log"))?;
-    let mut command = Command::new(program);
+    let mut words = launch.wrapper.iter().map(Path::new).chain([program]);
+    let first = words.next().unwrap_or(program);
+    let mut command = Command::new(first);
+    command.args(words);
     match role {
         Role::Server => command.args(["server", "--controllers="]),
         Role::SingleNode => command
@@ -244,6 +266,7 @@ fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
             .args(["--image-gc-high-threshold", "100"]),
     };
     command
+        .args(&launch.options)
         .args(directories(dir))
         .args([
             "--node-ip",
@@ -255,7 +278,7 @@ fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
         .stdout(Stdio::null())
         .stderr(log)
         .spawn()
-        .with_context(|| format!("cannot run {}", program.display()))
+        .with_context(|| format!("cannot run {}", first.display()))
 }
 
 /// All nodes on a machine share its cgroup hierarchy, so each gets its own root cgroup.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_pki::Identity;
@@ -24,8 +24,8 @@ pub struct ApiClientConfig {
     /// The cluster's CA.
     pub ca_pem: String,
     tls: Arc<rustls::ClientConfig>,
-    authorization: Option<HeaderValue>,
-    accept: &'static str,
+    /// The headers of every request.
+    headers: HeaderMap,
 }
 
 impl ApiClientConfig {
@@ -70,8 +70,7 @@ impl ApiClientConfig {
             address,
             ca_pem: ca_pem.to_owned(),
             tls: Arc::new(kontiki_pki::tls::client(ca_pem, Some(identity), &["h2"])?),
-            authorization: None,
-            accept: "application/json",
+            headers: HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]),
         })
     }
 
@@ -80,19 +79,30 @@ impl ApiClientConfig {
     /// # Errors
     /// The token cannot be sent in a header.
     pub fn with_token(&self, token: &str) -> Result<ApiClientConfig> {
-        Ok(ApiClientConfig {
-            tls: Arc::new(kontiki_pki::tls::client(&self.ca_pem, None, &["h2"])?),
-            authorization: Some(format!("Bearer {token}").parse()?),
-            ..self.clone()
-        })
+        let mut copy = self.clone();
+        copy.tls = Arc::new(kontiki_pki::tls::client(&self.ca_pem, None, &["h2"])?);
+        copy.headers
+            .insert(AUTHORIZATION, format!("Bearer {token}").parse()?);
+        Ok(copy)
+    }
+
+    /// A copy that acts as this user of this group.
+    ///
+    /// # Errors
+    /// A name cannot be sent in a header.
+    pub fn impersonating(&self, user: &str, group: &str) -> Result<ApiClientConfig> {
+        let mut copy = self.clone();
+        copy.headers.insert("impersonate-user", user.parse()?);
+        copy.headers.insert("impersonate-group", group.parse()?);
+        Ok(copy)
     }
 
     /// A copy that requests responses of this media type.
     pub fn with_accept(&self, accept: &'static str) -> ApiClientConfig {
-        ApiClientConfig {
-            accept,
-            ..self.clone()
-        }
+        let mut copy = self.clone();
+        copy.headers
+            .insert(ACCEPT, HeaderValue::from_static(accept));
+        copy
     }
 
     /// A copy that connects to another master.
@@ -122,8 +132,7 @@ impl ApiClientConfig {
         });
         Ok(Connection {
             sender,
-            authorization: self.authorization.clone(),
-            accept: self.accept,
+            headers: self.headers.clone(),
             _driver: AbortOnDrop(driver),
         })
     }
@@ -140,8 +149,7 @@ impl Drop for AbortOnDrop {
 /// One HTTP/2 connection.
 pub struct Connection {
     sender: http2::SendRequest<Full<Bytes>>,
-    authorization: Option<HeaderValue>,
-    accept: &'static str,
+    headers: HeaderMap,
     _driver: AbortOnDrop,
 }
 
@@ -156,15 +164,16 @@ impl Connection {
         path: &str,
         body: Bytes,
     ) -> Result<Response<Incoming>> {
+        let content_type = match method {
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
         let mut request = Request::builder()
             .method(method)
             .uri(format!("https://server{path}"))
-            .header("content-type", "application/json")
-            .header("accept", self.accept)
+            .header(CONTENT_TYPE, content_type)
             .body(Full::new(body))?;
-        if let Some(token) = &self.authorization {
-            request.headers_mut().insert(AUTHORIZATION, token.clone());
-        }
+        request.headers_mut().extend(self.headers.clone());
         let response = self.sender.send_request(request).await?;
         if !response.status().is_success() {
             let status = response.status();

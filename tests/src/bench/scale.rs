@@ -11,11 +11,12 @@ mod lease_probe;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
 
 use self::cluster::{FakeNodeCluster, Progress};
 use self::lease_probe::LeaseProbe;
+use super::rounds::{self, Estimate};
 use crate::process;
 
 /// The default steps. The additional step `limit` uses all resources of the machine.
@@ -24,6 +25,9 @@ pub const STEPS_DEFAULT: [&str; 4] = ["deployment", "job", "namespace", "cluster
 /// The pods of the Deployment and the Job, and the objects of the namespace.
 const OBJECTS: u64 = 5000;
 const JOB_PARALLELISM: u64 = 1000;
+/// The rounds of a comparison with a baseline, and the pods of each.
+const COMPARED_ROUNDS: usize = 9;
+const ROUND_PODS: u64 = 200;
 /// The pods of each Deployment of a large cluster.
 const REPLICAS: u64 = 1000;
 const PODS_PER_NODE: u64 = 30;
@@ -73,6 +77,41 @@ pub fn run(
     Ok(())
 }
 
+/// Compares the master's CPU time for a pod with that of an earlier build. Two labs take turns with
+/// small Deployments, and then with small Jobs.
+///
+/// # Errors
+/// A lab does not start, a master refuses a request, or pods do not start in time.
+pub fn compare(kontiki: &Path, baseline: &Path, span: Duration, print: Print<'_>) -> Result<()> {
+    let start = |program| FakeNodeCluster::start(program, 100);
+    let clusters = [start(kontiki)?, start(baseline)?];
+    print(&format!(
+        "Master's CPU, median of {COMPARED_ROUNDS} rounds of {ROUND_PODS} pods on 100 fake nodes:"
+    ));
+    for (what, is_job) in [("a Deployment's pod", false), ("a Job's completion", true)] {
+        let mut costs = [Vec::new(), Vec::new()];
+        for round in 0..COMPARED_ROUNDS {
+            for i in rounds::order(round, clusters.len()) {
+                let progress = if is_job {
+                    run_job(&clusters[i], &format!("batch-{round}"), ROUND_PODS, span)?
+                } else {
+                    start_pods(&clusters[i], ROUND_PODS, ROUND_PODS, span)?
+                };
+                ensure!(progress.is_complete(), "{what}: {progress}");
+                costs[i].push(progress.master_ms_each());
+            }
+        }
+        let ratio = Estimate::ratio(&costs[0], &costs[1]);
+        let [own, baseline] = costs.map(Estimate::new);
+        print(&format!(
+            "  {what}: {own} ms, baseline {:.2} ms; this build costs {ratio} of it, {}",
+            baseline.median,
+            ratio.verdict()
+        ));
+    }
+    Ok(())
+}
+
 fn template(app: &str) -> Value {
     let container = json!({"name": "c", "image": "example.com/app:1"});
     json!({"metadata": {"labels": {"app": app}}, "spec": {"containers": [container]}})
@@ -112,19 +151,28 @@ fn measure_deployment(cluster: &FakeNodeCluster, span: Duration, print: Print<'_
     Ok(())
 }
 
-fn measure_job(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn run_job(
+    cluster: &FakeNodeCluster,
+    name: &str,
+    completions: u64,
+    span: Duration,
+) -> Result<Progress> {
     let path = "/apis/batch/v1/namespaces/default/jobs";
     let mut template = template("batch");
     template["spec"]["restartPolicy"] = "Never".into();
     template["spec"]["containers"][0]["command"] = json!(["exit", "0"]);
     let spec =
-        json!({"completions": OBJECTS, "parallelism": JOB_PARALLELISM, "template": template});
+        json!({"completions": completions, "parallelism": JOB_PARALLELISM, "template": template});
     let start = cluster.cpu_usage()?;
-    cluster.create(path, &json!({"metadata": {"name": "batch"}, "spec": spec}))?;
-    let progress = cluster.wait_for_progress(start, OBJECTS, span * TIMEOUT_SPANS, || {
-        let job = cluster.get(&format!("{path}/batch"))?;
+    cluster.create(path, &json!({"metadata": {"name": name}, "spec": spec}))?;
+    cluster.wait_for_progress(start, completions, span * TIMEOUT_SPANS, || {
+        let job = cluster.get(&format!("{path}/{name}"))?;
         Ok(job["status"]["succeeded"].as_u64().unwrap_or(0))
-    })?;
+    })
+}
+
+fn measure_job(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+    let progress = run_job(cluster, "batch", OBJECTS, span)?;
     print(&format!(
         "  completions of one Job, {JOB_PARALLELISM} in parallel: {progress} (goal 1,000/s)"
     ));

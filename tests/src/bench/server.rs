@@ -2,20 +2,22 @@
 //! operation with each kind of credential, custom resources, admission, authorization, memory, and
 //! 1,000 CRDs.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
 
+use super::Programs;
 use super::http::ApiClientConfig;
+use super::rounds::{self, Estimate, ROUNDS};
 use crate::host::TestHost;
 use crate::node::{Role, TestNode};
-use objects::{CONFIG_MAPS, Collection, WIDGETS};
+use objects::{CONFIG_MAPS, Collection, READ_OBJECT_COUNT, WIDGETS};
 use requests::{CLIENTS, LoadClients, OperationStats};
-use under_test::ServerUnderTest;
+use under_test::{BASELINE, ServerUnderTest};
 
 mod admission;
 mod crds;
+pub mod instructions;
 mod objects;
 mod requests;
 mod under_test;
@@ -24,9 +26,6 @@ mod watchers;
 // The benchmark with 1,000 CustomResourceDefinitions.
 pub use crds::run as run_definitions;
 
-/// Each figure is the median of this many rounds. The servers alternate, so that changes in machine
-/// speed affect both.
-const ROUNDS: usize = 3;
 const STARTS: usize = 5;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
@@ -43,20 +42,21 @@ enum Operations {
     Get,
 }
 
-/// Runs the measurements and prints them line by line. `reference` is upstream's `kube-apiserver`.
+/// Runs the measurements and prints them line by line.
 ///
 /// # Errors
 /// A server does not start, or refuses a request.
-pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result<()> {
+pub fn run(programs: Programs<'_>, print: Print<'_>) -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
-    let starts = (0..STARTS).map(|_| Ok(TestNode::start(kontiki, Role::Server)?.ready_after));
+    let starts =
+        (0..STARTS).map(|_| Ok(TestNode::start(programs.kontiki, Role::Server)?.ready_after));
     let start = median(starts.collect::<Result<_>>()?);
     print(&format!(
         "start to /readyz, empty disk: {} ms (goal 300 ms)",
         start.as_millis()
     ));
     let runtime = runtime()?;
-    let servers = under_test::start(kontiki, reference, &runtime, print)?;
+    let servers = under_test::start(programs, &runtime, print)?;
     runtime.block_on(measure(&servers, print))
 }
 
@@ -71,12 +71,12 @@ async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     // For each server, a client configuration with the token of a service account.
     let mut tokens = Vec::new();
     for server in servers {
-        tokens.push(objects::create_fixtures(&server.admin).await?);
+        tokens.push(objects::create_fixtures(&server.admin, READ_OBJECT_COUNT).await?);
     }
     let certificates: Vec<ApiClientConfig> = servers.iter().map(|s| s.admin.clone()).collect();
     let protobuf: Vec<ApiClientConfig> = tokens.iter().map(|t| t.with_accept(PROTOBUF)).collect();
     print(&format!(
-        "Server CPU per operation, median of {ROUNDS} rounds; {CLIENTS} clients on {CLIENTS} connections, objects with 1 KB of data"
+        "Server CPU per operation, median of {ROUNDS} rounds with its 95 % interval; {CLIENTS} clients on {CLIENTS} connections, objects with 1 KB of data"
     ));
 
     print("ConfigMaps, client certificate:");
@@ -88,9 +88,7 @@ async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     let ratios = custom
         .iter()
         .zip(&built_in)
-        .map(|((name, custom), (_, built_in))| {
-            format!("{name} {:.2}", custom.cpu.div_duration_f64(built_in.cpu))
-        });
+        .map(|((name, custom), (_, built_in))| format!("{name} {:.2}", custom / built_in));
     print(&format!(
         "  times a ConfigMap: {} (goal 1.3)",
         ratios.collect::<Vec<_>>().join(", ")
@@ -105,42 +103,47 @@ async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     print("with 1,000 roles and 2,000 bindings, service-account token:");
     compare(servers, &tokens, CONFIG_MAPS, Operations::Get, print).await?;
     let memory = servers.iter().map(ServerUnderTest::memory_mib);
+    let memory = memory.collect::<Result<Vec<_>>>()?;
     print(&format_comparison(
         "memory after the run",
         "MiB",
-        &memory.collect::<Result<Vec<_>>>()?,
+        servers,
+        &memory,
     ));
     Ok(())
 }
 
-/// Prints a line for each operation, and returns the figures of the first server, which is
-/// Kontiki's.
+/// Prints the lines of each operation, and returns Kontiki's CPU time for each.
 async fn compare(
     servers: &[ServerUnderTest],
     clients: &[ApiClientConfig],
     collection: Collection,
     operations: Operations,
     print: Print<'_>,
-) -> Result<Round> {
-    let mut rounds: Vec<Vec<Round>> = vec![Vec::new(); servers.len()];
-    for _ in 0..ROUNDS {
-        for ((server, client), rounds) in servers.iter().zip(clients).zip(&mut rounds) {
-            rounds.push(measure_round(server, client, collection, operations).await?);
+) -> Result<Vec<(&'static str, f64)>> {
+    let mut by_server: Vec<Vec<Round>> = vec![Vec::new(); servers.len()];
+    for i in (0..ROUNDS).flat_map(|round| rounds::order(round, servers.len())) {
+        by_server[i].push(measure_round(&servers[i], &clients[i], collection, operations).await?);
+    }
+    let mut medians = Vec::new();
+    for (i, (name, _)) in by_server[0][0].iter().enumerate() {
+        let figures = |rounds: &[Round], figure: fn(OperationStats) -> f64| {
+            Vec::from_iter(rounds.iter().map(|round| figure(round[i].1)))
+        };
+        let cpu = Vec::from_iter(
+            by_server
+                .iter()
+                .map(|rounds| figures(rounds, |f| microseconds(f.cpu))),
+        );
+        let lines = format_rounds(name, servers, &cpu);
+        for (line, rounds) in lines.iter().zip(&by_server) {
+            let rate = Estimate::new(figures(rounds, |f| f.rate)).median;
+            let p99 = Estimate::new(figures(rounds, |f| f.p99.as_secs_f64() * 1e3)).median;
+            print(&format!("{line}; {rate:.0}/s, p99 {p99:.1} ms"));
         }
+        medians.push((*name, Estimate::new(cpu[0].clone()).median));
     }
-    let mut medians: Vec<Round> = rounds.iter().map(|r| median_round(r)).collect();
-    for (i, (name, _)) in medians[0].iter().enumerate() {
-        let figures = || medians.iter().map(|round| round[i].1);
-        let cpu: Vec<f64> = figures().map(|f| microseconds(f.cpu)).collect();
-        let details =
-            figures().map(|f| format!("{:.0}/s, p99 {:.1} ms", f.rate, f.p99.as_secs_f64() * 1e3));
-        print(&format!(
-            "{}   ({})",
-            format_comparison(name, "us", &cpu),
-            details.collect::<Vec<_>>().join("; upstream ")
-        ));
-    }
-    Ok(medians.swap_remove(0))
+    Ok(medians)
 }
 
 async fn measure_round(
@@ -164,16 +167,6 @@ async fn measure_round(
     Ok(round)
 }
 
-/// For each operation, the figures of the round with the median CPU time.
-fn median_round(rounds: &[Round]) -> Round {
-    let of_operation = |i: usize| {
-        let mut all: Round = rounds.iter().map(|round| round[i]).collect();
-        all.sort_by_key(|(_, figures)| figures.cpu);
-        all[all.len() / 2]
-    };
-    (0..rounds[0].len()).map(of_operation).collect()
-}
-
 fn median(mut all: Vec<Duration>) -> Duration {
     all.sort();
     all[all.len() / 2]
@@ -183,14 +176,40 @@ fn microseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1e6
 }
 
-/// Kontiki's figure and, if there is a second one, upstream's with the ratio.
-fn format_comparison(what: &str, unit: &str, figures: &[f64]) -> String {
-    let kontiki = format!("  {what:<22} {:>8.1} {unit}", figures[0]);
-    match figures.get(1) {
-        Some(upstream) => format!(
-            "{kontiki}, upstream {upstream:>8.1} {unit}, ratio {:>5.1}",
-            upstream / figures[0]
-        ),
-        None => kontiki,
+/// A line for each server, from its microseconds in each round.
+fn format_rounds(what: &str, servers: &[ServerUnderTest], rounds: &[Vec<f64>]) -> Vec<String> {
+    let kontiki = &rounds[0];
+    let mut lines = vec![format!(
+        "  {what:<22} {:.1} us",
+        Estimate::new(kontiki.clone())
+    )];
+    for (server, other) in servers.iter().zip(rounds).skip(1) {
+        let ratio = if server.name == BASELINE {
+            let ratio = Estimate::ratio(kontiki, other);
+            format!("this build costs {ratio} of it, {}", ratio.verdict())
+        } else {
+            format!("ratio {:.1}", Estimate::ratio(other, kontiki))
+        };
+        let median = Estimate::new(other.clone()).median;
+        lines.push(format!("    {:<20} {median:.1} us, {ratio}", server.name));
     }
+    lines
+}
+
+/// A single figure of each server.
+fn format_comparison(
+    what: &str,
+    unit: &str,
+    servers: &[ServerUnderTest],
+    figures: &[f64],
+) -> String {
+    let mut line = format!("  {what:<22} {:>8.1} {unit}", figures[0]);
+    for (server, figure) in servers.iter().zip(figures).skip(1) {
+        line += &format!(
+            ", {} {figure:>8.1} {unit}, ratio {:>5.1}",
+            server.name,
+            figure / figures[0]
+        );
+    }
+    line
 }

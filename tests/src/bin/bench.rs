@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_tests::bench::child::{self, CHILD_FLAG};
 use kontiki_tests::bench::{
-    catch_up, dns, dns_server, etcd_client, failover, image, kubelet, lifecycle, master_join,
-    network_policies, node, pod_network, restart, scale, server, service_proxy, services, store,
-    store_child, worker_join,
+    Programs, catch_up, dns, dns_server, etcd_client, failover, image, kubelet, lifecycle,
+    master_join, network_policies, node, pod_network, restart, scale, server, service_proxy,
+    services, store, store_child, worker_join,
 };
 use kontiki_tests::browser;
 
@@ -25,6 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The parts of `make bench`, by their names for `--only`.
 const PARTS: &[&str] = &[
     "server",
+    "instructions",
     "definitions",
     "steps",
     "node",
@@ -38,6 +39,7 @@ const PARTS: &[&str] = &[
     "image",
     "scheduler",
     "scale",
+    "master",
     "gateway",
     "lifecycle",
     "dashboard",
@@ -47,6 +49,8 @@ const HA_PARTS: &[&str] = &["store", "catch-up", "restart", "join", "failover"];
 
 struct Options {
     kontiki: PathBuf,
+    /// An earlier build of `kontiki`.
+    baseline: Option<PathBuf>,
     /// Upstream's `kube-apiserver`.
     upstream_apiserver: Option<PathBuf>,
     dir: PathBuf,
@@ -88,12 +92,13 @@ fn usage() -> String {
         "Usage: bench [OPTIONS]
 
   --kontiki FILE    the program to measure [default: kontiki]
+  --baseline FILE   an earlier build, for the parts server, instructions, definitions and master
   --reference FILE  a kube-apiserver to measure beside it
   --only PARTS      the parts to measure [default: {parts}]
   --ha              the same as --only {ha_parts}
   --steps STEPS     the steps of the part scale [default: {steps}]
   --nodes N         the fake nodes of these steps [default: a number for each step]
-  --dir DIR         the directory for the data of the --ha parts [default: the temporary directory]
+  --dir DIR         the directory for profiles and the data of the --ha parts [default: the temporary directory]
   --seconds N       for how long a rate is measured [default: 10]
   --megabytes N     the size of a large state [default: 1024]
   -h, --help        prints this text"
@@ -103,6 +108,7 @@ fn usage() -> String {
 fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
     let mut options = Options {
         kontiki: PathBuf::from("kontiki"),
+        baseline: None,
         upstream_apiserver: None,
         dir: std::env::temp_dir(),
         measurement_duration: Duration::from_secs(10),
@@ -119,6 +125,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
         let mut value = || args.next().with_context(|| format!("{a} takes a value"));
         match a.as_str() {
             "--kontiki" => options.kontiki = value()?.into(),
+            "--baseline" => options.baseline = Some(value()?.into()),
             "--reference" => options.upstream_apiserver = Some(value()?.into()),
             "--dir" => options.dir = value()?.into(),
             "--seconds" => options.measurement_duration = Duration::from_secs(value()?.parse()?),
@@ -138,16 +145,27 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
 
 fn measure(part: &str, o: &Options) -> Result<()> {
     let print = &mut |line: &str| print(line);
+    let programs = Programs {
+        kontiki: &o.kontiki,
+        baseline: o.baseline.as_deref(),
+        reference: o.upstream_apiserver.as_deref(),
+    };
     match part {
-        "server" => server::run(&o.kontiki, o.upstream_apiserver.as_deref(), print),
+        "server" => server::run(programs, print),
+        "instructions" => server::instructions::run(programs, &o.dir, print),
         // An API server with 1,000 CustomResourceDefinitions.
-        "definitions" => {
-            server::run_definitions(&o.kontiki, o.upstream_apiserver.as_deref(), print)
-        }
+        "definitions" => server::run_definitions(programs, print),
         // Single steps of an API request (RBAC, encryption); unrelated to the option `--steps`.
         "steps" => run_example("step_costs"),
         "scheduler" => run_example("scheduling_throughput"),
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
+        "master" => {
+            let Some(baseline) = &o.baseline else {
+                print("LEFT OUT: the comparison of masters (make bench BASELINE=PATH/TO/kontiki)");
+                return Ok(());
+            };
+            scale::compare(&o.kontiki, baseline, o.measurement_duration, print)
+        }
         "gateway" => run_example("gateway_bench"),
         "lifecycle" => lifecycle::run(&o.kontiki, print),
         "dashboard" => browser::run(&browser::start_lab(&o.kontiki, 1)?, "figures.mjs"),

@@ -45,21 +45,31 @@ impl Progress {
     pub(super) fn is_complete(&self) -> bool {
         self.done >= self.target
     }
+
+    pub(super) fn master_ms_each(&self) -> f64 {
+        let cpu = self.end.master_cpu.saturating_sub(self.start.master_cpu);
+        cpu.as_secs_f64() * 1e3 / self.done as f64
+    }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start, end) = (self.start, self.end);
         let seconds = (end.sampled_at - start.sampled_at).as_secs_f64();
-        let each_ms = |cpu: Duration| cpu.as_secs_f64() * 1e3 / self.done.max(1) as f64;
+
+        let (done, target, rate) = (self.done, self.target, self.done as f64 / seconds);
+        write!(f, "{done} of {target} in {seconds:.1} s, {rate:.0}/s; ")?;
+        if !self.is_complete() {
+            return f.write_str("the time ran out, so the CPU for each is not known");
+        }
+        let nodes = end.nodes_cpu.saturating_sub(start.nodes_cpu);
+        let (master, nodes) = (
+            self.master_ms_each(),
+            nodes.as_secs_f64() * 1e3 / done as f64,
+        );
         write!(
             f,
-            "{} of {} in {seconds:.1} s, {:.0}/s; CPU for each: master {:.2} ms, fake nodes {:.2} ms",
-            self.done,
-            self.target,
-            self.done as f64 / seconds,
-            each_ms(end.master_cpu.saturating_sub(start.master_cpu)),
-            each_ms(end.nodes_cpu.saturating_sub(start.nodes_cpu)),
+            "CPU for each: master {master:.2} ms, fake nodes {nodes:.2} ms"
         )
     }
 }
@@ -167,7 +177,7 @@ impl FakeNodeCluster {
         let nodes = self.node_pids.iter().map(|pid| process::cpu_time(*pid));
         Ok(CpuUsage {
             sampled_at: Instant::now(),
-            master_cpu: process::cpu_time(self.master_pid)?,
+            master_cpu: process::cpu_time_with_nanosecond_resolution(self.master_pid)?,
             nodes_cpu: nodes.sum::<Result<_>>()?,
         })
     }

@@ -9,10 +9,11 @@ use serde_json::json;
 
 use super::objects::{CONFIG_MAPS, WRITE_NAMESPACE, encode};
 use super::under_test::ServerUnderTest;
-use super::{Print, ROUNDS, format_comparison, median, microseconds};
+use super::{Print, format_rounds, microseconds};
 use crate::bench::http::Connection;
+use crate::bench::rounds::{self, ROUNDS};
 
-const WRITES: usize = 100;
+const WRITES: usize = 20;
 const METRIC: &str = "apiserver_admission_step_admission_duration_seconds_sum{";
 
 /// Prints the time of mutating plus validating admission for creating a ConfigMap, and a pod (which
@@ -26,11 +27,10 @@ pub(super) async fn compare(servers: &[ServerUnderTest], print: Print<'_>) -> Re
         ("create a pod", "pods", pod),
     ] {
         let path = format!("/api/v1/namespaces/{WRITE_NAMESPACE}/{plural}");
-        let mut figures = Vec::new();
-        for server in servers {
-            let mut connection = server.admin.connect().await?;
-            let mut rounds = Vec::new();
-            for round in 0..ROUNDS {
+        let mut figures = vec![Vec::new(); servers.len()];
+        for round in 0..ROUNDS {
+            for i in rounds::order(round, servers.len()) {
+                let mut connection = servers[i].admin.connect().await?;
                 let before = create_admission_time(&mut connection).await?;
                 for n in round * WRITES..(round + 1) * WRITES {
                     connection.call("POST", &path, object(n)).await?;
@@ -38,11 +38,10 @@ pub(super) async fn compare(servers: &[ServerUnderTest], print: Print<'_>) -> Re
                 let time = create_admission_time(&mut connection)
                     .await?
                     .saturating_sub(before);
-                rounds.push(time / u32::try_from(WRITES)?);
+                figures[i].push(microseconds(time) / WRITES as f64);
             }
-            figures.push(microseconds(median(rounds)));
         }
-        print(&format_comparison(name, "us", &figures));
+        print(&format_rounds(name, servers, &figures).join("\n"));
     }
     Ok(())
 }

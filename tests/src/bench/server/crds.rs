@@ -1,7 +1,6 @@
 //! Benchmark of an API server with 1,000 CustomResourceDefinitions: the time to install them, the
 //! time of a restart, and their memory.
 
-use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
@@ -10,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::objects::{self, CRDS_PATH, encode};
 use super::under_test::{self, ServerUnderTest, wait_until_served};
-use super::{Print, ROUNDS, format_comparison, median, runtime};
+use super::{Print, Programs, format_comparison, median, runtime};
 use crate::host::TestHost;
 
 const COUNT: usize = 1000;
@@ -18,21 +17,21 @@ const KINDS_PER_GROUP: usize = 20;
 /// With this many fields a CRD has about 10 KB, like the CRDs of cloud providers' operators.
 const FIELDS: usize = 60;
 const READERS: usize = 16;
+const RESTARTS: usize = 3;
 
-/// Runs the measurements and prints them line by line. `reference` is upstream's `kube-apiserver`.
+/// Runs the measurements and prints them line by line.
 ///
 /// # Errors
 /// A server does not start, or refuses a request.
-pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result<()> {
+pub fn run(programs: Programs<'_>, print: Print<'_>) -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
     let runtime = runtime()?;
-    let servers = under_test::start(kontiki, reference, &runtime, print)?;
+    let mut servers = under_test::start(programs, &runtime, print)?;
     let mut figures = Vec::new();
-    for (i, mut server) in servers.into_iter().enumerate() {
-        // The first server is Kontiki. Upstream's server is restarted only once, because it takes
-        // long.
-        let restarts = if i == 0 { ROUNDS } else { 1 };
-        figures.push(runtime.block_on(measure(&mut server, restarts))?);
+    for (i, server) in servers.iter_mut().enumerate() {
+        // The first server is Kontiki. The others are restarted only once: upstream's takes long.
+        let restarts = if i == 0 { RESTARTS } else { 1 };
+        figures.push(runtime.block_on(measure(server, restarts))?);
     }
     let bytes = encode(&definition(0)).len();
     print(&format!(
@@ -48,6 +47,7 @@ pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result
         print(&format_comparison(
             what,
             unit,
+            &servers,
             &figures.iter().map(|f| f[i]).collect::<Vec<_>>(),
         ));
     }

@@ -149,7 +149,10 @@ fn binding(name: &str) -> Value {
 
 /// Creates the namespaces, the definition of [`WIDGETS`] and the objects that are read. Returns the
 /// access of a service account.
-pub(super) async fn create_fixtures(admin: &ApiClientConfig) -> Result<ApiClientConfig> {
+pub(super) async fn create_fixtures(
+    admin: &ApiClientConfig,
+    read_objects: usize,
+) -> Result<ApiClientConfig> {
     let mut connection = admin.connect().await?;
     let mut create =
         async |path: &str, object: Value| connection.call("POST", path, encode(&object)).await;
@@ -184,10 +187,7 @@ pub(super) async fn create_fixtures(admin: &ApiClientConfig) -> Result<ApiClient
     for collection in [CONFIG_MAPS, WIDGETS] {
         let path = collection.path(READ_NAMESPACE);
         wait_until_served(&account, &path).await?;
-        create_many(admin, &path, READ_OBJECT_COUNT, |n| {
-            collection.object(n, "")
-        })
-        .await?;
+        create_many(admin, &path, read_objects, |n| collection.object(n, "")).await?;
     }
     Ok(account)
 }

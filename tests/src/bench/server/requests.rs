@@ -16,7 +16,7 @@ pub(super) const CLIENTS: usize = 16;
 /// Lists use fewer clients, so that a round of a slow server stays short.
 const LISTING_CLIENTS: usize = 4;
 /// How long new requests of one kind are sent. A fast server handles more of them than a slow one.
-pub(super) const MEASUREMENT_DURATION: Duration = Duration::from_millis(700);
+pub(super) const MEASUREMENT_DURATION: Duration = Duration::from_millis(200);
 
 /// The result of measuring one operation.
 #[derive(Clone, Copy, Debug)]

@@ -1,24 +1,27 @@
 //! [`ServerUnderTest`]: a common interface for benchmarking Kontiki's API server, or upstream's
 //! with etcd.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 
-use super::Print;
+use super::{Print, Programs};
 use crate::bench::http::ApiClientConfig;
-use crate::node::{Role, TestNode};
+use crate::node::{Launch, Role, TestNode};
 use crate::process;
 use crate::reference::UpstreamServer;
 
 const ANSWER_DEADLINE: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The name of an earlier build of Kontiki.
+pub(super) const BASELINE: &str = "baseline";
+
 /// A running API server without controllers.
 pub(super) struct ServerUnderTest {
+    pub(super) name: &'static str,
     /// Access with a certificate of `system:masters`.
     pub(super) admin: ApiClientConfig,
     processes: Processes,
@@ -29,19 +32,30 @@ enum Processes {
     Reference(Box<UpstreamServer>),
 }
 
-/// Starts Kontiki and then the reference (upstream's server); returns when they are ready.
+/// Starts Kontiki, its baseline and upstream's server, in this order; returns when they are ready.
 pub(super) fn start(
-    kontiki: &Path,
-    reference: Option<&Path>,
+    programs: Programs<'_>,
     runtime: &Runtime,
     print: Print<'_>,
 ) -> Result<Vec<ServerUnderTest>> {
-    let node = TestNode::start(kontiki, Role::Server)?;
-    let mut servers = vec![ServerUnderTest {
-        admin: ApiClientConfig::from_kubeconfig(&node.kubeconfig())?,
-        processes: Processes::Kontiki(Box::new(node)),
-    }];
-    let Some(program) = reference else {
+    let mut servers = Vec::new();
+    for (name, program, port) in [
+        ("Kontiki", Some(programs.kontiki), 6443),
+        (BASELINE, programs.baseline, 6444),
+    ] {
+        let Some(program) = program else { continue };
+        let launch = Launch {
+            options: vec![format!("--secure-port={port}"), "--peer-port=0".to_owned()],
+            ..Launch::default()
+        };
+        let node = TestNode::start_with(program, Role::Server, launch)?;
+        servers.push(ServerUnderTest {
+            name,
+            admin: ApiClientConfig::from_kubeconfig(&node.kubeconfig())?,
+            processes: Processes::Kontiki(Box::new(node)),
+        });
+    }
+    let Some(program) = programs.reference else {
         print("LEFT OUT: upstream's figures (make bench REFERENCE=PATH/TO/kube-apiserver)");
         return Ok(servers);
     };
@@ -55,7 +69,11 @@ pub(super) fn start(
         reference.versions()?
     ));
     let processes = Processes::Reference(Box::new(reference));
-    servers.push(ServerUnderTest { admin, processes });
+    servers.push(ServerUnderTest {
+        name: "upstream",
+        admin,
+        processes,
+    });
     Ok(servers)
 }
 
