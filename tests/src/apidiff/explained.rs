@@ -88,6 +88,12 @@ fn own_annotations(_: &Request, answers: &mut Answers) -> bool {
     metadata.retain(|key, value| {
         key != "annotations" || value.as_object().is_some_and(|a| !a.is_empty())
     });
+    // The client that adds the first annotation of its own does not create the map.
+    let is_map = |d: &Difference| d.detail.contains("/f:annotations/.: upstream {}");
+    skip_if(
+        granted.is_some() && answers.differences().iter().all(is_map),
+        answers,
+    );
     granted.is_some()
 }
 

@@ -144,7 +144,8 @@ fn node_port_errors(request: &Request, answers: &mut Answers) -> bool {
         .causes()
         .iter()
         .any(|c| c.0.ends_with("].port"));
-    let is_allocated_first = has_no_port && message.contains("already allocated");
+    let is_allocated_first =
+        (has_no_port || !request.is_write()) && message.contains("already allocated");
     skip_if(
         is_known || is_allocated_first || is_out_of_range && !request.is_write(),
         answers,
@@ -220,7 +221,12 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
     (Side::Kontiki, "].addresses[", "RFC 1123"),
     (Side::Kontiki, "status.storedVersions[", "missing from"),
     (Side::Upstream, "spec.managedBy", "\"\": field is immutable"),
-    (Side::Upstream, "].ipMode", "must be specified"),
+    (Side::Upstream, "spec.clusterIPs[", "as indicated by"),
+    (
+        Side::Kontiki,
+        "spec.clusterIPs[",
+        "\"None\": must be a valid",
+    ),
     (
         Side::Upstream,
         "inlineVolumeSpec.nodeAffinity",

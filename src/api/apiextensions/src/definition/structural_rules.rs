@@ -26,7 +26,9 @@ pub(super) fn unsupported_keyword_error(schema: SchemaNode<'_>) -> Option<String
         ("additionalItems", "additionalItems"),
         ("definitions", "definitions"),
     ];
-    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| schema.has_non_default(key)) {
+    // An empty `$ref` is refused too, but does not keep the rest from being validated.
+    let is_used = |key| schema.has_non_default(key) && schema.get(key).is_some_and(|v| v != "");
+    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| is_used(key)) {
         return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {

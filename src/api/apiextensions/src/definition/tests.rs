@@ -174,6 +174,7 @@ fn unsupported_fields_are_refused() {
         list
     };
     for (schema, expected) in [
+        (json!({"$ref": ""}), ".type: Required value"),
         (
             json!({"$ref": "#/x"}),
             ".$ref: Forbidden: $ref is not supported",

@@ -243,7 +243,8 @@ fn restore_cluster_ips(spec: &mut FieldMut<'_, ServiceSpec>, old: Field<'_, Serv
         } else if spec.read().cluster_ips().is_empty() {
             spec.cluster_ips().copy_from(old.cluster_ips());
         }
-        if spec.read().ip_families().is_empty() {
+        // The families of a headless Service depend on its selector, and are defaulted again.
+        if spec.read().ip_families().is_empty() && !is_headless(old) {
             spec.ip_families().copy_from(old.ip_families());
         }
         if !spec.read().ip_family_policy().is_set() {

@@ -308,6 +308,9 @@ pub(super) fn validate_status(service: Field<'_, Service>) -> Errors {
     for ingress in all.iter() {
         if !ingress.ip().is_empty() {
             validate_ip(&mut errors, ingress.ip());
+            if !ingress.ip_mode().is_set() {
+                errors.required(ingress.ip_mode(), "must be specified when `ip` is set");
+            }
             errors.check_known_if_set(ingress.ip_mode());
         } else if ingress.ip_mode().is_set() {
             errors.forbidden(
