@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::FileTree;
 use crate::command::run;

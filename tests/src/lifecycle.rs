@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_base::testing::Wait;
 use kontiki_client::Kubeconfig;
+use kontiki_json::{Value, json};
 use kontiki_machine::release::{KEYS_FILE, PROGRAM_FILE, program_version};
-use serde_json::{Value, json};
 
 use crate::lab::TestLab;
 

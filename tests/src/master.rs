@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::machine::TestMachine;
 use crate::{process, wait};

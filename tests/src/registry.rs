@@ -22,9 +22,9 @@ use http_body_util::{BodyExt, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use kontiki_json::json;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -101,7 +101,7 @@ impl Images {
             blobs: HashMap::new(),
             tags: HashMap::new(),
         };
-        let mut layers: HashMap<String, serde_json::Value> = HashMap::new();
+        let mut layers: HashMap<String, kontiki_json::Value> = HashMap::new();
         for image in saved {
             let config = images.add_blob(&file, section(&image.config)?, CONFIG)?;
             let mut descriptors = Vec::new();
@@ -139,7 +139,7 @@ impl Images {
         file: &File,
         section: Section,
         media_type: &str,
-    ) -> Result<serde_json::Value> {
+    ) -> Result<kontiki_json::Value> {
         let mut magic = Vec::new();
         section_reader(file, section)?
             .take(2)

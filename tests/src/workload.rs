@@ -182,8 +182,9 @@ impl Workload {
     pub async fn write_large_objects_for(&self, time: Duration) {
         let end = Instant::now() + time;
         let data = "x".repeat(BALLAST_BYTES);
-        let object = serde_json::json!({"metadata": {"name": BALLAST}, "data": {"ballast": data}})
-            .to_string();
+        let object =
+            kontiki_json::json!({"metadata": {"name": BALLAST}, "data": {"ballast": data}})
+                .to_string();
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         let ballast_path = WorkloadState::path(BALLAST);
         let mut masters = (0..self.state.masters.len()).cycle();
@@ -415,7 +416,7 @@ impl WorkloadState {
         let (method, path, body) = match observed {
             None => (Method::POST, &collection, object(key, value, None)),
             Some(v) if delete => {
-                let precondition = serde_json::json!({"preconditions": {"resourceVersion": v.revision.to_string()}});
+                let precondition = kontiki_json::json!({"preconditions": {"resourceVersion": v.revision.to_string()}});
                 (Method::DELETE, &path, precondition.to_string())
             }
             Some(v) => (Method::PUT, &path, object(key, value, Some(v.revision))),
@@ -576,7 +577,7 @@ impl WorkloadState {
     }
 
     async fn create_namespace(&self) -> Result<()> {
-        let body = serde_json::json!({"metadata": {"name": NAMESPACE}}).to_string();
+        let body = kontiki_json::json!({"metadata": {"name": NAMESPACE}}).to_string();
         self.retry("create the namespace", async || {
             match self
                 .call(0, Method::POST, "/api/v1/namespaces", body.clone())
@@ -643,7 +644,7 @@ impl WorkloadState {
 }
 
 fn object(key: &str, value: u64, revision: Option<u64>) -> String {
-    let mut object = serde_json::json!({
+    let mut object = kontiki_json::json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key}, "data": {"v": value.to_string()},
     });
     if let Some(revision) = revision {

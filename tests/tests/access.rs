@@ -22,13 +22,13 @@ use http::Method;
 use kontiki_api::Reason;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_containerd::pause;
+use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::CallError;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::worker::TestWorker;
 use kontiki_tests::{process, wait};
-use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -64,7 +64,7 @@ fn create_user_kubeconfig(master: &TestMaster) -> Result<String> {
         "openssl",
         &[&["req", "-new"], &key_args[..], &subject_args].concat(),
     )?;
-    let request = serde_json::json!({
+    let request = kontiki_json::json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "jane"},
         "spec": {"request": STANDARD.encode(std::fs::read(&csr)?), "signerName": "kubernetes.io/kube-apiserver-client",
             "expirationSeconds": 7_776_000, "usages": ["client auth"]},

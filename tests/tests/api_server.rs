@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use kontiki_json::json;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::process;
@@ -14,7 +15,6 @@ use kube::api::{
     Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams,
 };
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use serde_json::json;
 
 const WATCH_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -179,12 +179,12 @@ fn pods_are_checked_and_defaulted() -> Result<()> {
     runtime()?.block_on(async {
         let pods: Api<Pod> = Api::namespaced(client(&node).await?, "default");
         let pod = |name: &str, image: &str| -> Result<Pod> {
-            Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": image}],
+            Ok(kontiki_json::from_value(json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": image}],
                 "automountServiceAccountToken": false}}))?)
         };
         let service_account = json!({"metadata": {"name": "default"}});
         let accounts: Api<k8s_openapi::api::core::v1::ServiceAccount> = Api::namespaced(client(&node).await?, "default");
-        accounts.create(&PostParams::default(), &serde_json::from_value(service_account)?).await?;
+        accounts.create(&PostParams::default(), &kontiki_json::from_value(service_account)?).await?;
         let created = pods.create(&PostParams::default(), &pod("good", "nginx")?).await?;
         let spec = created.spec.context("a spec")?;
         ensure!(spec.dns_policy.as_deref() == Some("ClusterFirst") && spec.restart_policy.as_deref() == Some("Always"));

@@ -5,11 +5,11 @@
 mod earlier_version;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_json::{Value, json};
 use kontiki_raft::backup::{BackupOptions, StoppedStore};
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
-use serde_json::{Value, json};
 
 /// Runs an administrative command with a master's directories and address.
 fn run_admin_command(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {

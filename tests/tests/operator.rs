@@ -9,6 +9,7 @@ use futures::StreamExt;
 use kontiki_api::object::micro_time_text;
 use kontiki_base::testing::Wait;
 use kontiki_base::{Clock, SystemClock};
+use kontiki_json::{Value, json};
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
@@ -19,7 +20,6 @@ use kube::api::{
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::{finalizer, watcher};
-use serde_json::{Value, json};
 
 const OBJECTS: usize = 20;
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -73,7 +73,7 @@ impl Election {
         let now = micro_time_text(SystemClock.now());
         let spec = json!({"holderIdentity": self.name, "leaseDurationSeconds": LEASE_DURATION.as_secs(), "renewTime": now});
         let lease_with = |metadata: Value| -> Result<DynamicObject> {
-            Ok(serde_json::from_value(json!({
+            Ok(kontiki_json::from_value(json!({
                 "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec,
             }))?)
         };
@@ -278,7 +278,7 @@ fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<
             (client(&masters[0]).await?, client(&masters[1]).await?);
         let definitions = resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
         let definitions: Api<DynamicObject> = Api::all_with(follower_client.clone(), &definitions);
-        let definition = serde_json::from_value(definition())?;
+        let definition = kontiki_json::from_value(definition())?;
         definitions
             .create(&PostParams::default(), &definition)
             .await?;

@@ -437,7 +437,7 @@ async fn images(i: args::ImageCommand) -> Result<()> {
             let all = kontiki_containerd::images::list(&runtime).await?;
             let data = Vec::from_iter(
                 all.iter()
-                    .map(|i| serde_json::json!({"name": i.name, "size": i.size})),
+                    .map(|i| kontiki_json::json!({"name": i.name, "size": i.size})),
             );
             let table = || {
                 kontiki_cli::render_table(
@@ -469,7 +469,7 @@ async fn apply(args: &args::ApplyArgs) -> Result<()> {
 
 fn version(format: kontiki_cli::report::OutputFormat) -> Result<()> {
     let (commit, state, date) = (BUILD.commit, BUILD.tree_state, BUILD.date);
-    let data = serde_json::json!({
+    let data = kontiki_json::json!({
         "version": *VERSION, "platform": format!("linux/{}", std::env::consts::ARCH),
         "gitCommit": commit, "gitTreeState": state, "buildDate": date,
     });

@@ -13,11 +13,11 @@ use kontiki_apiserver::RecentClients;
 use kontiki_base::logging;
 
 use kontiki_cluster::{Profile, Settings};
+use kontiki_json::Map;
 use kontiki_machine::options::Cloud;
 use kontiki_membership::MembershipRecord;
 use kontiki_pki::{ClusterKeys, RevocationList, ca};
 use kontiki_updater::{Applied, NodeState, UpdaterDirs};
-use serde_json::{Map, Value};
 
 use crate::config::documents::{Documents, read_file};
 use crate::config::host_facts::HostFacts;
@@ -129,7 +129,7 @@ pub(crate) fn check_own_kind(write: &OwnKindWrite<'_>) -> Result<Vec<String>, St
 }
 
 /// Each machine checks the rest with its own addresses and flags.
-fn check_on_any_machine(settings: &Settings, own: &Map<String, Value>) -> Result<()> {
+fn check_on_any_machine(settings: &Settings, own: &Map) -> Result<()> {
     let mut options = settings
         .apply(&Options::default(), own, "/spec".as_ref())
         .map_err(|e| anyhow!(e))?;

@@ -17,8 +17,8 @@ use kontiki_apiserver::server::custom_endpoints::{
 use kontiki_base::{Metrics, logging};
 use kontiki_client::{Kubeconfig, RestClient, percent_encode};
 use kontiki_host::command::HostProgram;
+use kontiki_json::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::certificates::ADMIN_KUBECONFIG;
 use crate::config::{KontikiConfig, Options};

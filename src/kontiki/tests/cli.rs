@@ -41,7 +41,7 @@ fn the_version_names_kubernetes_and_kontiki() {
         "{text}"
     );
     let out = kontiki(&["version", "--output", "json"]);
-    let json: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    let json: kontiki_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
     assert!(
         json["version"]
             .as_str()

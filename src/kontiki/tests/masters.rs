@@ -16,6 +16,7 @@ use kontiki_base::testing::Wait;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
 use kontiki_controllers::Controllers;
+use kontiki_json::{Value, json};
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Ca, CertificateProfile, Pki};
 use kontiki_raft::MemoryStore;
@@ -25,7 +26,6 @@ use kontiki_reconcile::{
 };
 use kontiki_scheduler::Scheduler;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 

@@ -1,6 +1,6 @@
 //! Splits an input into the parts that a target needs.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The line between the parts of an input.
 pub(crate) const SEPARATOR: &[u8] = b"\n---\n";

@@ -3,11 +3,11 @@
 
 use kontiki_api::catalogue;
 use kontiki_api::object::text;
+use kontiki_json::{Map, Value, json};
 use kontiki_schema::{Property, Schema, SchemaType, Schemas};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use serde_json::{Map, Value, json};
 
 use crate::input::{SEPARATOR, document, split};
 
@@ -113,12 +113,7 @@ impl<'a> Mutator<'a> {
         }
     }
 
-    fn add_field(
-        &mut self,
-        fields: &mut Map<String, Value>,
-        schema: Option<&Schema>,
-        depth: usize,
-    ) {
+    fn add_field(&mut self, fields: &mut Map, schema: Option<&Schema>, depth: usize) {
         let property = schema.and_then(|schema| schema.properties.choose(self.random));
         let (key, value) = match property.filter(|_| self.random.random_bool(0.95)) {
             Some(property) => (property.name.to_string(), self.property(property, depth)),
@@ -147,7 +142,7 @@ impl<'a> Mutator<'a> {
         let is_typed = |ty: &SchemaType| !matches!(ty, Any | Json | JsonSchemaUnion | RawObject);
         match schema.map(|s| s.ty).filter(is_typed).unwrap_or(any) {
             Struct | Map => {
-                let mut fields = serde_json::Map::new();
+                let mut fields = kontiki_json::Map::new();
                 self.add_field(&mut fields, schema, depth + 1);
                 for property in schema.iter().flat_map(|schema| &schema.properties) {
                     if property.index_in_required_list.is_some() {

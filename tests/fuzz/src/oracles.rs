@@ -1,6 +1,6 @@
 //! Checks that several targets share.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The API server stores objects as JSON, and reads them with serde_json.
 #[track_caller]
@@ -26,7 +26,7 @@ pub(crate) fn assert_same(expected: &Value, found: &Value, problem: &str) {
 fn first_difference(expected: Option<&Value>, found: Option<&Value>) -> String {
     let nested = match (expected, found) {
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
-            let key = a.keys().chain(b.keys()).find(|k| a.get(*k) != b.get(*k));
+            let key = a.keys().chain(b.keys()).find(|k| a.get(k) != b.get(k));
             key.map(|key| format!(".{key}{}", first_difference(a.get(key), b.get(key))))
         }
         (Some(Value::Array(a)), Some(Value::Array(b))) => {

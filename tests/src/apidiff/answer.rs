@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use kontiki_api::object::{list, text};
+use kontiki_json::{Value, json};
 use kontiki_schema::{protobuf, yaml};
 use regex::Regex;
-use serde_json::{Value, json};
 
 /// The kinds whose status a controller in the API server writes at a time of its own.
 const KINDS_WITH_CONTROLLERS: [&str; 4] = [

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use kontiki_api::object::text;
+use kontiki_json::{Value, json};
 use regex::Regex;
-use serde_json::{Value, json};
 
 use super::answer::Answer;
 
@@ -183,7 +183,7 @@ fn changes<'a>(old: &'a Value, new: &'a Value) -> Vec<Change<'a>> {
             (Some(Value::Object(old)), Some(Value::Object(new))) => {
                 for key in old
                     .keys()
-                    .chain(new.keys().filter(|k| !old.contains_key(*k)))
+                    .chain(new.keys().filter(|k| !old.contains_key(k)))
                 {
                     descend(key, old.get(key), new.get(key));
                 }

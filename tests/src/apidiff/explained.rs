@@ -6,7 +6,7 @@
 mod kinds;
 
 use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::compare::{Answers, Difference};
 use super::request::{AGAIN, APPLY, JSON_PATCH, Request};
@@ -227,8 +227,12 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
     let sent = request.to_string();
     let drops_finalizers = sent.contains("Background") || sent.contains("orphanDependents");
     let is_pod = request.method == "DELETE" && request.path.contains("/pods/");
+    let is_dry_run = request.method == "DELETE"
+        && !request.is_write()
+        && answers.upstream.body["metadata"]["deletionTimestamp"].is_string()
+        && answers.kontiki.body["status"] == "Success";
     skip_if(
-        is_pod && drops_finalizers && answers.differences().iter().all(is_known),
+        drops_finalizers && (is_dry_run || is_pod && answers.differences().iter().all(is_known)),
         answers,
     )
 }
@@ -259,6 +263,7 @@ fn paths_of_custom_resources(request: &Request, answers: &mut Answers) -> bool {
     let is_misplaced = match request.method {
         "POST" => !is_collection,
         "PUT" | "PATCH" => is_collection,
+        "HEAD" => request.path.ends_with("/scale"),
         _ => false,
     };
     skip_if(

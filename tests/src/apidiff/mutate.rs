@@ -1,10 +1,10 @@
 //! [`Fields`]: lists the fields of a kind at every depth, and changes one of them in an object.
 
+use kontiki_json::{Value, json};
 use kontiki_schema::{Schema, SchemaType};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use serde_json::{Value, json};
 
 use super::values::{Member, Values, WRITTEN_BY_SERVERS, concrete};
 

@@ -6,11 +6,11 @@
 use anyhow::Result;
 use kontiki_api::catalogue::{self, Resource};
 use kontiki_api::object::{self, text};
+use kontiki_json::Value;
 use kontiki_schema::{Schemas, yaml};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use serde_json::Value;
 
 use super::compare::{general, json_patch};
 use super::findings::Findings;

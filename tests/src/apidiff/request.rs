@@ -3,8 +3,8 @@
 use std::fmt::{self, Write};
 
 use kontiki_api::object::text;
+use kontiki_json::Value;
 use kontiki_schema::{protobuf, yaml};
-use serde_json::Value;
 
 /// The namespace of all generated objects.
 pub(super) const NAMESPACE: &str = "apidiff";

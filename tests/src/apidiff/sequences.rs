@@ -4,13 +4,13 @@
 
 use anyhow::Result;
 use kontiki_api::object::{map_mut, text};
+use kontiki_json::{Value, json};
 use kontiki_schema::patch::merge;
 use kontiki_schema::{protobuf, yaml};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::compare::json_patch;
 use super::findings::Findings;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use kontiki_api::object;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::answer::{self, Answer, ServerValues};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use anyhow::Result;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::compare::escape;
 use super::request::{JSON, Request};
@@ -105,7 +105,7 @@ fn remove(parent: Option<&mut Value>, key: &str) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

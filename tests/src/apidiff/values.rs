@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use kontiki_json::{Map, Value, json};
 use kontiki_schema::{Property, Schema, SchemaType, yaml};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use regex::Regex;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 
 /// Deeper structs get only their required fields.
 const OPTIONAL_DEPTH_MAX: usize = 2;
@@ -144,7 +144,7 @@ impl Values<'_> {
         }
     }
 
-    fn fields(&mut self, parent: &'static Schema, depth: usize) -> Map<String, Value> {
+    fn fields(&mut self, parent: &'static Schema, depth: usize) -> Map {
         let mut fields = Map::new();
         for property in &parent.properties {
             let is_required = property.index_in_required_list.is_some();

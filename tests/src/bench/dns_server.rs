@@ -7,9 +7,9 @@ use anyhow::{Context, Result, bail};
 use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_dns::{Dns, DnsConfig};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::child::{ChildRequest, ServeRequests};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result, bail};
+use kontiki_json::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 
 use super::child::{ChildRequest, LoadOperation, ServeRequests};

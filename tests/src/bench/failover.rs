@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use kontiki_json::{Value, json};
 use parking_lot::Mutex;
 use rustix::process::Signal;
-use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::http::{ApiClientConfig, Connection};

@@ -12,9 +12,9 @@ use hyper::client::conn::http2;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kontiki_json::Value;
 use kontiki_pki::Identity;
 use kontiki_schema::yaml;
-use serde_json::Value;
 
 /// The server's address and the client's credentials, from an admin kubeconfig.
 #[derive(Clone, Debug)]

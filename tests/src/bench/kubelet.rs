@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use kontiki_api::catalogue::known;
+use kontiki_json::json;
 use kontiki_kubelet::runtime::cri::Runtime;
 use rustix::process::Signal;
-use serde_json::json;
 
 use crate::host::TestHost;
 use crate::master::TestMaster;
@@ -135,7 +135,7 @@ async fn measure_exec(
     runtime: &Runtime,
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
-    let first: serde_json::Value = cluster
+    let first: kontiki_json::Value = cluster
         .client
         .get(known::pods(), "default", "first")
         .await?;
@@ -173,7 +173,7 @@ async fn measure_logs(
     completed_pod["spec"]["restartPolicy"] = "Never".into();
     completed_pod["spec"]["containers"][0]["command"] = json!(["true"]);
     cluster.start_pods(&[completed_pod]).await?;
-    let completed_pod: serde_json::Value =
+    let completed_pod: kontiki_json::Value =
         cluster.client.get(known::pods(), "default", "logs").await?;
     let path = worker.path(&format!(
         "pods/default_logs_{}/c/0.log",

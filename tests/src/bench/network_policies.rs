@@ -15,9 +15,9 @@ use kontiki_base::Tasks;
 use kontiki_host::Nft;
 use kontiki_host::nft::NftProgram;
 use kontiki_host::testing::{BridgedHost, NetworkNamespace, bridge_member_ip};
+use kontiki_json::{Value, json};
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 const POLICIES: usize = 1000;
 const PODS: usize = 1000;

@@ -10,9 +10,9 @@ use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
+use kontiki_json::json;
 use kontiki_network::{NetworkConfig, NetworkMode, PodNetwork};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::json;
 
 /// Rounds for each mode, in turn, so that other load on the machine affects both.
 const ROUNDS: u32 = 4;

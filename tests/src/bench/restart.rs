@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use base64::Engine;
 use bytes::Bytes;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::http::ApiClientConfig;
 use super::load;

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use self::cluster::{FakeNodeCluster, Progress};
 use self::lease_probe::LeaseProbe;

@@ -14,13 +14,13 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_host::HostNetwork;
+use kontiki_json::{Value, json};
 use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::{
     Api, CallError, ListPage, ListParams, Request as Call, WatchEvent, WatchParams, WatchStream,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::child::{ChildRequest, ServeRequests};
 

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_json::{Value, json};
 use kontiki_raft::{
     Bootstrap, Member, MemberRole, Op, OpenError, PeerConfig, RaftStore, Revision, Store,
     StoreConfig, Txn, TxnOutcome,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::child::{ChildRequest, LoadOperation, ServeRequests};
 use super::load::{VALUE_BYTES, WRITTEN_KEY_COUNT, Workers, incompressible_value};

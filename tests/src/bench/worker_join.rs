@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::Method;
 use kontiki_client::RestClient;
 use kontiki_containerd::pause;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::host::TestHost;

@@ -2,11 +2,11 @@
 //! and to the node `n1`. The master runs no pods.
 
 use anyhow::{Result, bail, ensure};
+use kontiki_json::{Value, json};
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::worker::TestWorker;
 use kontiki_tests::{process, wait};
-use serde_json::{Value, json};
 
 use super::{DEADLINE, path_string};
 

@@ -8,12 +8,12 @@ use anyhow::{Result, ensure};
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::object::{list, name, namespace, text};
 use kontiki_client::RestClient;
+use kontiki_json::{Value, json};
 use kontiki_pki::bootstrap::MASTER_JOIN_GROUP;
 use kontiki_reconcile::Client;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::{process, wait};
-use serde_json::{Value, json};
 
 use super::DEADLINE;
 

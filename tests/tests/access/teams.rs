@@ -63,14 +63,14 @@ impl<'a> Team<'a> {
 
 /// The command for a pod that meets the level `restricted`, with this memory limit.
 fn restricted_pod_command(name: &str, memory_limit: &str) -> String {
-    let context = serde_json::json!({
+    let context = kontiki_json::json!({
         "runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
         "seccompProfile": {"type": "RuntimeDefault"},
     });
-    let container = serde_json::json!({
+    let container = kontiki_json::json!({
         "name": name, "image": "web", "securityContext": context, "resources": {"limits": {"memory": memory_limit}},
     });
-    let overrides = serde_json::json!({"apiVersion": "v1", "spec": {"containers": [container]}});
+    let overrides = kontiki_json::json!({"apiVersion": "v1", "spec": {"containers": [container]}});
     format!("run {name} --image web --overrides {overrides}")
 }
 

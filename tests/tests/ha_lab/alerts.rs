@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_json::{Value, json};
 use kontiki_schema::yaml;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::{process, wait};
-use serde_json::{Value, json};
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/alerts.yaml");
 

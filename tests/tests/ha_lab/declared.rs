@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use kontiki_client::Kubeconfig;
+use kontiki_json::json;
 use kontiki_pki::CertificateSummary;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::Administrator;
 use kontiki_tests::process;
-use serde_json::json;
 
 pub(super) const CONFIG: &str = "clusterconfig/cluster";
 pub(super) const STATE: &str = "-o jsonpath={.status.conditions[?(@.type=='UpToDate')]}";

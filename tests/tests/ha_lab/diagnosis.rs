@@ -1,11 +1,11 @@
 //! `kontiki why`, `doctor` and `support-bundle`, in a lab with broken objects and broken machines.
 
 use anyhow::{Context, Result, ensure};
+use kontiki_json::Value;
 use kontiki_schema::yaml;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::Administrator;
 use kontiki_tests::{process, wait};
-use serde_json::Value;
 
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(90);
 

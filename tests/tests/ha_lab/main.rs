@@ -319,7 +319,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
 
     up()?;
     create_config_map(&lab, ANY_MASTER_CONTEXT, "b")?;
-    let supervisor: serde_json::Value =
+    let supervisor: kontiki_json::Value =
         serde_json::from_slice(&std::fs::read(lab.path().join("supervisor.json"))?)?;
     let pid = supervisor["pid"].as_u64().context("a process")?;
     process::signal(u32::try_from(pid)?, rustix::process::Signal::KILL)?;

@@ -278,9 +278,9 @@ fn a_removed_master_does_not_return_with_its_old_keys() -> Result<()> {
         .cluster;
     std::fs::remove_dir_all(store)?;
     let path = m2.path("data/cluster.json");
-    let mut record: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+    let mut record: kontiki_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
     record["stage"] =
-        serde_json::json!({"joining": {"cluster": cluster, "seeds": ["192.0.2.101:2380"]}});
+        kontiki_json::json!({"joining": {"cluster": cluster, "seeds": ["192.0.2.101:2380"]}});
     std::fs::write(path, record.to_string())?;
     let text = m2.run_failing(&["server"])?;
     assert!(text.contains("has no valid invitation"), "{text}");

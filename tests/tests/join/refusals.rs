@@ -2,13 +2,13 @@
 //! behind. Masters and workers are real processes in a network namespace.
 
 use anyhow::{Result, ensure};
+use kontiki_json::json;
 use kontiki_pki::bootstrap::MASTER_JOIN_GROUP;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::machine::TestMachine;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
 use kontiki_tests::worker::TestWorker;
-use serde_json::json;
 
 use super::{CA_HASH_FLAG, as_strs, files_under, join_args, option_value, start_master};
 

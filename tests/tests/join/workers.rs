@@ -261,9 +261,9 @@ fn a_worker_leaves_its_addresses_to_a_cloud_controller_and_asks_credential_provi
 
     // What a cloud controller manager does. A restarted kubelet writes its whole status.
     worker.stop()?;
-    let mut status: serde_json::Value = serde_json::from_str(&node()?)?;
+    let mut status: kontiki_json::Value = serde_json::from_str(&node()?)?;
     status["status"]["addresses"][1] =
-        serde_json::json!({"type": "ExternalIP", "address": "203.0.113.9"});
+        kontiki_json::json!({"type": "ExternalIP", "address": "203.0.113.9"});
     status["status"]["nodeInfo"]["osImage"] = "outdated".into();
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, status.to_string())?;

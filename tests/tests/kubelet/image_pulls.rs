@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kontiki_api::catalogue::known;
+use kontiki_json::{Value, json};
 use kontiki_tests::registry::{Images, Registry};
-use serde_json::{Value, json};
 
 use super::{IMAGE, KubeletFixture, build_busybox_image, is_ready};
 

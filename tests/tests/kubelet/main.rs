@@ -19,12 +19,12 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_containerd::{Containerd, ContainerdConfig, images, teardown};
 use kontiki_host::cgroups::{Cgroups, KernelCgroups};
+use kontiki_json::{Value, json};
 use kontiki_kubelet::{Kubelet, KubeletConfig};
 use kontiki_pki::{Ca, ca::CertificateProfile, tls};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_tests::host::{TEST_HOST_IP, TestHost};
 use kontiki_tests::wait::until;
-use serde_json::{Value, json};
 
 const IMAGE: &str = "localhost/busybox:test";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_json::{Value, json};
 use kontiki_tests::host::TestHost;
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
-use serde_json::{Value, json};
 
 use super::{IMAGE, build_busybox_image};
 

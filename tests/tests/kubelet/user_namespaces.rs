@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_api::catalogue::known;
+use kontiki_json::{Value, json};
 use kontiki_tests::wait::until;
-use serde_json::{Value, json};
 
 use super::{KubeletFixture, WAIT_TIMEOUT, is_ready};
 

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use hickory_proto::rr::{Name, RecordType};
 use kontiki_base::IpFamily;
 use kontiki_containerd::pause;
+use kontiki_json::json;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
-use serde_json::json;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const PORT: u16 = 8080;

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_json::{Value, json};
 use kontiki_pki::ca::{Ca, CertificateProfile};
 use kontiki_tests::bench::node::SAMPLE_MANIFEST;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait;
-use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const HOSTNAME: &str = "www.example.com";

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kontiki_json::{Value, json};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::{process, wait};
-use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Shorter than the periodic check of all rules.

@@ -68,7 +68,7 @@ struct OutsideMachine {
 
 impl OutsideMachine {
     fn connect(lab: &TestLab) -> Result<OutsideMachine> {
-        let supervisor: serde_json::Value =
+        let supervisor: kontiki_json::Value =
             serde_json::from_slice(&std::fs::read(lab.path().join("supervisor.json"))?)?;
         let lab_network = format!("--net=/proc/{}/ns/net", supervisor["pid"]);
         let machine = NetworkNamespace::new("neighbour");

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use kontiki_containerd::pause;
+use kontiki_json::{Value, json};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
-use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const NODE: &str = "worker-1";

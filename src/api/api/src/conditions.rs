@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::object::{list, text, time_text};
 use crate::view;
@@ -140,7 +140,7 @@ pub fn remove(conditions: &mut Vec<impl StatusCondition>, kind: &str) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

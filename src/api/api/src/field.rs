@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The path of a field, built from the root down: `spec.containers[0].image`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

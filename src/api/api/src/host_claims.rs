@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::ObjectMeta;
 use crate::object::{list, text};
@@ -128,7 +128,7 @@ pub fn hosts_added(old: &Value, new: &Value, now: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

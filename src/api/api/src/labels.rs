@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use kontiki_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::names;
 use crate::view;
@@ -460,7 +460,7 @@ impl LabelSelector {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

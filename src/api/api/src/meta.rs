@@ -101,5 +101,8 @@ fn a_view_takes_null_and_missing_fields_for_empty() {
     );
     assert_eq!(decode(r#"{"hostName": "a"}"#).host_name, "a");
     let named = decode(r#"{"metadata": {"name": "a", "labels": {}}}"#).metadata;
-    assert_eq!(serde_json::json!(named), serde_json::json!({"name": "a"}));
+    assert_eq!(
+        kontiki_json::json!(named),
+        kontiki_json::json!({"name": "a"})
+    );
 }

@@ -1,6 +1,6 @@
 //! Accessors for the fields of API objects that are held as untyped JSON. No I/O.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 /// The value at this path, if it exists.
 pub fn get<'a>(v: &'a Value, path: &[&str]) -> Option<&'a Value> {
@@ -30,20 +30,20 @@ pub fn list<'a>(value: &'a Value, path: &[&str]) -> &'a [Value] {
 }
 
 /// The object at this path; created if it is missing or not an object.
-pub fn map_mut<'a>(value: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value> {
+pub fn map_mut<'a>(value: &'a mut Value, path: &[&str]) -> &'a mut Map {
     let mut current = value;
     for key in path {
         // Avoids `entry`, which would allocate the key even if it exists.
         let fields = ensure_object(current);
-        if !fields.contains_key(*key) {
+        if !fields.contains_key(key) {
             fields.insert((*key).to_owned(), Value::Object(Map::new()));
         }
-        current = fields.get_mut(*key).expect("it exists now");
+        current = fields.get_mut(key).expect("it exists now");
     }
     ensure_object(current)
 }
 
-fn ensure_object(value: &mut Value) -> &mut Map<String, Value> {
+fn ensure_object(value: &mut Value) -> &mut Map {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -77,7 +77,7 @@ pub fn micro_time_text(t: jiff::Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! What the API server knows of Kontiki's own kinds, which are custom resources.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::ObjectReader;
 

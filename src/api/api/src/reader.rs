@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::object;
 
@@ -11,17 +11,6 @@ use crate::object;
 pub trait ObjectReader: Send + Sync {
     /// The decoded object, or `None` if it does not exist.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value>;
-    /// Like [`ObjectReader::get`], but the result may have only `metadata`, without
-    /// `managedFields`. This is much cheaper for large objects.
-    fn get_metadata(
-        &self,
-        group: &str,
-        plural: &str,
-        namespace: &str,
-        name: &str,
-    ) -> Option<Value> {
-        self.get(group, plural, namespace, name)
-    }
 
     /// Calls `visit` with every object of a resource, in all namespaces.
     fn for_each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value));

@@ -5,8 +5,8 @@
 use std::collections::HashSet;
 use std::fmt;
 
+use kontiki_json::{Map, Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 
 use crate::catalogue::Resource;
 use crate::field;
@@ -199,7 +199,7 @@ impl Status {
         };
         let details = value.get("details").cloned().unwrap_or_default();
         let reason = value.get("reason").cloned().unwrap_or_default();
-        let reason = serde_json::from_value(reason).unwrap_or(Reason::Unknown);
+        let reason = kontiki_json::from_value(reason).unwrap_or(Reason::Unknown);
         Some(Status {
             code: value
                 .get("code")

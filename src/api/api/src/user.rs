@@ -60,8 +60,8 @@ impl UserInfo {
     }
 
     /// The user in the form of `authentication.k8s.io`.
-    pub fn to_value(&self) -> serde_json::Value {
-        let mut v = serde_json::json!({"username": self.name, "groups": self.groups});
+    pub fn to_value(&self) -> kontiki_json::Value {
+        let mut v = kontiki_json::json!({"username": self.name, "groups": self.groups});
         if !self.uid.is_empty() {
             v["uid"] = self.uid.as_str().into();
         }
@@ -69,8 +69,8 @@ impl UserInfo {
             v["extra"] = self
                 .extra
                 .iter()
-                .map(|(k, v)| (k.clone(), serde_json::json!(v)))
-                .collect::<serde_json::Map<_, _>>()
+                .map(|(k, v)| (k.clone(), kontiki_json::json!(v)))
+                .collect::<kontiki_json::Map>()
                 .into();
         }
         v

@@ -3,9 +3,9 @@
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::{map_mut, name, text};
+use kontiki_json::Value;
 use kontiki_schema::body_summary;
 use kontiki_schema::{DecodedObject, ExpectedKind, Strictness};
-use serde_json::Value;
 
 use crate::StructuralSchema;
 use crate::structural::MalformedMetadata;

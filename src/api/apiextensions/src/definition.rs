@@ -24,7 +24,7 @@ mod validation;
 mod version_rules;
 
 use kontiki_api::object::{get, list, text};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::{JsonPath, StructuralSchema};
 pub use defaults::{record_storage_version, set_defaults};

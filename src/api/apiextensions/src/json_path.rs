@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 /// The longest path, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
@@ -302,7 +302,7 @@ fn parse_filter(text: &str) -> Result<JsonPathFilter, String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 //! read. No I/O.
 
 use kontiki_api::object::{get, list, text};
+use kontiki_json::{Value, json};
 use kontiki_schema::{Schemas, definition_name};
-use serde_json::{Value, json};
 
 /// The definitions of the kind and of its list, for each served version of a
 /// CustomResourceDefinition, by name.

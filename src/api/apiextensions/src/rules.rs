@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_cel::{Declaration, Program};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The compiled rules of a schema. Clones share them.
 #[derive(Clone, Debug, Default)]

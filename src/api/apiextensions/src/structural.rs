@@ -4,8 +4,8 @@
 use std::sync::{Arc, OnceLock};
 
 use kontiki_api::field::{Error, ErrorKind, Path};
+use kontiki_json::Value;
 use kontiki_schema::Schema;
-use serde_json::Value;
 
 use crate::rules::Rules;
 

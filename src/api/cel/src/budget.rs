@@ -6,8 +6,8 @@
 
 use std::collections::HashMap;
 
+use kontiki_json::Value as Json;
 use regex::Regex;
-use serde_json::Value as Json;
 
 use crate::error::EvaluationError;
 use crate::pattern;

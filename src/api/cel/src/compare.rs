@@ -141,7 +141,7 @@ pub(crate) fn item_identity(
             identity.push(',');
         }
         let value = json.and_then(|json| json.get(key));
-        let value = value.unwrap_or(&serde_json::Value::Null);
+        let value = value.unwrap_or(&kontiki_json::Value::Null);
         budget.charge_json_read(value)?;
         identity.push_str(&value.to_string());
     }
@@ -170,7 +170,7 @@ fn equal_objects<'a>(
                 budget.charge_json_read(value)?;
                 other.is_none_or(|other| value == other)
             }
-            Some(_) if value.is_null() => other.is_none_or(serde_json::Value::is_null),
+            Some(_) if value.is_null() => other.is_none_or(kontiki_json::Value::is_null),
             Some(field) => match other.filter(|other| !other.is_null()) {
                 None => false,
                 Some(other) => equal(

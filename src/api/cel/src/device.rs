@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use serde_json::{Value as Json, json};
+use kontiki_json::{Value as Json, json};
 
 use crate::environment::Environment;
 use crate::error::EvaluationError;

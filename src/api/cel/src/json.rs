@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value as Json;
+use kontiki_json::Value as Json;
 
 use crate::budget::CostBudget;
 use crate::error::EvaluationError;
@@ -57,7 +57,7 @@ impl Value<'_> {
                 Json::Array(list)
             }
             Value::Map(entries) => {
-                let mut object = serde_json::Map::new();
+                let mut object = kontiki_json::Map::new();
                 for (key, value) in &**entries {
                     let key = match key {
                         MapKey::Bool(b) => b.to_string(),
@@ -75,7 +75,7 @@ impl Value<'_> {
                 Json::Object(object)
             }
             Value::Message(message) => {
-                let mut object = serde_json::Map::new();
+                let mut object = kontiki_json::Map::new();
                 for (name, value) in &message.fields {
                     let Some(value) = value.to_json_with_budget(budget)? else {
                         return Ok(None);

@@ -2,7 +2,7 @@
 //! `cel/mutation`): `Object` and `Object.FIELD…` for parts of an apply configuration, whose fields
 //! can have any value, and `JSONPatch` for an operation of a JSON patch.
 
-use serde_json::Value as Json;
+use kontiki_json::Value as Json;
 
 use crate::types::Type;
 use crate::value::Value;

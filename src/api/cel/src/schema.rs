@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::escape::escape_field_name;
 use crate::types::{Declaration, ListKind, ObjectField, ObjectType, REQUEST_BYTES_MAX, Type};

@@ -1,7 +1,7 @@
 //! Tests of CEL expressions: results, error messages, costs and estimates, compared with
 //! upstream's.
 
-use serde_json::{Value as Json, json};
+use kontiki_json::{Value as Json, json};
 
 use crate::{
     AuthorizationCheck, AuthorizationDecision, CompileError, Declaration, Environment,

@@ -9,7 +9,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use serde_json::Value as Json;
+use kontiki_json::Value as Json;
 
 use crate::authorization::{
     AUTHORIZER, Authorization, AuthorizationCheck, AuthorizationDecision, Authorize, RESOURCE_CHECK,
@@ -20,7 +20,7 @@ use crate::opaque::{Opaque, semver};
 use crate::time;
 use crate::types::{DYNAMIC, Declaration, JsonDecoding, ListKind, ObjectType, Type};
 
-static EMPTY_MAP: LazyLock<Json> = LazyLock::new(|| Json::Object(serde_json::Map::new()));
+static EMPTY_MAP: LazyLock<Json> = LazyLock::new(|| Json::Object(kontiki_json::Map::new()));
 
 /// The value of a variable or an expression.
 #[derive(Clone, Debug)]
@@ -154,9 +154,7 @@ pub struct JsonValue<'a> {
 
 impl<'a> JsonValue<'a> {
     /// The declared fields and the JSON of an object; `None` if the value is not a declared object.
-    pub(crate) fn as_declared_object(
-        self,
-    ) -> Option<(&'a ObjectType, &'a serde_json::Map<String, Json>)> {
+    pub(crate) fn as_declared_object(self) -> Option<(&'a ObjectType, &'a kontiki_json::Map)> {
         match &self.declaration.value_type {
             Type::Object(object) => Some((object, self.json.as_object()?)),
             _ => None,
@@ -388,7 +386,7 @@ impl<'a> Value<'a> {
                 let keys = json
                     .as_object()
                     .into_iter()
-                    .flat_map(|entries| entries.keys());
+                    .flat_map(kontiki_json::Map::keys);
                 keys.map(|k| MapKey::String(CelText::Borrowed(k))).collect()
             }
             _ => Vec::new(),

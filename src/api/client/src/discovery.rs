@@ -266,7 +266,7 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

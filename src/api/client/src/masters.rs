@@ -142,7 +142,7 @@ fn listed_masters(slice: &EndpointSliceView) -> Vec<http::Uri> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -191,7 +191,7 @@ mod tests {
                           {"addresses": ["10.0.0.3"], "conditions": {"ready": false}}],
             "ports": [{"port": 6443}],
         });
-        let slice: EndpointSliceView = serde_json::from_value(slice).expect("a slice");
+        let slice: EndpointSliceView = kontiki_json::from_value(slice).expect("a slice");
         let want = ["https://10.0.0.1:6443/", "https://[fd00::1]:6443/"];
         let have: Vec<String> = listed_masters(&slice)
             .iter()

@@ -2,10 +2,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_api::{ApiError, Reason, Status, view};
+use kontiki_json::Value;
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, ListPage, WatchEvent};
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// The longest event of a watch in bytes; objects have at most 1.5 MB.

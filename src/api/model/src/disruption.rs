@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use kontiki_api::conditions;
 use kontiki_api::object::time_text;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::generated::policy_v1::PodDisruptionBudgetStatus;
 

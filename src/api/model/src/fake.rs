@@ -1,7 +1,7 @@
 //! A fake for tests.
 
 use kontiki_api::{ObjectReader, PodReferences, object};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::generated::core_v1::Pod;
 use crate::pod_references::referenced_objects;

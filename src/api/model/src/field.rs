@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use jiff::Timestamp;
 use kontiki_api::field::Path;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::NAMES;
 use crate::trail::Trail;
@@ -24,6 +24,7 @@ fn is_same(a: &Value, b: &Value) -> bool {
         (Value::Array(a), Value::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b))
         }
+        (Value::Object(fields), Value::Object(others)) if fields.is_same_as(others) => true,
         (Value::Object(fields), Value::Object(others)) => {
             fields.iter().all(|(key, value)| is_same(value, &b[key]))
                 && others
@@ -294,7 +295,7 @@ impl<'a, T: Text + ?Sized> Field<'a, List<T>> {
 }
 
 impl<'a, T: ?Sized> Field<'a, Map<T>> {
-    fn entries(&self) -> Option<&'a serde_json::Map<String, Value>> {
+    fn entries(&self) -> Option<&'a kontiki_json::Map> {
         self.value?.as_object()
     }
 
@@ -317,7 +318,7 @@ impl<'a, T: ?Sized> Field<'a, Map<T>> {
 
     /// The number of keys.
     pub fn len(&self) -> usize {
-        self.entries().map_or(0, serde_json::Map::len)
+        self.entries().map_or(0, kontiki_json::Map::len)
     }
 
     /// Whether the map is missing or empty.
@@ -328,7 +329,7 @@ impl<'a, T: ?Sized> Field<'a, Map<T>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::batch_v1::CronJob;

@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::NAMES;
 use crate::field::Field;
@@ -21,7 +21,7 @@ pub struct FieldMut<'a, T: ?Sized> {
     ty: PhantomData<T>,
 }
 
-fn object_of(value: &mut Value) -> &mut serde_json::Map<String, Value> {
+fn object_of(value: &mut Value) -> &mut kontiki_json::Map {
     kontiki_api::object::map_mut(value, &[])
 }
 
@@ -196,7 +196,7 @@ impl<'a, T: ?Sized> FieldMut<'a, Map<T>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use crate::core_v1::{DNSPolicy, Pod, Protocol};
 

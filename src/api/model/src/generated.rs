@@ -19,12 +19,12 @@ macro_rules! structure {
 
         impl $name {
             #[inline]
-            pub fn of(value: &serde_json::Value) -> Field<'_, $name> {
+            pub fn of(value: &kontiki_json::Value) -> Field<'_, $name> {
                 Field::root(value)
             }
 
             #[inline]
-            pub fn of_mut(value: &mut serde_json::Value) -> FieldMut<'_, $name> {
+            pub fn of_mut(value: &mut kontiki_json::Value) -> FieldMut<'_, $name> {
                 FieldMut::root(value)
             }
         }
@@ -48,7 +48,7 @@ macro_rules! enumeration {
 
         impl FieldType for $name {
             #[inline]
-            fn zero() -> serde_json::Value {
+            fn zero() -> kontiki_json::Value {
                 str::zero()
             }
         }

@@ -10,7 +10,7 @@
 //! use kontiki_model::Report;
 //! use kontiki_model::core_v1::{Pod, RestartPolicy};
 //!
-//! let mut object = serde_json::json!({"spec": {"containers": [{"name": "web"}]}});
+//! let mut object = kontiki_json::json!({"spec": {"containers": [{"name": "web"}]}});
 //! Pod::of_mut(&mut object).spec().restart_policy().default_to(RestartPolicy::Always);
 //!
 //! let spec = Pod::of(&object).spec();

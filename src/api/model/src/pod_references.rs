@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::field::Field;
 use crate::generated::core_v1::{Pod, Volume};
@@ -104,7 +104,7 @@ pub fn unnamed_projected_resource(pod: &Value) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::well_known::DEVICE_CLASS_RESOURCE_PREFIX;
 use kontiki_api::{Quantity, Resource};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::field::Field;
 use crate::generated::core_v1::{
@@ -362,7 +362,7 @@ fn device_usage(claim: &Value) -> ResourceList {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use kontiki_api::catalogue::{by_name, known};

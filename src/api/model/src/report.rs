@@ -1,7 +1,7 @@
 //! Errors of fields, with the field's own path and value.
 
 use kontiki_api::field::{Error, ErrorKind};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::field::Field;
 use crate::types::{Enum, FieldType};

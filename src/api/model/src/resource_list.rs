@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::field::Field;
 use crate::generated::core_v1::{Container, Pod, PodConditionType, PodSpec, ResourceRequirements};
@@ -174,7 +174,7 @@ fn sum_containers(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use kontiki_api::labels::{self, Labels, Selector};
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
+use kontiki_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::field::Field;
 use crate::field_mut::FieldMut;

@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 pub use kontiki_api::Quantity;
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The type of a field. No value of such a type is built, other than of enums and scalars.
 pub trait FieldType {

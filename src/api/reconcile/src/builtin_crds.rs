@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_api::object::{name, text};
 use kontiki_api::{Resource, catalogue};
 use kontiki_base::{Backoff, Tasks, error_chain};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::api::{Api, CallError, PatchKind};
 use crate::client::Client;
@@ -139,7 +139,7 @@ impl DefinitionBundle {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -169,7 +169,7 @@ mod tests {
         let rule = json!({"rule": "self == oldSelf", "message": "it is fixed"});
         assert_eq!(schema["x-kubernetes-validations"], json!([rule]));
         assert_eq!(
-            schema["properties"].as_object().map(serde_json::Map::len),
+            schema["properties"].as_object().map(kontiki_json::Map::len),
             Some(1)
         );
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_api::Resource;
+use kontiki_json::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::api::{Api, CallError, ListParams, PatchKind, Request, Verb};
 use crate::decode::decode;
@@ -266,7 +266,8 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<Value, CallError> {
         let call = self.call(verb, resource, ns, name, subresource, to_json(body)?);
-        from_json(&call.await?)
+        // Most callers read little of the response, or nothing.
+        Value::from_encoded(call.await?).map_err(|e| CallError::Malformed(e.to_string()))
     }
 
     async fn call(

@@ -15,8 +15,8 @@ pub use claim::{
     ResourceClaimStatus,
 };
 use kontiki_api::{ObjectMeta, Quantity, view};
+use kontiki_json::Value;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::Value;
 pub use slice::{
     CapacityRange, Counter, CounterConsumption, CounterSet, Device, DeviceAttribute,
     DeviceCapacity, NodeSelection, RequestPolicy, ResourcePool, ResourceSlice, ResourceSliceSpec,

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource, object};
 use kontiki_base::{Clock, Tasks, error_chain};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::api::{CallError, PatchKind};

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kontiki_api::{ApiError, Reason, Resource, field_selector, labels, object as read};
 use kontiki_base::{Clock, SystemClock};
+use kontiki_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::api::{
@@ -411,7 +411,7 @@ impl FakeState {
         if (resource.group, resource.plural) == ("", "namespaces")
             && object["spec"]["finalizers"].is_null()
         {
-            object["spec"]["finalizers"] = serde_json::json!(["kubernetes"]);
+            object["spec"]["finalizers"] = kontiki_json::json!(["kubernetes"]);
             object["status"]["phase"] = "Active".into();
         }
     }
@@ -427,7 +427,7 @@ impl FakeState {
         object::check_preconditions(
             resource,
             &old,
-            &serde_json::json!({ "metadata": options["preconditions"] }),
+            &kontiki_json::json!({ "metadata": options["preconditions"] }),
         )?;
         let marked = object::mark_deleted(resource, &old, options, clock.now());
         let is_removed = object::is_ready_for_removal(resource, &marked);

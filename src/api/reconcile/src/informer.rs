@@ -337,7 +337,7 @@ impl<V: View> Informer<V> {
 
     /// Applies the response of a write to the cache, so that the writer can read it without waiting
     /// for the watch. A response that is older than the cache, or is a `Status`, is ignored.
-    pub fn cache_write_response(&self, response: &serde_json::Value) {
+    pub fn cache_write_response(&self, response: &kontiki_json::Value) {
         let Ok(view) = V::deserialize(response) else {
             return;
         };

@@ -84,7 +84,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
     use tokio::time::sleep;
 
     use super::*;

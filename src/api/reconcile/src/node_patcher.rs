@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_base::{Backoff, Clock, SystemClock, Tasks, error_chain};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::{Api, Client, NO_SUBRESOURCE, PatchKind};

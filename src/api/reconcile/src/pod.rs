@@ -347,13 +347,13 @@ crate::impl_view!(Pod);
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     #[test]
     fn a_pod_is_read_with_the_sum_of_its_requests() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "ns", "annotations": {"a": "b"}},
             "spec": {
                 "schedulerName": "default-scheduler", "priority": 7, "preemptionPolicy": "Never",
@@ -395,7 +395,7 @@ mod tests {
     #[test]
     fn the_maximum_of_requested_and_allocated_resources_counts() {
         let request_with = |requested: &str, allocated: &str, reason: &str| {
-            let pod: Pod = serde_json::from_value(json!({
+            let pod: Pod = kontiki_json::from_value(json!({
                 "metadata": {"name": "p"},
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]},
                 "status": {
@@ -413,7 +413,7 @@ mod tests {
 
     #[test]
     fn pod_level_requests_take_precedence() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p"},
             "spec": {"resources": {"requests": {"cpu": "2"}}, "containers": [{"resources": {"requests": {"cpu": "1", "memory": "1Mi"}}}]}
         }))
@@ -429,7 +429,7 @@ mod tests {
         let requests = json!({"memory": "8Ei", "hugepages-2Mi": "4Mi"});
         let spec = json!({"resources": {"requests": requests}, "overhead": {"memory": "1Mi"}});
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("a pod");
+            kontiki_json::from_value(json!({"metadata": {}, "spec": spec})).expect("a pod");
         assert_eq!(pod.spec.request.memory_bytes, 1 << 50);
         assert_eq!(pod.spec.request.extended["hugepages-2Mi"], 4 << 20);
     }

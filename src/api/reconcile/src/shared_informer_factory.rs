@@ -245,7 +245,7 @@ mod tests {
         let r = known::configmaps();
         fake.put(
             r,
-            serde_json::json!({"metadata": {"namespace": "a", "name": name}}),
+            kontiki_json::json!({"metadata": {"namespace": "a", "name": name}}),
         );
     }
 

@@ -17,8 +17,8 @@ use kontiki_api::taints::Taint;
 use kontiki_api::view;
 use kontiki_api::well_known::{EXCLUDE_FROM_LOAD_BALANCERS, SERVICE_NAME_LABEL};
 use kontiki_base::{DualStack, IpFamily, Tasks};
+use kontiki_json::Value;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::Value;
 
 use crate::informer::{Informer, Selection};
 use crate::pod::resources::ResourceList;
@@ -523,8 +523,8 @@ mod tests {
     #[test]
     fn a_service_with_a_node_port_out_of_range_is_decoded() {
         let service =
-            serde_json::json!({"spec": {"ports": [{"nodePort": 70000}, {"nodePort": 30000}]}});
-        let ports = ServiceView::deserialize(service)
+            kontiki_json::json!({"spec": {"ports": [{"nodePort": 70000}, {"nodePort": 30000}]}});
+        let ports = ServiceView::deserialize(&service)
             .expect("the API accepts it")
             .spec
             .ports;

@@ -13,7 +13,7 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ObjectMeta, Quantity, view};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The annotation of a claim with the node that the scheduler has selected for its first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -320,7 +320,7 @@ impl StorageClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -330,10 +330,13 @@ mod tests {
             "metadata": {"name": "v", "annotations": {STORAGE_CLASS_ANNOTATION: "fast"}},
             "spec": {"storageClassName": "slow"}, "status": {"phase": "Available"},
         });
-        let volumes = [Arc::new(serde_json::from_value(volume).expect("a volume"))];
+        let volumes = [Arc::new(
+            kontiki_json::from_value(volume).expect("a volume"),
+        )];
         let found = |class: &str| {
             let claim = json!({"metadata": {"name": "c"}, "spec": {"storageClassName": class}});
-            find_matching_volumes(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
+            find_matching_volumes(&kontiki_json::from_value(claim).expect("a claim"), &volumes)
+                .len()
         };
         assert_eq!((found("fast"), found("slow"), found("")), (1, 0, 0));
     }
@@ -341,11 +344,14 @@ mod tests {
     #[test]
     fn a_volume_needs_the_volumeattributesclass_of_the_claim() {
         let volume = json!({"metadata": {"name": "v"}, "spec": {"volumeAttributesClassName": "gold"}, "status": {"phase": "Available"}});
-        let volumes = [Arc::new(serde_json::from_value(volume).expect("a volume"))];
+        let volumes = [Arc::new(
+            kontiki_json::from_value(volume).expect("a volume"),
+        )];
         let found = |class: &str| {
             let claim =
                 json!({"metadata": {"name": "c"}, "spec": {"volumeAttributesClassName": class}});
-            find_matching_volumes(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
+            find_matching_volumes(&kontiki_json::from_value(claim).expect("a claim"), &volumes)
+                .len()
         };
         assert_eq!((found("gold"), found("silver"), found("")), (1, 0, 0));
     }

@@ -2,7 +2,7 @@
 //! version, and converted for each request. Part of the API server; no I/O.
 
 use kontiki_api::{Resource, catalogue};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::kinds::strategy;
 
@@ -25,7 +25,7 @@ pub fn convert(object: &mut Value, from: &Resource, to: &Resource) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -6,9 +6,9 @@ pub(crate) mod prioritylevelconfiguration;
 
 use kontiki_api::object::name;
 use kontiki_flowcontrol::defaults;
+use kontiki_json::Value;
 use kontiki_model::Report;
 use kontiki_model::flowcontrol_v1::{FlowSchema, PriorityLevelConfiguration};
-use serde_json::Value;
 
 use crate::validation::Errors;
 use crate::validation::checks::Checks;

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use kontiki_api::Resource;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::apiextensions::customresource::CustomResource;
 use crate::strategy::Strategy;
@@ -171,9 +171,9 @@ pub fn unsupported_feature_warnings(
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue;
+    use kontiki_json::{Map, Value, json};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
-    use serde_json::{Map, Value, json};
 
     use super::strategy;
 
@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    fn arbitrary_fields(rng: &mut StdRng, depth: usize) -> Map<String, Value> {
+    fn arbitrary_fields(rng: &mut StdRng, depth: usize) -> Map {
         let count = rng.random_range(0..8);
         (0..count)
             .map(|_| {

@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use kontiki_model::metadata;
 use serde::Serialize;
-use serde_json::Value;
 
 /// A column of a kind's table, as `kubectl get` prints it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use kontiki_api::field::Error;
 use kontiki_api::{GroupVersion, ObjectReader, UserInfo};
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use crate::printers::{self, Column};
 use crate::unsupported::Unsupported;
@@ -166,7 +166,7 @@ pub trait Strategy: Send + Sync + 'static {
 
     /// Converts an object from one version of the kind to another. `apiVersion` is already set to
     /// `to`.
-    fn convert(&self, _object: &mut Map<String, Value>, _from: GroupVersion, _to: GroupVersion) {}
+    fn convert(&self, _object: &mut Map, _from: GroupVersion, _to: GroupVersion) {}
 
     /// Translates the field name in a field selector from the served version to the stored version.
     fn to_storage_field_name(&self, served: &str) -> String {

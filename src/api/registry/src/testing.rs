@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 
 use kontiki_api::field::Error;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
+use kontiki_json::Value;
 use kontiki_model::FakeObjectReader;
-use serde_json::Value;
 
 use crate::strategy::{Context, Strategy};
 

@@ -5,7 +5,7 @@
 //! from the document.
 
 use kontiki_api::object::get;
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// A kind or field that has no effect yet, with a text about the consequence for the user.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +94,7 @@ mod tests {
 
     use kontiki_api::catalogue;
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::kinds::{strategy, unsupported_feature_warnings as warnings};

@@ -1,7 +1,7 @@
 //! Depth and memory limits for decoded documents. Every decoder charges a [`DecodeBudget`] before
 //! it allocates, because a few bytes of YAML, protobuf or a patch can expand to gigabytes.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The maximum nesting of lists and objects. It leaves room for managed fields, which nest a few
 /// levels deeper than the object, within the limits of common JSON parsers.
@@ -20,8 +20,8 @@ const OBJECT_BYTES: usize = 640;
 /// How much deeper than an object its managed fields nest.
 const MANAGED_FIELDS_DEPTH: usize = 5;
 /// serde_json reads an object whose first key is this as JSON in a string, and fails on any other
-/// value. Stored objects are read with serde_json.
-const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+/// value. Earlier versions read stored objects with serde_json, as do clients in Rust.
+pub const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
 /// The document exceeds the limits of depth or memory, or has a key that cannot be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +59,13 @@ pub fn check_storable(object: &Value) -> Result<(), LimitExceeded> {
                 items.iter().try_for_each(|item| check(item, below))
             }
             Value::Object(fields) => {
+                // Stored text has passed this check, but may have moved to a deeper place.
+                if let Some(depth) = fields.encoded_depth() {
+                    return levels_left
+                        .checked_sub(depth)
+                        .map(drop)
+                        .ok_or(LimitExceeded::Depth);
+                }
                 let below = below()?;
                 let mut fields = fields.iter();
                 fields
@@ -155,15 +162,14 @@ impl DecodeBudget {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     #[test]
     fn paths_count_for_the_memory_of_values() {
         let leaves = |name: &str| {
-            let leaves: serde_json::Map<_, _> =
-                (0..1000).map(|i| (i.to_string(), 1.into())).collect();
+            let leaves: kontiki_json::Map = (0..1000).map(|i| (i.to_string(), 1.into())).collect();
             json!({name: leaves})
         };
         assert_eq!(
@@ -190,7 +196,18 @@ mod tests {
     #[test]
     fn the_key_that_serde_json_misreads_is_not_storable() {
         let object = json!({"a": [{RESERVED_KEY: 1}]});
-        assert!(object.to_string().parse::<Value>().is_err());
+        assert!(object.to_string().parse::<serde_json::Value>().is_err());
         assert_eq!(check_storable(&object), Err(LimitExceeded::ReservedKey));
+    }
+
+    #[test]
+    fn stored_text_counts_with_its_depth() {
+        let stored = format!("{}1{}", r#"{"a":"#.repeat(125), "}".repeat(125));
+        let stored = Value::from_encoded(stored.into()).unwrap();
+        assert_eq!(check_storable(&stored), Ok(()));
+        assert_eq!(
+            check_storable(&vec![stored].into()),
+            Err(LimitExceeded::Depth)
+        );
     }
 }

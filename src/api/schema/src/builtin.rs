@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::schema::{
     ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use crate::budget::{DecodeBudget, LimitExceeded};
 use crate::json::type_name;
@@ -149,7 +149,7 @@ pub fn zero_value(schema: &Schema) -> Value {
 }
 
 /// Adds the fields that are never omitted.
-fn add_never_omitted_fields(schema: &Schema, map: &mut Map<String, Value>) {
+fn add_never_omitted_fields(schema: &Schema, map: &mut Map) {
     for at in &schema.never_omitted_indices {
         let p = &schema.properties[usize::from(*at)];
         if !map.contains_key(p.name.as_ref()) {
@@ -410,7 +410,7 @@ impl SchemaChecker {
     fn map(
         &mut self,
         schema: &Schema,
-        map: &mut Map<String, Value>,
+        map: &mut Map,
         frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
         let Some(field_schema) = schema.additional_properties.as_deref() else {
@@ -450,7 +450,7 @@ impl SchemaChecker {
     fn object(
         &mut self,
         schema: &Schema,
-        map: &mut Map<String, Value>,
+        map: &mut Map,
         frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
         // Fields and properties are sorted, so one pass finds the property of every field.

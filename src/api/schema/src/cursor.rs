@@ -1,7 +1,7 @@
 //! [`SchemaCursor`]: a position in a schema, with the list types, map types and merge keys that
 //! patches and server-side apply need. No I/O.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 pub(crate) use crate::schema::ListType;
 use crate::schema::{MapType, Omit, Property, Schema, SchemaType};
@@ -225,22 +225,22 @@ pub(crate) mod tests {
 
     /// A schema similar to that of workloads, with lists and maps of each type.
     pub(crate) fn workload_schema() -> Schema {
-        let string = || serde_json::json!({"type": "string"});
+        let string = || kontiki_json::json!({"type": "string"});
         let strings =
-            || serde_json::json!({"type": "object", "additionalProperties": {"type": "string"}});
-        let env = serde_json::json!({
+            || kontiki_json::json!({"type": "object", "additionalProperties": {"type": "string"}});
+        let env = kontiki_json::json!({
             "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
             "x-kubernetes-patch-strategy": "merge", "x-kubernetes-patch-merge-key": "name",
             "items": {"properties": {"name": string(), "value": string()}},
         });
-        let ports = serde_json::json!({
+        let ports = kontiki_json::json!({
             "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port", "protocol"],
             "x-kubernetes-patch-strategy": "merge", "x-kubernetes-patch-merge-key": "port",
             "items": {"properties": {
                 "name": string(), "port": {"type": "integer"}, "protocol": {"type": "string", "default": "TCP"},
             }},
         });
-        let containers = serde_json::json!({
+        let containers = kontiki_json::json!({
             "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
             "x-kubernetes-patch-strategy": "merge", "x-kubernetes-patch-merge-key": "name",
             "items": {"properties": {
@@ -248,7 +248,7 @@ pub(crate) mod tests {
                 "args": {"x-kubernetes-list-type": "atomic", "items": string()},
             }},
         });
-        let volumes = serde_json::json!({
+        let volumes = kontiki_json::json!({
             "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
             "x-kubernetes-patch-strategy": "merge,retainKeys", "x-kubernetes-patch-merge-key": "name",
             "items": {"properties": {
@@ -256,7 +256,7 @@ pub(crate) mod tests {
                 "hostPath": {"properties": {"path": string()}},
             }},
         });
-        schema(&serde_json::json!({"properties": {
+        schema(&kontiki_json::json!({"properties": {
             "apiVersion": string(), "kind": string(),
             "metadata": {"x-always": {}, "properties": {
                 "name": string(), "namespace": string(), "uid": string(), "resourceVersion": string(),

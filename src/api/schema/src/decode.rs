@@ -2,7 +2,7 @@
 //! I/O.
 
 use kontiki_api::ApiError;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::builtin::Schemas;
 use crate::check::{Strictness, check_keeping_empty_lists};

@@ -1,7 +1,7 @@
 //! Sets the defaults that a schema declares. Defaults that depend on other fields are set by each
 //! kind's strategy in the API server. No I/O.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use crate::schema::{Omit, Schema, is_zero};
 
@@ -18,7 +18,7 @@ pub fn default(schema: &Schema, value: &mut Value) {
     }
 }
 
-fn default_fields(schema: &Schema, map: &mut Map<String, Value>) {
+fn default_fields(schema: &Schema, map: &mut Map) {
     for index in &schema.defaulted_indices {
         let p = &schema.properties[usize::from(*index)];
         let absent = map.get(p.name.as_ref()).is_none_or(|v| {
@@ -53,7 +53,7 @@ fn default_fields(schema: &Schema, map: &mut Map<String, Value>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::builtin::Schemas;

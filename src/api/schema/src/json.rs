@@ -1,8 +1,7 @@
 //! A JSON parser for request bodies. It reports duplicate fields, limits depth and memory, and has
 //! the error messages of Go's decoder. No I/O.
 
-use serde_json::map::Entry;
-use serde_json::{Map, Number, Value};
+use kontiki_json::{Map, Number, Value};
 
 use crate::budget::{DecodeBudget, LimitExceeded, check_key};
 
@@ -181,15 +180,10 @@ impl JsonParser<'_> {
                 parent: path,
                 name: Ok(&key),
             }))?;
-            match map.entry(key) {
-                Entry::Vacant(e) => {
-                    e.insert(value);
-                }
-                Entry::Occupied(mut e) => {
-                    self.record_duplicate(path, e.key());
-                    e.insert(value);
-                }
+            if map.contains_key(&key) {
+                self.record_duplicate(path, &key);
             }
+            map.insert(key, value);
             let byte = self.peek_token()?;
             self.position += 1;
             match byte {

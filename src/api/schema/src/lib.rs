@@ -6,7 +6,7 @@
 //! [`default()`] for schema defaults, [`patch`] for patches, [`managed`] for field ownership and
 //! apply, [`protobuf`] for bodies in protobuf, [`openapi::ServedApi`] for the OpenAPI documents.
 //!
-//! Invariants: objects are `serde_json::Value`s with sorted fields, and [`check()`] brings them
+//! Invariants: objects are `kontiki_json::Value`s with sorted fields, and [`check()`] brings them
 //! into a canonical form. No input causes a panic, whatever its depth or size. There is no I/O.
 //! This crate does not depend on storage, requests or users, and knows nothing about a kind beyond
 //! its schema.
@@ -29,7 +29,7 @@ mod scalar;
 pub mod schema;
 pub mod yaml;
 
-pub use budget::{DEPTH_MAX, LimitExceeded, MEMORY_BYTES_MAX, check_storable};
+pub use budget::{DEPTH_MAX, LimitExceeded, MEMORY_BYTES_MAX, RESERVED_KEY, check_storable};
 pub use builtin::{Schemas, definition_name};
 pub use check::{Checked, DecodeError, Strictness, check};
 pub use decode::{DecodedObject, ExpectedKind, body_summary, decode, decode_value};

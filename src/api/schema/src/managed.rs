@@ -23,7 +23,7 @@ mod scale;
 use std::collections::{BTreeSet, HashSet};
 
 use kontiki_api::object::{get, list, uid};
-use serde_json::Value;
+use kontiki_json::Value;
 
 pub use fields::{FieldSet, FieldsError};
 pub use managers::{ManagerOperation, UPDATE_MANAGERS_MAX};
@@ -246,12 +246,15 @@ pub fn update_managed_fields(
         managers::set_managed_fields(new, requested);
         return;
     }
-    let mut owners = managers_before_write(requested, live, ctx.subresource);
+    let is_changed = !comparison.is_empty();
+    let written = ctx.changes_in_write_version(comparison);
+    let versions = ctx.changes_in_other_api_versions.iter().chain([&written]);
+    let touched = Vec::from_iter(versions.flat_map(|v| [&v.changed, &v.removed]));
+    let mut owners = managers_before_write(requested, live, ctx.subresource, &touched);
     if owners.is_empty() && old.is_some_and(|o| !uid(o).is_empty()) {
         return;
     }
-    if !comparison.is_empty() {
-        let written = ctx.changes_in_write_version(comparison);
+    if is_changed {
         for owner in &mut owners {
             let changes = ctx.changes_for(owner, &written);
             owner.fields.subtract(&changes.changed);
@@ -275,13 +278,21 @@ fn managers_before_write(
     requested: Option<Value>,
     live: Option<&Value>,
     subresource: &str,
+    touched: &[&FieldSet],
 ) -> Vec<Manager> {
-    let live = || managers::decode(live.cloned()).unwrap_or_default();
+    let stored = live
+        .and_then(Value::as_array)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let live = || managers::decode_for_write(stored, touched).unwrap_or_default();
     match requested {
         // Managed fields cannot be changed through a subresource.
         Some(Value::Array(list)) if subresource.is_empty() => {
             if is_reset(&list) {
                 return Vec::new();
+            }
+            if list == stored {
+                return live();
             }
             managers::decode_sent(list)
                 .filter(|m| !m.is_empty())
@@ -305,7 +316,7 @@ pub fn restore_if_malformed(original: &Value, mutated: &mut Value) {
 fn is_reset(list: &[Value]) -> bool {
     match list {
         [] => true,
-        [one] => one.as_object().is_some_and(serde_json::Map::is_empty),
+        [one] => one.as_object().is_some_and(kontiki_json::Map::is_empty),
         _ => false,
     }
 }
@@ -334,9 +345,8 @@ pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
     };
     let equal_ignoring_time = |a: &Value, b: &Value| match (a.as_object(), b.as_object()) {
         (Some(a), Some(b)) => {
-            let len_without_time = |m: &'_ serde_json::Map<String, Value>| {
-                m.len() - usize::from(m.contains_key("time"))
-            };
+            let len_without_time =
+                |m: &'_ kontiki_json::Map| m.len() - usize::from(m.contains_key("time"));
             len_without_time(a) == len_without_time(b)
                 && a.iter().all(|(k, v)| k == "time" || b.get(k) == Some(v))
         }

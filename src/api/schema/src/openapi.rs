@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kontiki_api::Resource;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 mod aggregated;
 // Encodes the v2 document in the protobuf format of Google's gnostic.

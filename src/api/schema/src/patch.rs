@@ -1,14 +1,14 @@
 //! The three patch types besides apply: JSON patch (RFC 6902), merge patch (RFC 7386) and strategic
 //! merge patch. No I/O.
 //!
-//! Each is parsed from a request body and applied to a `serde_json::Value`. Where the RFCs do not
+//! Each is parsed from a request body and applied to a `kontiki_json::Value`. Where the RFCs do not
 //! specify them, results and error messages match kube-apiserver. The result is not validated here.
 
 pub mod json;
 pub mod merge;
 pub mod strategic;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::json::Parsed;
 
@@ -80,7 +80,7 @@ pub(crate) fn format_like_go(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kontiki_json::json;
 
     #[test]
     fn syntax_errors_have_the_text_of_go() {

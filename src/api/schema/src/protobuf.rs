@@ -14,7 +14,7 @@ mod table;
 mod wire;
 mod write;
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use crate::budget::{DecodeBudget, LimitExceeded};
 use table::{FieldType, MessageDescriptor};
@@ -83,6 +83,19 @@ pub fn is_protobuf(body: &[u8]) -> bool {
 
 /// Encodes an object of this version and kind with its envelope.
 pub fn encode(api_version: &str, kind: &str, object: &Value) -> Result<Vec<u8>, ProtobufError> {
+    Ok(envelope(
+        api_version,
+        kind,
+        &encode_message(api_version, kind, object)?,
+    ))
+}
+
+/// Encodes an object without an envelope, for [`envelope`] or [`encode_list`].
+pub fn encode_message(
+    api_version: &str,
+    kind: &str,
+    object: &Value,
+) -> Result<Vec<u8>, ProtobufError> {
     let message = message_of_kind(api_version, kind)?;
     let mut raw = Vec::with_capacity(1024);
     let fields = object.as_object().ok_or(ProtobufError::WrongType {
@@ -91,44 +104,69 @@ pub fn encode(api_version: &str, kind: &str, object: &Value) -> Result<Vec<u8>, 
     })?;
     // The last argument is the nesting depth.
     write::message(message, fields, &mut raw, 0)?;
-    Ok(envelope(api_version, kind, &raw))
+    Ok(raw)
 }
 
-/// [`encode`] for a list with this metadata. Each item is dropped when it is encoded, so that a
-/// long list is never decoded as a whole.
+/// [`encode`] for a list with this metadata, whose items come from [`encode_message`].
 pub fn encode_list(
     api_version: &str,
     kind: &str,
     metadata: Value,
-    items: impl Iterator<Item = Value>,
+    items: &[impl AsRef<[u8]>],
 ) -> Result<Vec<u8>, ProtobufError> {
-    let message = message_of_kind(api_version, kind)?;
-    let mut raw = Vec::new();
-    let fields = Map::from_iter([("metadata".to_owned(), metadata)]);
-    // The last argument, here and for the items, is the nesting depth.
-    write::message(message, &fields, &mut raw, 0)?;
-    let field = message.fields.iter().find(|f| f.name == "items");
+    let head = encode_message(
+        api_version,
+        kind,
+        &Value::from_iter([("metadata", metadata)]),
+    )?;
+    let field = message_of_kind(api_version, kind)?
+        .fields
+        .iter()
+        .find(|f| f.name == "items");
     let field = field.ok_or_else(|| ProtobufError::WrongType {
         field: kind.to_owned(),
         wanted: "a list",
     })?;
-    for item in items {
-        write::single_value(field, field.number, &item, &mut raw, 0)?;
-    }
-    Ok(envelope(api_version, kind, &raw))
+    let item_bytes = items
+        .iter()
+        .map(|item| wire::bytes_field_len(field.number, item.as_ref().len()));
+    Ok(envelope_around(
+        api_version,
+        kind,
+        head.len() + item_bytes.sum::<usize>(),
+        |body| {
+            body.extend_from_slice(&head);
+            items
+                .iter()
+                .for_each(|item| put_bytes(body, field.number, item.as_ref()));
+        },
+    ))
 }
 
 /// Wraps an encoded message in the magic prefix and a `runtime.Unknown`.
-fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+pub fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+    envelope_around(api_version, kind, raw.len(), |body| {
+        body.extend_from_slice(raw);
+    })
+}
+
+/// [`envelope`] for a message of `length` bytes that `put_message` appends.
+fn envelope_around(
+    api_version: &str,
+    kind: &str,
+    length: usize,
+    put_message: impl FnOnce(&mut Vec<u8>),
+) -> Vec<u8> {
     // The fields of `Unknown`: 1 `typeMeta` (1 `apiVersion`, 2 `kind`), 2 `raw`, 3
     // `contentEncoding`, 4 `contentType`.
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
     put_bytes(&mut type_meta, 2, kind.as_bytes());
-    let mut body = Vec::with_capacity(raw.len() + type_meta.len() + 24);
+    let mut body = Vec::with_capacity(length + type_meta.len() + 24);
     body.extend_from_slice(MAGIC);
     put_bytes(&mut body, 1, &type_meta);
-    put_bytes(&mut body, 2, raw);
+    wire::put_length(&mut body, 2, length);
+    put_message(&mut body);
     put_bytes(&mut body, 3, b"");
     put_bytes(&mut body, 4, b"");
     body
@@ -149,7 +187,7 @@ fn decode_with_budget(
     let envelope = body.strip_prefix(MAGIC).ok_or(ProtobufError::NoMagic)?;
     let (mut api_version, mut kind, mut raw, mut content_type) =
         (String::new(), String::new(), &[][..], String::new());
-    // The field numbers are explained in the function `envelope`.
+    // The field numbers are explained in the function `envelope_around`.
     let mut reader = WireReader::new(envelope);
     while let Some(field) = reader.next_field()? {
         match field.number {

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use jiff::Timestamp;
 use kontiki_api::Quantity;
-use serde_json::Value;
+use kontiki_json::Value;
 
 const WITH_TRAILING_BITS: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,

@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// Static text, or owned text of a custom resource.
 pub type SchemaText = Cow<'static, str>;

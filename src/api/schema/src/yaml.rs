@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
+use kontiki_json::{Map, Number, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Number, Value};
 
 use crate::budget::{DEPTH_MAX, DecodeBudget, LimitExceeded, check_key};
 use crate::json::{self, SyntaxError};
@@ -135,7 +135,7 @@ fn decode_value<T: DeserializeOwned>(mut value: Value) -> Result<T, YamlError> {
         value = Map::new().into();
     }
     remove_null_fields(&mut value);
-    serde_path_to_error::deserialize(value).map_err(|e| YamlError::Field {
+    serde_path_to_error::deserialize(&value).map_err(|e| YamlError::Field {
         path: e.path().to_string(),
         reason: without_value(e.into_inner().to_string()),
     })
@@ -307,7 +307,7 @@ impl<'a> Loader<'a> {
     }
 
     /// The fields of an object.
-    fn object_fields(&mut self) -> Result<Map<String, Value>, YamlError> {
+    fn object_fields(&mut self) -> Result<Map, YamlError> {
         let mut map = Map::new();
         let mut merged = Vec::new();
         loop {
@@ -357,7 +357,7 @@ impl<'a> Loader<'a> {
 }
 
 /// Adds the fields that the object does not have.
-fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), YamlError> {
+fn merge(map: &mut Map, from: Value) -> Result<(), YamlError> {
     match from {
         Value::Object(fields) => {
             for (key, value) in fields {

@@ -7,10 +7,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use kontiki_api::object::text;
+use kontiki_json::Value;
 use kontiki_machine::metadata::Instance;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::HttpRequest;
-use serde_json::Value;
 
 use crate::transport::{CloudError, Transport, get};
 

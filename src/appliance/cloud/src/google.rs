@@ -13,8 +13,8 @@ use kontiki_auth::authenticator::jwt::{
     AuthenticationConfiguration, HttpsJsonClient, JwtAuthenticator,
 };
 use kontiki_base::{Clock, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_machine::metadata::Instance;
-use serde_json::{Value, json};
 
 use crate::transport::{CloudError, Transport, get};
 

@@ -3,16 +3,16 @@
 use kontiki_api::conditions;
 use kontiki_api::object::{name, text};
 use kontiki_api::own_kinds::{GROUP, OwnKindWrite};
+use kontiki_json::{Map, Value};
 use kontiki_schema::yaml;
 use serde::Deserialize;
-use serde_json::{Map, Value};
 
 use crate::config::ClusterConfig;
 use crate::settings::{self, Settings};
 use crate::{CLUSTER_NAME, is_older};
 
 /// Checks that a node could start with these settings and own options.
-pub type CheckOptions = fn(&Settings, &Map<String, Value>) -> Result<(), String>;
+pub type CheckOptions = fn(&Settings, &Map) -> Result<(), String>;
 
 /// Returns the warnings for a write.
 ///
@@ -28,9 +28,8 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
         return Ok(Vec::new());
     }
     let view = |object: &Value| ClusterConfig::deserialize(object).map_err(|e| e.to_string());
-    let check_options = |s: &Settings, own: &Map<String, Value>| {
-        check_options(s, own).map_err(|e| settings::with_field_names(&e))
-    };
+    let check_options =
+        |s: &Settings, own: &Map| check_options(s, own).map_err(|e| settings::with_field_names(&e));
     match (write.plural, write.old, write.new) {
         ("clusterconfigs", _, None) => Err("it describes this cluster, and cannot be deleted; to return a setting to its default, remove its field".into()),
         ("clusterconfigs", None, Some(_)) => Err("the leader creates it from the settings of the cluster; try again in a moment".into()),
@@ -169,7 +168,7 @@ pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use kontiki_pki::RotationPhase;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::settings::Settings;
 

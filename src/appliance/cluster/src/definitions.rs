@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kontiki_api::own_kinds::GROUP;
+use kontiki_json::json;
 use kontiki_machine::Options;
 use kontiki_machine::options::OptionHelp;
 use kontiki_machine::release::program_version;
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::settings::{self, FIELDS, FieldForm};
@@ -84,7 +84,7 @@ fn generated_groups() -> String {
 
 /// The type of an option is that of the first value which it accepts.
 fn option_line(name: &str, option: &OptionHelp) -> String {
-    let accepts = |value| serde_json::from_value::<Options>(json!({&option.key: value})).is_ok();
+    let accepts = |value| kontiki_json::from_value::<Options>(json!({&option.key: value})).is_ok();
     let declaration = if accepts(json!([])) {
         "[] string"
     } else if accepts(json!(true)) {

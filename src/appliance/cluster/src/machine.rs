@@ -5,10 +5,10 @@
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::{Map, Value};
 use kontiki_machine::MachineRole;
 use kontiki_pki::CertificateSummary;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 #[view]
 pub struct Machine {
@@ -21,7 +21,7 @@ kontiki_reconcile::impl_view!(Machine);
 
 #[view]
 pub struct MachineSpec {
-    pub options: Map<String, Value>,
+    pub options: Map,
 }
 
 /// The machine writes `observed`, and the leader all other fields.
@@ -38,7 +38,7 @@ pub struct MachineStatus {
 
 /// A node must not hide its Machine from the leader with a report that cannot be decoded.
 fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Observed>, D::Error> {
-    Ok(Observed::deserialize(Value::deserialize(from)?).ok())
+    Ok(Observed::deserialize(&Value::deserialize(from)?).ok())
 }
 
 /// What a machine should run.
@@ -46,7 +46,7 @@ fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Ob
 pub struct Assignment {
     pub profile: String,
     pub version: String,
-    pub options: Map<String, Value>,
+    pub options: Map,
     pub attempt: String,
     pub trial_seconds: u32,
     pub awaited_user: Option<String>,
@@ -81,7 +81,7 @@ pub struct Observed {
     pub version: String,
     pub other_versions: Vec<String>,
     pub profile: String,
-    pub options: Map<String, Value>,
+    pub options: Map,
     pub is_on_trial: bool,
     pub has_seen_awaited_user: bool,
     pub failure: Option<AssignmentFailure>,

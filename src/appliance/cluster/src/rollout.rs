@@ -11,7 +11,7 @@ mod tests;
 
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use kontiki_json::Map;
 
 use crate::config::RolloutSpec;
 use crate::machine::{Assignment, Observed, StageRequest};
@@ -86,7 +86,7 @@ pub struct MachineState {
     /// Its last assignment.
     pub assigned: Option<Assignment>,
     /// The options in its spec.
-    pub own_options: Map<String, Value>,
+    pub own_options: Map,
     /// The value of its [`crate::RETRY_ANNOTATION`].
     pub retry: String,
     /// The progress of its drain.

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kontiki_api::object::{get, list, map_mut};
+use kontiki_json::{Map, Value, json};
 use kontiki_machine::Options;
 use kontiki_machine::config::RegistryConfig;
 use kontiki_machine::options::OptionHelp;
 use kontiki_schema::yaml;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 
 /// How the value of a field becomes that of an option. The texts describe the field.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,12 +147,12 @@ pub fn with_field_names(text: &str) -> String {
 /// The settings, in the form of the spec. Fields of later releases are kept, and have no effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Settings(pub Map<String, Value>);
+pub struct Settings(pub Map);
 
 /// Reads the file that an option names.
 pub type ReadFile<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 
-fn to_map(options: &Options) -> Map<String, Value> {
+fn to_map(options: &Options) -> Map {
     json!(options).as_object().cloned().unwrap_or_default()
 }
 
@@ -292,12 +292,7 @@ impl Settings {
     ///
     /// # Errors
     /// A value does not have the type of its option; the message has the field.
-    pub fn apply(
-        &self,
-        local: &Options,
-        own: &Map<String, Value>,
-        dir: &Path,
-    ) -> Result<Options, String> {
+    pub fn apply(&self, local: &Options, own: &Map, dir: &Path) -> Result<Options, String> {
         let defaults = self.get(DEFAULTS).and_then(Value::as_object);
         let mut all = defaults.cloned().unwrap_or_default();
         all.extend(to_map(local));
@@ -445,7 +440,7 @@ mod tests {
     }
 
     fn settings(value: Value) -> Settings {
-        serde_json::from_value(value).expect("an object")
+        kontiki_json::from_value(value).expect("an object")
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use kontiki_api::Resource;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
-use serde_json::{Value, json};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);

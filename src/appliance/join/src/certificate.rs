@@ -7,12 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::Condition;
 use kontiki_api::view;
+use kontiki_json::{Value, json};
 use kontiki_pki::rotation::{self, PendingIdentity};
 use kontiki_pki::sign::CertificateUsage;
 use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// Automatic approval takes milliseconds, approval by an administrator hours: the poll interval is
 /// a fifth of the time waited so far, within these limits.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_LEFT_ANNOTATION};
 use kontiki_api::{ObjectMeta, Reason, view};
+use kontiki_json::json;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
-use serde_json::json;
 
 /// How often remaining pods are listed, and evictions retried that a disruption budget did not
 /// allow.
@@ -219,8 +219,8 @@ pub async fn request_deletion(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::Value;
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::Value;
 
     use super::*;
 
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn pods_are_filtered_as_kubectl_drain_does() {
-        let filter_pod = |v: Value| filter(&serde_json::from_value(v).expect("a pod"));
+        let filter_pod = |v: Value| filter(&kontiki_json::from_value(v).expect("a pod"));
         assert_eq!(filter_pod(pod("a", Some("ReplicaSet"))), DrainFilter::Evict);
         assert_eq!(filter_pod(pod("a", Some("DaemonSet"))), DrainFilter::Skip);
         assert_eq!(filter_pod(pod("a", None)), DrainFilter::Unmanaged);

@@ -10,10 +10,10 @@ use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_api::view;
 use kontiki_base::DualStack;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_schema::yaml;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::bootstrap_object::{ApplyMode, BootstrapObject};
 use crate::rbac::{binding, role, rule, subject};

@@ -3,7 +3,7 @@
 //! Kubelet, service proxy, DNS and pod network are one process with the identity of the node.
 //! `NodeRestriction` limits its writes to its own node.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::bootstrap_object::{ApplyMode, BootstrapObject};
 use crate::rbac::{binding, role, rule, subject};

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason};
 use kontiki_client::RestClient;
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::kubeadm::{self, ClusterConfiguration};
 

@@ -2,7 +2,7 @@
 //! Without a namespace they are ClusterRoles and ClusterRoleBindings. No I/O.
 
 use kontiki_api::catalogue::by_name;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::bootstrap_object::{ApplyMode, BootstrapObject};
 

@@ -1,9 +1,9 @@
 //! Decodes YAML documents and collects all type errors. serde stops at the first error, so the
 //! invalid field is removed and the rest is decoded again until no error is left. No I/O.
 
+use kontiki_json::Value;
 use kontiki_schema::yaml;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use serde_path_to_error::Segment;
 
 use crate::field_error::{FieldError, FieldErrors, closest_name, field_path};

@@ -5,7 +5,7 @@ use std::fmt;
 
 use ipnet::IpNet;
 use kontiki_base::DualStack;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::config::MachineConfig;
 use crate::decode::{FILE_CONTENT_FIELD, SECRET_FIELDS, TAINTS_PATH};
@@ -96,7 +96,7 @@ impl fmt::Display for ConfigFieldChange {
 
 /// The changes from one config to another, in the order of the fields.
 pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<ConfigFieldChange> {
-    let value = |c| serde_json::to_value(c).expect("a config can be serialised");
+    let value = |c| kontiki_json::to_value(c).expect("a config can be serialised");
     let mut out = Vec::new();
     compare(
         "",
@@ -146,7 +146,7 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, report: &mut On
             }
         }
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
-            let added = b.keys().filter(|k| !a.contains_key(*k));
+            let added = b.keys().filter(|k| !a.contains_key(k));
             for name in a.keys().chain(added) {
                 compare(&field_path(path, name), a.get(name), b.get(name), report);
             }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use kontiki_json::json;
 use kontiki_schema::yaml;
-use serde_json::json;
 
 use crate::config::{InitConfig, MachineConfig, MachineRole, ProxyConfig, RegistryConfig};
 use crate::options::Options;

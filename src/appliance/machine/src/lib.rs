@@ -29,7 +29,7 @@ pub mod sources;
 mod validation;
 pub mod versions;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 pub use config::{MachineConfig, MachineRole};
 pub use field_error::{FieldError, FieldErrors};

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use kontiki_api::object::text;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::options::Cloud;
 use crate::sources::{ConfigCandidate, ConfigSource, DOCUMENT_BYTES_MAX, short_host_name};

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 
 use ipnet::IpNet;
 use kontiki_base::DualStack;
+use kontiki_json::{Map, Value};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use crate::decode::{self, PartlyDecoded};
 use crate::field_error::FieldErrors;

@@ -22,8 +22,8 @@ use base64::Engine;
 use base64::engine::DecodePaddingMode::Indifferent;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use kontiki_base::files::if_exists;
+use kontiki_json::Value;
 use kontiki_schema::yaml;
-use serde_json::Value;
 
 use crate::config::MachineConfig;
 use crate::field_error::{FieldError, FieldErrors, closest_name};
@@ -277,7 +277,7 @@ pub fn resolve(
         None if arguments.fields.is_empty() => return Err(SourceError::NotFound),
         None => (
             ConfigSource::CommandLine,
-            Value::Object(serde_json::Map::new()),
+            Value::Object(kontiki_json::Map::new()),
         ),
     };
     for (path, value) in arguments.fields {
@@ -318,7 +318,7 @@ fn set_field(document: &mut Value, path: &[&str], value: Value) {
     let mut current = document;
     for name in path {
         if !current.is_object() {
-            *current = Value::Object(serde_json::Map::new());
+            *current = Value::Object(kontiki_json::Map::new());
         }
         current = &mut current[*name];
     }

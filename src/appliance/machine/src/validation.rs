@@ -558,7 +558,7 @@ fn validate_files(files: &[FileConfig], errors: &mut ErrorList) {
 }
 
 fn validate_options(options: &Options, errors: &mut ErrorList) {
-    let set = serde_json::to_value(options).unwrap_or_default();
+    let set = kontiki_json::to_value(options).unwrap_or_default();
     for (name, message) in RESERVED_OPTIONS {
         if set.get(name).is_some() {
             errors.add(format!("options.{name}"), message);

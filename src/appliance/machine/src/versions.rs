@@ -4,7 +4,7 @@
 //! To add a version, add it to [`VERSIONS`], put the migration into the entry before it, and keep a
 //! golden file in `tests/golden`.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::field_error::{FieldErrors, closest_name};
 

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kontiki_cluster::{API_VERSION, Addon, addons};
+use kontiki_json::json;
 use kontiki_machine::launch::ADDONS_DIR;
 use kontiki_reconcile::{CallError, Client, DeleteOptions};
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::dirs::UpdaterDirs;

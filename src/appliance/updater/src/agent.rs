@@ -11,6 +11,7 @@ use kontiki_cluster::{
     API_VERSION, Assignment, AssignmentFailure, DiskReport, Machine, Observed, Profile,
     RevocationObject, StageFailure, is_older, machines, revocations,
 };
+use kontiki_json::json;
 use kontiki_machine::MachineRole;
 use kontiki_machine::release::{ReleaseManifest, program_version};
 use kontiki_pki::RevocationList;
@@ -19,7 +20,6 @@ use kontiki_reconcile::{Api, CallError, Client, Informer, PatchKind, Selection};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde::Deserialize;
-use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -78,8 +78,8 @@ impl UpdaterDirs {
 
     /// The CAs of the machine's assignment, if it has one.
     pub fn trust(&self) -> Option<kontiki_pki::ClusterTrust> {
-        let stored: serde_json::Value = self.read(TRIAL).or_else(|| self.read(ACTIVE))?;
-        serde_json::from_value(stored["profile"]["trust"].clone()).ok()
+        let stored: kontiki_json::Value = self.read(TRIAL).or_else(|| self.read(ACTIVE))?;
+        kontiki_json::from_value(stored["profile"]["trust"].clone()).ok()
     }
 
     /// Whether the machine has had an assignment.

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kontiki_host::exec;
+use kontiki_json::{Value, json};
 use kontiki_machine::release::program_version;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, SLOTS, TRIAL, UpdaterDirs};
 

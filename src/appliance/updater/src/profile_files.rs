@@ -115,7 +115,7 @@ pub(crate) fn write(profile: &Profile, dirs: &UpdaterDirs) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -136,7 +136,7 @@ mod tests {
             "settings": {"registries": {"own.example": registry, "shared.example": registry}},
             "logins": {"s": {"username": "u", "password": "secret"}},
         });
-        let profile: Profile = serde_json::from_value(profile).expect("a profile");
+        let profile: Profile = kontiki_json::from_value(profile).expect("a profile");
         write(&profile, &dirs).expect("written");
         let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
         assert!(read(path.join("registries/shared.example/hosts.toml")).contains("mirror.example"));

@@ -135,7 +135,7 @@ impl BootstrapToken {
         let (Ok(decoded), Ok(tag)) = (BASE64.decode(header), BASE64.decode(tag)) else {
             return false;
         };
-        let decoded: serde_json::Value = serde_json::from_slice(&decoded).unwrap_or_default();
+        let decoded: kontiki_json::Value = serde_json::from_slice(&decoded).unwrap_or_default();
         decoded["alg"] == "HS256"
             && decoded["kid"] == self.id.as_str()
             && hmac::verify(&self.key(), signing_input(header, text).as_bytes(), &tag).is_ok()

@@ -333,7 +333,7 @@ impl ClusterKeys {
         }
         let rotation = dir.join(ROTATION_FILE);
         if !self.rotated.is_empty() {
-            let text = serde_json::json!(self.rotated).to_string();
+            let text = kontiki_json::json!(self.rotated).to_string();
             files::write(&rotation, &text, ReadableBy::Owner)?;
         }
         let remove = || {

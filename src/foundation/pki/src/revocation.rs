@@ -62,7 +62,7 @@ impl RevocationList {
     /// # Errors
     /// The file cannot be written.
     pub fn save(&self, path: &Path) -> Result<(), Error> {
-        let text = serde_json::json!(*self.0.borrow()).to_string();
+        let text = kontiki_json::json!(*self.0.borrow()).to_string();
         files::write(path, &text, ReadableBy::Owner)
     }
 

@@ -10,9 +10,9 @@ use kontiki_cluster::{
     API_VERSION, CaStatus, ClusterConfig, Machine, RevocationObject, SeenClient, machines,
     revocations,
 };
+use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateSummary, RevocationList, RotationPhase};
 use kontiki_reconcile::ListParams;
-use serde_json::{Value, json};
 
 use super::cluster_access::{ClusterAccess, ReportArgs};
 use super::{kubeconfig, output, upgrade};

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{RestClient, percent_encode};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::cluster_access::ClusterAccess;
 use super::output;

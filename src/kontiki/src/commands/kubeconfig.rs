@@ -12,9 +12,9 @@ use kontiki_api::user::MASTERS;
 use kontiki_base::files;
 use kontiki_client::{Kubeconfig, discovery};
 use kontiki_join::certificate;
+use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateSummary, Identity, kubeconfig};
 use kontiki_schema::yaml;
-use serde_json::{Value, json};
 
 use super::cluster_access::ClusterAccess;
 use super::{output, upgrade};

@@ -215,7 +215,7 @@ fn direction(text: &str) -> Result<TrafficDirection, String> {
 }
 
 fn damage(text: &str) -> Result<DiskDamage, String> {
-    serde_json::from_value(text.into())
+    kontiki_json::from_value(text.into())
         .map_err(|_| "use wal, table, manifest, keys or rollback".to_owned())
 }
 

@@ -14,6 +14,7 @@ use futures::stream::BoxStream;
 use kontiki_backup::{BackupDestination, Upload};
 use kontiki_cli::report::OutputFormat;
 use kontiki_client::RestClient;
+use kontiki_json::json;
 use kontiki_membership::DiskState;
 use kontiki_pki::EncryptionKey;
 use kontiki_raft::backup::{BackupHeader, StoppedStore};
@@ -23,7 +24,6 @@ use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
 use kontiki_snapshot::transfer::{self, format_size, snapshot_name};
 use kontiki_snapshot::{KeysAndSettingsSection, RecoveryKeys, source};
-use serde_json::json;
 
 use super::output;
 use crate::args;

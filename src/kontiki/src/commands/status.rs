@@ -9,8 +9,8 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
 use kontiki_cli::report::{OutputFormat, printable};
 use kontiki_cli::status::{StatusChecks, wait_until_ready};
+use kontiki_json::Value;
 use kontiki_reconcile::ListParams;
-use serde_json::Value;
 
 use super::cluster_access::ClusterAccess;
 use super::{output, upgrade};

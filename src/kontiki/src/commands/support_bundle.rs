@@ -11,8 +11,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use kontiki_reconcile::ListParams;
-use serde_json::Value;
 
 use super::{doctor, output, upgrade};
 use crate::args::SupportBundleArgs;

@@ -15,11 +15,11 @@ use kontiki_cluster::{
     CLUSTER_NAME, ClusterConfig, Machine, RETRY_ANNOTATION, UP_TO_DATE, UpgradePlan,
     cluster_configs, is_older, machines, reason,
 };
+use kontiki_json::{Value, json};
 use kontiki_pushedimages::ImageClient;
 use kontiki_pushedimages::release::ReleaseFiles;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::cluster_access::ClusterAccess;
@@ -215,7 +215,7 @@ async fn patch(access: &ClusterAccess, patch: &Value) -> Result<ClusterConfig> {
             patch,
         )
         .await?;
-    Ok(ClusterConfig::deserialize(patched)?)
+    Ok(ClusterConfig::deserialize(&patched)?)
 }
 
 async fn push(access: &ClusterAccess, dir: &Path, out: &mut dyn Write) -> Result<String> {

@@ -12,10 +12,10 @@ use kontiki_cli::token::{self, TokenSpec};
 use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
 use kontiki_join::kubeadm::{self, ClusterConfiguration};
 use kontiki_join::node_agent_rbac;
+use kontiki_json::{Value, json};
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_pki::{Ca, ClusterKeys, kubeconfig};
 use kontiki_proxy::views::{PROXY_NAME, PROXY_NAME_LABEL};
-use serde_json::{Value, json};
 
 use crate::certificates;
 use crate::config::KontikiConfig;

@@ -15,8 +15,8 @@ use kontiki_apiserver::storage::masters::Members;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::rbac::{PolicyResource, RbacAuthorizer};
 use kontiki_base::Tasks;
+use kontiki_json::json;
 use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
-use serde_json::json;
 
 const WRITES: u32 = 20_000;
 const DECISIONS: u32 = 100_000;

@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::object::{self, text};
 use kontiki_api::{ApiError, ObjectReader, Resource, UserInfo};
+use kontiki_json::Value;
 use kontiki_model::Field;
-use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -450,7 +450,7 @@ fn log_refusal(
 mod tests {
     use futures::FutureExt;
     use kontiki_api::catalogue;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

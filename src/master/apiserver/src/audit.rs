@@ -16,11 +16,11 @@ use http::StatusCode;
 use kontiki_api::{ApiError, UserInfo, object};
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_base::{Clock, Metrics, Tasks};
+use kontiki_json::{Value, json};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use serde_json::{Value, json};
 
 use crate::kinds::kind::Kind;
 use crate::storage::cache::Entry;

@@ -17,10 +17,10 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_auth::authorizer::rbac::reconcile::{self, ReconcileAction};
 use kontiki_auth::authorizer::rbac::{GROUP as RBAC, bootstrap_policy};
 use kontiki_flowcontrol::defaults;
+use kontiki_json::{Value, json};
 use kontiki_model::networking_v1::ServiceCIDR;
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_pki::kubeconfig;
-use serde_json::{Value, json};
 
 use crate::config::ApiServerConfig;
 use crate::engine::options::{DeleteOptions, WriteOptions};

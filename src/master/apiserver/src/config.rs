@@ -10,10 +10,10 @@ use kontiki_api::ApiError;
 use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 use kontiki_auth::serviceaccount::TokenIssuer;
 use kontiki_base::DualStack;
+use kontiki_json::Value;
 use kontiki_pki::RevocationList;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_reconcile::Api;
-use serde_json::Value;
 
 use crate::admission::AdmissionConfiguration;
 use crate::audit::AuditConfig;

@@ -21,7 +21,7 @@ use kontiki_auth::authenticator::RequestAuthenticator;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::reviews::{Reviewer, is_review};
 use kontiki_auth::serviceaccount::ServiceAccountTokens;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::egress::aggregator::Aggregator;

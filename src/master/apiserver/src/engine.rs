@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_api::{ApiError, object};
 use kontiki_base::Clock;
+use kontiki_json::Value;
 use kontiki_raft::{Store, StoreError};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::admission::webhook::WebhookConfigurations;
@@ -457,21 +457,6 @@ impl ObjectReader for Engine {
         Some(self.converter.decode_without_webhook(&kind, &entry))
     }
 
-    fn get_metadata(
-        &self,
-        group: &str,
-        plural: &str,
-        namespace: &str,
-        name: &str,
-    ) -> Option<Value> {
-        let entry = self
-            .kinds
-            .kind_in_storage_version(group, plural)?
-            .cache
-            .get(namespace, name)?;
-        Some(entry.decode_metadata())
-    }
-
     fn for_each_in_namespace(
         &self,
         group: &str,
@@ -518,7 +503,7 @@ impl ObjectReader for Engine {
             predicate(&PodReferences {
                 namespace: &e.namespace,
                 name: &e.name,
-                reference_lines: &e.referenced_objects,
+                reference_lines: e.referenced_objects(&*pods.strategy),
             })
         })
     }
@@ -530,7 +515,7 @@ impl ObjectReader for Engine {
             .expect("nodes are served");
         let all = crate::storage::cache::CacheFilter::namespaced("");
         for node in nodes.cache.snapshot(&all).entries {
-            node.referenced_objects
+            node.referenced_objects(&*nodes.strategy)
                 .lines()
                 .for_each(|range| visit(&node.name, range));
         }

@@ -3,10 +3,10 @@
 
 use kontiki_api::{KUBERNETES_VERSION, kubernetes_minor};
 use kontiki_base::Metrics;
+use kontiki_json::{Value, json};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use serde_json::{Value, json};
 
 const COMPILER: &str = "rustc";
 const MAJOR: &str = "1";

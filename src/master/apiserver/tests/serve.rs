@@ -86,12 +86,12 @@ use kontiki_apiserver::{
 };
 use kontiki_base::testing::Wait;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{CertificateProfile, Identity, Pki};
 use kontiki_raft::Store;
 use rustls_pki_types::ServerName;
-use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 

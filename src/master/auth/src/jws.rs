@@ -3,7 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// A JWT whose signature has not been verified.
 pub(crate) struct UnverifiedJwt<'a> {

@@ -4,8 +4,8 @@
 use jiff::Timestamp;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, object};
+use kontiki_json::{Value, json};
 use kontiki_model::authentication_v1;
-use serde_json::{Value, json};
 
 use crate::ConsistentReader;
 use crate::authenticator::RequestAuthenticator;

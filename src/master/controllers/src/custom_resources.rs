@@ -126,7 +126,7 @@ pub(crate) fn crd_resource() -> &'static Resource {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -146,7 +146,7 @@ mod tests {
             });
             let conditions = json!([{"type": "Established", "status": status}]);
             let object = json!({"spec": spec, "status": {"conditions": conditions}});
-            serde_json::from_value(object).expect("a definition")
+            kontiki_json::from_value(object).expect("a definition")
         };
         assert!(definition("False").served_version_resources().is_empty());
         let resources = definition("True").served_version_resources();

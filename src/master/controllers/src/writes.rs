@@ -4,9 +4,9 @@
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource, object};
+use kontiki_json::{Value, json};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, Informer, PatchKind, View};
-use serde_json::{Value, json};
 
 /// Metadata of a write that the API refuses if the object has changed since it was observed.
 pub(crate) fn uid_and_version_precondition(meta: &ObjectMeta) -> Value {

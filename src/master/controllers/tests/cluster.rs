@@ -9,9 +9,9 @@ use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, interned};
 use kontiki_base::Tasks;
 use kontiki_controllers::ControllersConfig;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Client, DeleteOptions};
-use serde_json::{Value, json};
 
 use fixture::start_controllers;
 

@@ -12,8 +12,8 @@ use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, interned};
 use kontiki_base::Tasks;
 use kontiki_controllers::ControllersConfig;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use fixture::start_controllers;
 

@@ -8,8 +8,8 @@ use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
 use kontiki_controllers::ControllersConfig;
 use kontiki_controllers::core::service_lb::LoadBalancerConfig;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use fixture::start_controllers;
 

@@ -5,8 +5,8 @@ mod fixture;
 
 use kontiki_api::catalogue::known;
 use kontiki_controllers::ControllersConfig;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use fixture::start_controllers;
 

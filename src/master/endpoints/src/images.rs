@@ -15,12 +15,12 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_pushedimages::release::{self, ReleaseFiles};
 use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
 use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 

@@ -19,6 +19,7 @@ use kontiki_apiserver::server::custom_endpoints::{
 };
 use kontiki_apiserver::storage::encryption::EncryptedStore;
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
+use kontiki_json::{Value, json};
 use kontiki_membership::join_request::{
     self, Feature, JoinRequest, JoinResponse, format_member_id,
 };
@@ -28,7 +29,6 @@ use kontiki_pki::ClusterKeys;
 use kontiki_raft::{ClusterError, MemberRole, MemberStatus, RaftStore, Store, StoreError};
 use kontiki_snapshot::SnapshotError;
 use kontiki_snapshot::source::SnapshotSource;
-use serde_json::{Value, json};
 
 pub use images::PushedImages;
 
@@ -254,7 +254,7 @@ impl KontikiHttpEndpoints {
             seeds,
             settings: self.settings.clone(),
         };
-        let value = serde_json::to_value(&response).map_err(ApiError::internal)?;
+        let value = kontiki_json::to_value(&response).map_err(ApiError::internal)?;
         Ok(EndpointResponse::json(&value))
     }
 }
@@ -431,12 +431,13 @@ mod tests {
         let join_response = call(
             "POST",
             "servers",
-            serde_json::to_value(request(3)).expect("JSON"),
+            kontiki_json::to_value(request(3)).expect("JSON"),
         )
         .await
         .expect("it may join");
         assert_eq!(*membership.invited.lock(), [request(3).peer_key_pin]);
-        let join_response: JoinResponse = serde_json::from_value(join_response).expect("an answer");
+        let join_response: JoinResponse =
+            kontiki_json::from_value(join_response).expect("an answer");
         assert_eq!(
             ClusterKeys::from_json(&join_response.keys.to_string()).expect("keys"),
             endpoints.keys

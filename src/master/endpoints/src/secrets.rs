@@ -4,9 +4,9 @@
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::encryption::EncryptedStore;
+use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_raft::MemberStatus;
-use serde_json::{Value, json};
 
 /// Answers `GET secrets`, `POST secrets/rotate-key`, `DELETE secrets/NAMESPACE/NAME`,
 /// `GET recovery-file`, and `POST recovery-file`, which replaces its key.
@@ -30,7 +30,7 @@ pub(crate) async fn answer(
                 })
             });
             let masters: Vec<Value> = masters.collect();
-            let mut answer = serde_json::to_value(&status).map_err(ApiError::internal)?;
+            let mut answer = kontiki_json::to_value(&status).map_err(ApiError::internal)?;
             answer["masters"] = masters.into();
             Ok(EndpointResponse::json(&answer))
         }

@@ -4,7 +4,7 @@ use kontiki_api::object::time_text;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 /// Answers `GET service-accounts`, `POST service-accounts/rotate-key`,
 /// `POST service-accounts/retire-keys` and `POST service-accounts/import-key` with the keys, oldest

@@ -54,7 +54,7 @@ impl Classifier {
 #[cfg(test)]
 mod tests {
     use kontiki_api::UserInfo;
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
     use crate::rules::RequestTarget;

@@ -1,6 +1,6 @@
 //! The default PriorityLevelConfigurations and FlowSchemas of every cluster. No I/O.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::objects::PriorityLevel;
 

@@ -6,9 +6,9 @@
 //! mandatory objects are always reset.
 
 use kontiki_api::object::name;
+use kontiki_json::{Value, json};
 use kontiki_model::flowcontrol_v1::{FlowSchema, PriorityLevelConfiguration};
 use kontiki_model::{metadata, metadata_mut};
-use serde_json::{Value, json};
 
 use crate::defaults::{
     self, AUTOUPDATE_ANNOTATION, DefaultObject, EXEMPT, FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS,

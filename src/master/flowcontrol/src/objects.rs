@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use kontiki_api::object::{name, uid};
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::flowcontrol_v1::{
     self, FlowDistinguisherMethodType, LimitedPriorityLevelConfiguration,
     PriorityLevelConfiguration, PriorityLevelEnablement,
 };
-use serde_json::Value;
 
 use crate::rules::{FlowSchemaRule, RequestAttributes};
 use crate::shuffle_sharding::HAND_SIZE_MAX;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, Metrics, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_model::coordination_v1::Lease;
 use kontiki_model::metadata;
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use serde_json::{Value, json};
 
 const NAMESPACE: &str = "kube-system";
 const NAMES: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 
 use kontiki_api::{ApiError, Reason};
+use kontiki_json::{Map, Value};
 use kontiki_raft::MemberStatus;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use crate::settings::ClusterSettings;
 
@@ -34,7 +34,7 @@ pub struct JoinRequest {
     pub node_id: Option<String>,
     /// The cluster settings that the machine's options set explicitly.
     #[serde(default)]
-    pub settings: Map<String, Value>,
+    pub settings: Map,
     /// The features that the machine supports, as [`Feature::name`]. Earlier versions do not send
     /// this field.
     #[serde(default)]
@@ -286,12 +286,12 @@ mod tests {
         let required = [Feature::EncryptedSecrets, Feature::ServiceAccountKeys];
         assert!(check_features(&request(2), &required).is_ok());
         // Earlier versions send no features.
-        let mut request = serde_json::to_value(request(2)).expect("JSON");
+        let mut request = kontiki_json::to_value(request(2)).expect("JSON");
         request
             .as_object_mut()
             .expect("an object")
             .remove("features");
-        let earlier: JoinRequest = serde_json::from_value(request).expect("a request");
+        let earlier: JoinRequest = kontiki_json::from_value(request).expect("a request");
         assert!(check_features(&earlier, &[]).is_ok());
         let e = check_features(&earlier, &required).expect_err("it is too old");
         assert!(

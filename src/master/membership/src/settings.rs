@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_join::kubeadm::{ClusterConfiguration, PodNetworkOptions};
+use kontiki_json::{Map, Value};
 use kontiki_machine::Options;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 /// The default of `--service-node-port-range`.
 pub const NODE_PORT_RANGE_DEFAULT: &str = "30000-32767";
@@ -99,7 +99,7 @@ impl ClusterSettings {
     }
 
     /// The part of these settings that the options, from which they were resolved, set explicitly.
-    pub fn explicitly_set(&self, options: &Options) -> Map<String, Value> {
+    pub fn explicitly_set(&self, options: &Options) -> Map {
         let is_set = [
             (
                 "serviceClusterIpRange",
@@ -118,15 +118,15 @@ impl ClusterSettings {
         settings
     }
 
-    fn to_map(&self) -> Map<String, Value> {
-        match serde_json::to_value(self) {
+    fn to_map(&self) -> Map {
+        match kontiki_json::to_value(self) {
             Ok(Value::Object(m)) => m,
             other => unreachable!("settings are an object: {other:?}"),
         }
     }
 
     /// The requested settings that differ, as `clusterCidr is 10.1.0.0/16 and not 10.2.0.0/16`.
-    pub fn conflicts(&self, requested: &Map<String, Value>) -> Vec<String> {
+    pub fn conflicts(&self, requested: &Map) -> Vec<String> {
         let text = |v: &Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
         let actual = self.to_map();
         requested
@@ -165,7 +165,7 @@ impl ClusterSettings {
 impl ClusterSettings {
     /// The default settings, for tests.
     pub fn fake() -> ClusterSettings {
-        serde_json::from_value(serde_json::json!({
+        kontiki_json::from_value(kontiki_json::json!({
             "serviceClusterIpRange": "10.96.0.0/12", "clusterCidr": "10.244.0.0/16", "clusterDns": "10.96.0.10",
             "clusterDomain": "cluster.local", "serviceNodePortRange": "30000-32767",
         }))

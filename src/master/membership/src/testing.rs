@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kontiki_json::Map;
 use kontiki_raft::{Member, MemberRole, MemberStatus};
-use serde_json::Map;
 
 use crate::join_request::{Feature, JoinRequest};
 

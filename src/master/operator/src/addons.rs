@@ -13,6 +13,7 @@ use kontiki_api::{Resource, catalogue, interned, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
 use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons};
+use kontiki_json::{Value, json};
 use kontiki_model::metadata;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
@@ -20,7 +21,6 @@ use kontiki_reconcile::{
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::download::download;

@@ -3,6 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_client::Kubeconfig;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::metadata;
 use kontiki_pki::bootstrap::SECRET_TYPE;
@@ -13,7 +14,6 @@ use kontiki_pki::rotation::Validity;
 use kontiki_pki::{ClusterKeys, RotationPhase, ca, kubeconfig};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use kontiki_reconcile::{DeleteOptions, ListParams};
-use serde_json::{Value, json};
 
 use crate::record::{RotationRequest, internal};
 

@@ -21,6 +21,7 @@ use kontiki_cluster::{
     some_of,
 };
 use kontiki_join::drain;
+use kontiki_json::{Value, json};
 use kontiki_machine::release::program_version;
 use kontiki_pki::rotation::Validity;
 use kontiki_raft::Store;
@@ -30,7 +31,6 @@ use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
     PatchKind, Selection,
 };
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,9 +6,9 @@ use kontiki_apiserver::server::custom_endpoints::{
     CustomEndpoints, EndpointRequest, EndpointResponse,
 };
 use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, Machine, cluster_configs, some_of};
+use kontiki_json::{Value, json};
 use kontiki_pki::RotationPhase;
 use kontiki_reconcile::{CallError, PatchKind};
-use serde_json::{Value, json};
 
 use crate::machines;
 use crate::operator::Operator;

@@ -10,12 +10,12 @@ use kontiki_api::conditions::{self, Condition};
 use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember};
 use kontiki_cluster::{API_VERSION, Machine, RETRY_ANNOTATION, RaftStatus, machines, revocations};
 use kontiki_join::drain;
+use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
 use kontiki_reconcile::views::NodeView as Node;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind};
-use serde_json::{Value, json};
 
 use crate::operator::Operator;
 

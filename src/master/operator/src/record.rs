@@ -9,12 +9,12 @@ use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_cluster::{Login, Profile, Settings};
+use kontiki_json::json;
 use kontiki_membership::cluster_version;
 use kontiki_pki::{ClusterKeys, WrappingKey};
 use kontiki_raft::{Op, Precondition, RaftStore, Revision, Store, Txn, TxnOutcome};
 use kontiki_reconcile::CallError;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
 const KEY: &str = "/cluster/record";

@@ -6,6 +6,7 @@ use kontiki_api::catalogue;
 use kontiki_api::object::{name, namespace};
 use kontiki_base::{error_chain, files};
 use kontiki_cluster::{UpgradeCheck, UpgradePlan, is_older, some_of};
+use kontiki_json::Value;
 use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
 use kontiki_machine::release::{MANIFEST_FILE, PROGRAM_FILE, ReleaseManifest, SIGNATURE_FILE};
 use kontiki_model::metadata;
@@ -15,7 +16,6 @@ use kontiki_pushedimages::release::{
     DOCUMENT_BYTES_MAX, ReleaseFiles, SignedManifest, UPGRADE_FILES,
 };
 use kontiki_reconcile::{CallError, Client, ListParams};
-use serde_json::Value;
 
 use crate::download::download;
 use crate::machines::KnownMachine;

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use kontiki_json::{Value, json};
 use kontiki_scheduler::cache::SchedulerCache;
 use kontiki_scheduler::plugins::Profile;
 use kontiki_scheduler::pod::Pod;
 use kontiki_scheduler::select_node::{NodeSearchCursor, schedule_pod};
-use serde_json::{Value, json};
 
 const NODES: usize = 5000;
 const ZONES: usize = 10;
@@ -33,7 +33,7 @@ fn cache_with_nodes() -> SchedulerCache {
         });
         let allocatable = json!({"cpu": "64", "memory": "256Gi", "pods": "110"});
         let node = json!({"metadata": {"name": format!("node-{i}"), "labels": labels}, "status": {"allocatable": allocatable}});
-        cache.update_node(Arc::new(serde_json::from_value(node).expect("a node")));
+        cache.update_node(Arc::new(kontiki_json::from_value(node).expect("a node")));
     }
     cache
 }
@@ -47,7 +47,7 @@ fn pod(name: &str, app: &str, spec: &Value) -> Pod {
     let container = json!({"name": "c", "image": "app", "resources": {"requests": {"cpu": "100m", "memory": "100Mi"}}});
     let mut spec = spec.clone();
     spec["containers"] = json!([container]);
-    serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
+    kontiki_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
 }
 
 fn main() {

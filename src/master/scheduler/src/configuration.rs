@@ -7,10 +7,10 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_json::Value;
 use kontiki_schema::yaml;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::Value;
 
 use crate::SCHEDULER_NAME_DEFAULT;
 use crate::constraints::{NodeAffinity, TopologySpreadConstraint};
@@ -426,7 +426,7 @@ fn parse_args<T: DeserializeOwned + Default>(
     if args.is_null() {
         return Ok(T::default());
     }
-    serde_json::from_value(args).map_err(|source| SchedulerConfigurationError::Arguments {
+    kontiki_json::from_value(args).map_err(|source| SchedulerConfigurationError::Arguments {
         profile,
         plugin: plugin.to_owned(),
         source,

@@ -439,20 +439,20 @@ fn normalize_scores_reversed(scores: Vec<i64>) -> Vec<i64> {
 pub(crate) mod testing {
     use std::sync::Arc;
 
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::{CycleState, NodeInfo, Pod, Profile, SchedulerCache, SchedulerNode};
 
     /// A pod in the namespace `ns`. Its uid is its name.
     pub(crate) fn pod(name: &str, labels: &Value, spec: &Value) -> Pod {
         let metadata = json!({"namespace": "ns", "name": name, "uid": name, "labels": labels});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
+        kontiki_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
     }
 
     /// A node with 4 CPUs, 8 GiB of memory and at most 110 pods.
     pub(crate) fn node(name: &str, labels: &Value, spec: &Value) -> SchedulerNode {
         let allocatable = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
-        serde_json::from_value(json!({
+        kontiki_json::from_value(json!({
             "metadata": {"name": name, "labels": labels}, "spec": spec, "status": {"allocatable": allocatable}
         }))
         .expect("a node")

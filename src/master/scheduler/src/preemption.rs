@@ -238,7 +238,7 @@ fn budget_violations_by_pod(pods: &[Arc<Pod>], budgets: &[Arc<PodDisruptionBudge
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::plugins::testing::{cache_with, node, pod};
@@ -258,7 +258,7 @@ mod tests {
     fn budget(app: &str, allowed: i64) -> Arc<PodDisruptionBudget> {
         let v = json!({"metadata": {"namespace": "ns", "name": app}, "spec": {"selector": {"matchLabels": {"app": app}}},
             "status": {"disruptionsAllowed": allowed}});
-        Arc::new(serde_json::from_value(v).expect("a budget"))
+        Arc::new(kontiki_json::from_value(v).expect("a budget"))
     }
 
     fn select_node_and_victims(

@@ -16,11 +16,11 @@ use std::time::Instant as Stopwatch;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{CancellationToken, Clock, Tasks, error_chain};
+use kontiki_json::json;
 use kontiki_reconcile::devices::ResourceClaim;
 use kontiki_reconcile::views::PodDisruptionBudget;
 use kontiki_reconcile::{Client, EventRecorder, EventType, Informer, ObjectRef};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 

@@ -206,7 +206,7 @@ fn feasible_nodes_to_find(nodes: usize, percentage: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::plugins::testing::{cache_with, node, pod};

@@ -1,8 +1,8 @@
 //! The size of a pod for the scheduler, which matches its affinity terms against every other pod.
 
 use kontiki_base::budget::Budget;
+use kontiki_json::Value;
 use kontiki_model::core_v1;
-use serde_json::Value;
 
 /// Quotas limit the pods of a namespace.
 pub const BUDGET: Budget = Budget {

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kontiki_json::{Value, json};
 use kontiki_scheduler::cache::SchedulerCache;
 use kontiki_scheduler::constraints::PodAffinityTerm;
 use kontiki_scheduler::node::SchedulerNode;
 use kontiki_scheduler::plugins::{CycleState, PodDelta, Profile};
 use kontiki_scheduler::pod::Pod;
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 const KEYS: [&str; 2] = ["kubernetes.io/hostname", "zone"];
 const APPS: [&str; 3] = ["a", "b", "c"];
@@ -53,7 +53,7 @@ impl PodParameters {
             "labels": {"app": APPS[self.app]}, "deletionTimestamp": deleted});
         let selector = self.zone.map(|zone| json!({KEYS[1]: zone.to_string()}));
         let spec = json!({"nodeSelector": selector, "affinity": affinity, "topologySpreadConstraints": spread.collect::<Vec<Value>>()});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
+        kontiki_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
     }
 }
 
@@ -122,7 +122,7 @@ impl ReferenceCluster {
                 }
                 let node: Value = json!({"metadata": {"name": n.to_string(), "labels": labels},
                     "status": {"allocatable": {"pods": "110"}}});
-                let node: SchedulerNode = serde_json::from_value(node).expect("a node");
+                let node: SchedulerNode = kontiki_json::from_value(node).expect("a node");
                 cache.update_node(Arc::new(node.clone()));
                 self.nodes.insert(n, node);
             }

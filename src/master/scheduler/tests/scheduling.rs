@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, SharedInformerFactory};
 use kontiki_scheduler::{Scheduler, SchedulerConfig};
-use serde_json::{Value, json};
 
 #[path = "scheduling/devices.rs"]
 mod devices;

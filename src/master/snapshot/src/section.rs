@@ -128,7 +128,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join(encryption::RECOVERY_FILE);
         let keys = ClusterKeys::create().expect("keys");
-        let plain = serde_json::json!({"version": 1, "keys": keys, "settings": settings});
+        let plain = kontiki_json::json!({"version": 1, "keys": keys, "settings": settings});
         let plain = Bytes::from(plain.to_string());
         let decode = |section: &[u8]| {
             KeysAndSettingsSection::decode(section, &RecoveryKeys::read(&file).expect("read"))

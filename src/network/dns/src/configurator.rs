@@ -10,8 +10,8 @@ use hickory_proto::rr::Name;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, SystemClock, error_chain};
+use kontiki_json::json;
 use kontiki_reconcile::Client;
-use serde_json::json;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster_cache::{CONFIG_NAME, CONFIG_NAMESPACE, ClusterCache};

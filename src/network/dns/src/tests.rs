@@ -20,8 +20,8 @@ use hickory_proto::rr::{Name, Record, RecordType};
 use kontiki_api::catalogue::known;
 use kontiki_base::testing::Wait;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 
 use crate::cluster_cache::ClusterCache;
@@ -58,7 +58,7 @@ impl TestObjects {
             all: &[Value],
         ) {
             for o in all {
-                into.insert(serde_json::from_value(o.clone()).expect("an object"));
+                into.insert(kontiki_json::from_value(o.clone()).expect("an object"));
             }
         }
         let c = ClusterCache::default();

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use kontiki_api::ObjectReader;
 use kontiki_api::host_claims::list_items;
 use kontiki_base::budget::Budget;
+use kontiki_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::certificates::{CERTIFICATE_BYTES_MAX, certificate_bytes, secret_text};
 use crate::ingress::class::ServedClasses;

@@ -147,8 +147,8 @@ impl PlanObserver for LeaderObserver {
 mod tests {
     use kontiki_api::catalogue::known;
     use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
+    use kontiki_json::{Value, json};
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::{Value, json};
 
     use super::*;
     use crate::gateway_api::{gateway_classes, gateways};

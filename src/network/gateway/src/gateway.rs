@@ -166,8 +166,8 @@ impl NodeGateway {
 #[cfg(test)]
 mod tests {
     use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
+    use kontiki_json::{Value, json};
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::{Value, json};
     use tokio::sync::watch;
 
     use kontiki_api::catalogue::known;

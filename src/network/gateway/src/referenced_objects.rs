@@ -154,8 +154,8 @@ impl ReferencedObjects {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
+    use kontiki_json::json;
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::json;
 
     use super::*;
 

@@ -131,7 +131,7 @@ pub struct IngressTls {
 #[view(PartialEq)]
 pub struct IngressStatus {
     /// `status.loadBalancer`, as raw JSON.
-    pub load_balancer: serde_json::Value,
+    pub load_balancer: kontiki_json::Value,
 }
 
 /// An IngressClass.

@@ -15,9 +15,9 @@ use ipnet::IpNet;
 use kontiki_api::object::{list, text};
 use kontiki_api::view;
 use kontiki_base::{DualStack, HasIpFamily, Tasks, files};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Api, NodeField, NodePatcher};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// The name of the network, and of the directory in which `host-local` keeps allocated addresses.
 pub const NETWORK_NAME: &str = "kontiki";

@@ -17,8 +17,8 @@ use kontiki_api::object::{list, text};
 use kontiki_base::{HasIpFamily, Tasks, error_chain};
 use kontiki_host::nft::{self, ChainState, NFT};
 use kontiki_host::{Nft, NftError};
+use kontiki_json::Value;
 use kontiki_reconcile::{Api, NodeField, NodePatcher};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::config::NetworkConfig;

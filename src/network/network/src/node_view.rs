@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use kontiki_base::IpFamily;
 use kontiki_host::WireGuardPublicKey;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::views::PeerNodeView;
-use serde_json::{Value, json};
 
 use crate::mode::NetworkMode;
 use crate::underlay::mtu_bytes_min;
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     fn node(value: Value) -> PeerNodeView {
-        serde_json::from_value(value).expect("a node")
+        kontiki_json::from_value(value).expect("a node")
     }
 
     #[test]

@@ -158,8 +158,8 @@ impl NetworkPolicies {
 mod tests {
     use kontiki_api::catalogue::known;
     use kontiki_host::FakeNft;
+    use kontiki_json::json;
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::json;
 
     use super::*;
     use crate::plan::TABLE_NAME;

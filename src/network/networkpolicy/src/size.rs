@@ -3,8 +3,8 @@
 use kontiki_api::ObjectReader;
 use kontiki_api::labels::LabelSelector;
 use kontiki_base::budget::Budget;
+use kontiki_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::views::{PeerView, PolicySpec, PolicyView, PortOrName, PortView};
 

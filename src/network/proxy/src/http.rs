@@ -34,7 +34,7 @@ impl HttpResponse {
         }
     }
 
-    pub(crate) fn json(is_healthy: bool, body: &serde_json::Value) -> HttpResponse {
+    pub(crate) fn json(is_healthy: bool, body: &kontiki_json::Value) -> HttpResponse {
         let status = if is_healthy {
             StatusCode::OK
         } else {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, Tasks};
+use kontiki_json::json;
 use kontiki_reconcile::{Client, Informer, PatchKind};
-use serde_json::json;
 use tokio::sync::Notify;
 
 use crate::views::NodeView;

@@ -464,9 +464,9 @@ mod tests {
     use ipvs_rs::fake::Kernel;
     use kontiki_base::testing::Wait;
     use kontiki_base::{Clock, IpFamily, Metrics, SystemClock, Tasks};
+    use kontiki_json::json;
     use kontiki_reconcile::Client;
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::json;
 
     use super::*;
     use crate::config::ProxyFamily;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_base::{Clock, DualStack, IpFamily};
+use kontiki_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 /// The proxy is unhealthy if a change is not programmed within this time.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);

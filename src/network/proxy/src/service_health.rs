@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hyper::header::{HeaderName, HeaderValue};
 use kontiki_base::{CancellationToken, Tasks};
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::http::{self, HttpResponse, ListenError};
 use crate::plan::HealthCheck;

@@ -7,9 +7,9 @@ use kontiki_api::catalogue::known;
 use kontiki_base::testing::Wait;
 use kontiki_base::{IpFamily, Metrics, Tasks};
 use kontiki_host::{HostNetwork, Nft, Sysctls, UdpFlow};
+use kontiki_json::json;
 use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMode};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::json;
 
 fn put_service(api: &FakeApi, name: &str, ip: &str) {
     api.put(

@@ -146,7 +146,7 @@ fn has_cap_sys_resource(status: &str) -> bool {
 
 fn toml_string(path: &Path) -> String {
     // TOML basic strings use the escapes of JSON.
-    serde_json::Value::from(path.to_string_lossy()).to_string()
+    kontiki_json::Value::from(path.to_string_lossy()).to_string()
 }
 
 /// The text of containerd's configuration file.

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::process::Stdio;
 
+use kontiki_json::json;
 use rustix::fs::{MemfdFlags, memfd_create};
-use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 use tokio::process::{Child, Command};
@@ -115,11 +115,11 @@ mod tests {
             let path = entry.path().expect("a path").display().to_string();
             files.insert(path, content);
         }
-        let manifest: serde_json::Value =
+        let manifest: kontiki_json::Value =
             serde_json::from_slice(&files["manifest.json"]).expect("JSON");
         assert_eq!(manifest[0]["RepoTags"][0], IMAGE);
         let config = &files[manifest[0]["Config"].as_str().expect("a name")];
-        let config: serde_json::Value = serde_json::from_slice(config).expect("JSON");
+        let config: kontiki_json::Value = serde_json::from_slice(config).expect("JSON");
         let layer = &files[manifest[0]["Layers"][0].as_str().expect("a name")];
         let digest = format!("sha256:{}", hex(&Sha256::digest(layer)));
         assert_eq!(config["rootfs"]["diff_ids"][0], digest.as_str());

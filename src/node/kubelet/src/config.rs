@@ -218,5 +218,5 @@ pub trait Diagnostics: std::fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// There is no such part.
-    async fn part(&self, name: &str) -> Result<serde_json::Value, kontiki_api::ApiError>;
+    async fn part(&self, name: &str) -> Result<kontiki_json::Value, kontiki_api::ApiError>;
 }

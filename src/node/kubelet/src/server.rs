@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_host::cgroups::Cgroups;
+use kontiki_json::Value;
 use kontiki_listener::{ConnectionLimits, HttpListener, HttpTransport};
 use kontiki_reconcile::Api;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 

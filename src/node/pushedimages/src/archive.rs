@@ -8,9 +8,9 @@ use std::io::{self, BufReader, Read};
 use std::path::{Component, Path, PathBuf};
 
 use kontiki_containerd::images::archive::decompress;
+use kontiki_json::{Value, json};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use crate::{Blob, Digest, Image, invalid};
 

@@ -6,9 +6,9 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_api::{Resource, catalogue, object};
 use kontiki_client::RestClient;
+use kontiki_json::Value;
 use kontiki_reconcile::PatchKind;
 use kontiki_schema::yaml;
-use serde_json::Value;
 
 /// An object to apply.
 #[derive(Debug, PartialEq)]

@@ -46,7 +46,7 @@ pub(crate) fn print_response<T: DeserializeOwned>(
     describe: impl FnOnce(&T) -> String,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let (data, parsed): (serde_json::Value, T) = (parse_response(body)?, parse_response(body)?);
+    let (data, parsed): (kontiki_json::Value, T) = (parse_response(body)?, parse_response(body)?);
     format.print(&data, || describe(&parsed), out)?;
     Ok(())
 }

@@ -10,9 +10,9 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::{Reason, view};
 use kontiki_client::RestClient;
+use kontiki_json::json;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{COMPONENT_FAILED, CallError, ListParams};
-use serde_json::json;
 
 use crate::report::{OutputFormat, ProblemFound, printable};
 
@@ -146,7 +146,7 @@ async fn read_cluster_config(api: &kontiki_reconcile::Client, out: &mut Lines) {
         "ClusterConfig",
         false,
     );
-    let config: serde_json::Value = api.get(resource, "", "cluster").await.unwrap_or_default();
+    let config: kontiki_json::Value = api.get(resource, "", "cluster").await.unwrap_or_default();
     for condition in kontiki_api::conditions::of(&config) {
         let field = |name| kontiki_api::object::text(condition, &[name]);
         let label = match (field("type"), field("reason")) {
@@ -330,7 +330,7 @@ mod tests {
         let lease = |renewed: &str| {
             let spec =
                 json!({"holderIdentity": "m1_7", "leaseDurationSeconds": 60, "renewTime": renewed});
-            Ok(serde_json::from_value(json!({"spec": spec})).expect("a Lease"))
+            Ok(kontiki_json::from_value(json!({"spec": spec})).expect("a Lease"))
         };
         let now = "2030-01-01T00:01:00Z".parse().expect("a time");
         let status = leader_component_status(lease("2030-01-01T00:00:01.000000Z"), now);

@@ -12,11 +12,11 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
 use kontiki_client::RestClient;
+use kontiki_json::{Value, json};
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::duration;
 use crate::report::OutputFormat;
@@ -226,7 +226,7 @@ pub async fn list(
         .context("the tokens cannot be listed")?;
     let now = Timestamp::now();
     let data = token_rows(&secrets, now).map(|[token, _, expires, role, description]| {
-        serde_json::json!({"token": token, "expires": expires, "role": role, "description": description})
+        kontiki_json::json!({"token": token, "expires": expires, "role": role, "description": description})
     });
     format.print(&Vec::from_iter(data), || token_table(&secrets, now), out)
 }

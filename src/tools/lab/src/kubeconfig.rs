@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_client::Kubeconfig;
-use serde_json::json;
+use kontiki_json::json;
 
 /// The context for any running master.
 const CLUSTER_CONTEXT: &str = "lab";

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ApiError, ObjectMeta, Resource};
+use kontiki_json::Value;
 use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::views::{Event, Pod};
 

@@ -22,10 +22,10 @@ mod workload;
 use std::sync::Arc;
 
 use kontiki_api::{ApiError, Reason, Resource, catalogue, interned};
+use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_networkpolicy::views::PodView;
 use kontiki_reconcile::Api;
-use serde_json::Value;
 
 pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
 use inquiry::{Inquiry, Outcome};
@@ -119,7 +119,7 @@ pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<V
         Some(client) => explain_from(&mut inquiry, resource, &object, &client).await,
         None => explain(&mut inquiry, resource, &object, ConnectionSource::Any).await,
     };
-    Ok(serde_json::json!(inquiry.conclude(outcome).await))
+    Ok(kontiki_json::json!(inquiry.conclude(outcome).await))
 }
 
 async fn explain_from(

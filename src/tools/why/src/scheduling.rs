@@ -168,7 +168,7 @@ fn conclude(pod: &Pod, nodes: &[Node], message: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -176,7 +176,7 @@ mod tests {
     fn nodes_are_named_only_if_their_number_is_the_schedulers() {
         let taint = json!({"key": "gpu", "effect": "NoSchedule"});
         let nodes = json!([{"metadata": {"name": "a"}, "spec": {"taints": [taint]}}, {"metadata": {"name": "b"}}, {"metadata": {"name": "c"}}]);
-        let nodes: Vec<Node> = serde_json::from_value(nodes).expect("nodes");
+        let nodes: Vec<Node> = kontiki_json::from_value(nodes).expect("nodes");
         let message = "0/3 nodes are available: 1 Too many pods, 1 node(s) had untolerated taint(s), 2 node(s) had no volume. preemption: 0/3.";
         let parts = parse(message)
             .expect("a summary")
@@ -199,7 +199,7 @@ mod tests {
         let message = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) had untolerated taint(s).";
         let remedy = |ready: &str| {
             let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-            let node = serde_json::from_value(node).expect("a node");
+            let node = kontiki_json::from_value(node).expect("a node");
             conclude(&Pod::default(), &[node], message).remedy
         };
         assert!(remedy("Unknown").starts_with("First bring that node back"));

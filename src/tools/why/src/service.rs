@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use kontiki_api::catalogue::known;
 use kontiki_api::labels::Selector;
+use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::{ConnectionSource, PodConnection};
 use kontiki_networkpolicy::views::{PodView, PolicyView, PortOrName};
-use serde_json::Value;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
 use crate::views::{Metadata, Object, Pod, labels_text, views};

@@ -7,8 +7,8 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::{Taint, Toleration};
+use kontiki_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// Declares views: structs in camelCase whose fields may all be missing.
 macro_rules! views {

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use kontiki_cel::{Declaration, Environment, EvaluationError, Program, Value};
-use serde_json::{Value as Json, json};
+use kontiki_json::{Value as Json, json};
 
 /// A hundredth of the API server's limit for one expression, which keeps the fuzzer fast.
 const COST_MAX: u64 = 10_000;

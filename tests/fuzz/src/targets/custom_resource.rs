@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use kontiki_apiextensions::{Definition, check_patched_object, decode_value};
+use kontiki_json::Value;
 use kontiki_registry::{CustomResource, Strategy};
 use kontiki_schema::{ExpectedKind, Strictness};
-use serde_json::Value;
 
 use super::object::{BuiltinKind, assert_idempotent, create, update};
 use crate::input::{document, split};

@@ -13,8 +13,8 @@ use hickory_proto::rr::Name;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_dns::{Dns, DnsConfig};
+use kontiki_json::json;
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::json;
 use tokio::net::UdpSocket;
 use tokio::runtime::{Builder, Runtime};
 

@@ -12,8 +12,8 @@ use kontiki_gateway::GatewayConfig;
 use kontiki_gateway::config::{HostKey, ListenerProtocol};
 use kontiki_gateway::proxy::changes::{ProxyConfigChange, difference};
 use kontiki_gateway::proxy::{Proxy, TrustedProxies};
+use kontiki_json::json;
 use percent_encoding::percent_decode;
-use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
@@ -229,5 +229,5 @@ fn config(port: u16, backend: SocketAddr) -> GatewayConfig {
             "web": {"endpoints": [backend], "protocol": "Http1", "affinity": {"Cookie": "route"}},
         },
     });
-    serde_json::from_value(config).expect("a valid configuration")
+    kontiki_json::from_value(config).expect("a valid configuration")
 }

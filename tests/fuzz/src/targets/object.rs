@@ -5,12 +5,12 @@
 use jiff::Timestamp;
 use kontiki_api::object::text;
 use kontiki_api::{Resource, UserInfo, catalogue};
+use kontiki_json::Value;
 use kontiki_model::FakeObjectReader;
 use kontiki_registry::{Context, Strategy, convert, storage_resource, strategy};
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::patch::merge;
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness, check, decode_value, default};
-use serde_json::Value;
 
 use crate::input::{document, split};
 use crate::oracles::{assert_same, assert_storable};

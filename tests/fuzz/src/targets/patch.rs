@@ -2,10 +2,10 @@
 //! patch agrees with the crate json-patch where both succeed; merge patch and apply are idempotent.
 
 use kontiki_api::object::text;
+use kontiki_json::Value;
 use kontiki_schema::managed::{self, ApplyError, WriteContext};
 use kontiki_schema::patch::{json, merge, strategic};
 use kontiki_schema::{Schema, Strictness, check};
-use serde_json::Value;
 
 use super::object::{BuiltinKind, NOW};
 use crate::input::{document, split};
@@ -55,10 +55,14 @@ fn json_patch(object: &Value, body: &[u8]) {
         return;
     }
     assert_storable(&patched);
-    let patch = document(body).and_then(|p| serde_json::from_value::<json_patch::Patch>(p).ok());
-    let mut expected = object.clone();
+    let patch = document(body).and_then(|p| kontiki_json::from_value::<json_patch::Patch>(p).ok());
+    let mut expected = serde_json::json!(object);
     if patch.is_some_and(|patch| json_patch::patch(&mut expected, &patch).is_ok()) {
-        assert_same(&expected, &patched, "json-patch has another result");
+        assert_same(
+            &kontiki_json::json!(expected),
+            &patched,
+            "json-patch has another result",
+        );
     }
 }
 

@@ -2,9 +2,9 @@
 //! the same after it was sent as protobuf again.
 
 use kontiki_api::catalogue;
+use kontiki_json::Value;
 use kontiki_schema::protobuf::{decode, encode, read_watch_frame};
 use kontiki_schema::{Schema, Schemas, Strictness, check};
-use serde_json::Value;
 
 use crate::oracles::{assert_same, assert_storable};
 

@@ -8,7 +8,7 @@ use kontiki_api::cron::Schedule;
 use kontiki_api::pattern::translate_go_regex;
 use kontiki_api::{Quantity, field_selector, labels};
 use kontiki_apiextensions::JsonPath;
-use serde_json::json;
+use kontiki_json::json;
 
 pub(crate) fn run(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else {

@@ -1,7 +1,7 @@
 //! The known differences in the rules of single kinds.
 
 use kontiki_api::object::text;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::{Answers, Remove, Request, adopt, skip_if};
 use crate::apidiff::answer::Answer;
@@ -330,6 +330,14 @@ fn apply_in_another_version(request: &Request, answers: &mut Answers) -> bool {
     let managers = answers.upstream.body["metadata"]["managedFields"].to_string();
     let is_lost =
         is_lost && !(managers.contains("f:maxReplicas") && managers.contains("f:scaleTargetRef"));
+    // `scaleTargetRef` is one field in `v1`, and three in `v2`.
+    let is_lost = is_lost
+        || request.path.contains("/v2/")
+            && !request.body.to_string().contains("scaleTargetRef")
+            && answers
+                .kontiki
+                .causes()
+                .contains(&(".spec.scaleTargetRef", "FieldManagerConflict"));
     let is_apply = is_for(request, "horizontalpodautoscalers") && request.content_type == APPLY;
     skip_if(is_apply && answers.upstream.code == 200 && is_lost, answers)
 }

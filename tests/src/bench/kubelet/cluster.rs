@@ -12,11 +12,11 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::{list, name};
 use kontiki_base::Tasks;
 use kontiki_client::RestClient;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Api, Client, Informer, Selection};
 use kube::api::AttachParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::IMAGE;

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use http::Method;
 use kontiki_client::RestClient;
+use kontiki_json::Value;
 use kontiki_reconcile::CallError;
 use rustix::process::Signal;
-use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::lab::TestLab;

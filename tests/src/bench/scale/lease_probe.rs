@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use http::Method;
 use kontiki_base::CancellationToken;
-use serde_json::json;
+use kontiki_json::json;
 use tokio::task::JoinHandle;
 
 use super::cluster::FakeNodeCluster;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::objects::{CONFIG_MAPS, WRITE_NAMESPACE, encode};
 use super::under_test::ServerUnderTest;

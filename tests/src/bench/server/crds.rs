@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::{Map, Value, json};
+use kontiki_json::{Map, Value, json};
 
 use super::objects::{self, CRDS_PATH, encode};
 use super::under_test::{self, ServerUnderTest, wait_until_served};
@@ -100,7 +100,7 @@ fn definition(n: usize) -> Value {
         let schema = json!({"type": if i.is_multiple_of(2) { "string" } else { "integer" }, "description": description});
         (format!("field{i}"), schema)
     };
-    let properties: Map<String, Value> = (0..FIELDS).map(field).collect();
+    let properties: Map = (0..FIELDS).map(field).collect();
     let rule =
         json!({"rule": "!has(self.field1) || !has(self.field3) || self.field1 <= self.field3"});
     let spec =

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::objects::{self, CONFIG_MAPS, READ_NAMESPACE, WIDGETS, WRITE_NAMESPACE, encode};
 use super::{PROTOBUF, Print, Programs, runtime};
@@ -151,11 +151,8 @@ async fn count_objects(counter: &mut Counter, account: &ApiClientConfig) -> Resu
         let create = |n| ("POST", all.path(WRITE_NAMESPACE), all.object(n, ""));
         let created = counter.count(&name("create"), client, create).await?;
         let path = |n| all.object_path(WRITE_NAMESPACE, n);
-        let revision = |n: usize| {
-            kontiki_model::metadata(&created[n])
-                .resource_version()
-                .get()
-        };
+        let revision =
+            |n: usize| kontiki_api::object::text(&created[n], &["metadata", "resourceVersion"]);
         let update = |n| ("PUT", path(n), all.object(n, revision(n)));
         counter.count(&name("update"), client, update).await?;
         let delete = |n| without_body("DELETE", path(n));

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::try_join_all;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::under_test::wait_until_served;
 use crate::bench::http::ApiClientConfig;

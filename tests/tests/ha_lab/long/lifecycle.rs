@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kontiki_json::json;
 use kontiki_machine::release::program_version;
 use kontiki_tests::faults::{self, Fault, FaultPlan};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::{Administrator, LATER_VERSION, Step, Traffic};
 use kontiki_vm::print_line;
-use serde_json::json;
 
 use crate::declared::{CONFIG, STATE, refused};
 

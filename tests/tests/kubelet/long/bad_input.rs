@@ -4,8 +4,8 @@
 use anyhow::{Result, ensure};
 use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
+use kontiki_json::{Map, Value, json};
 use kontiki_tests::wait::until;
-use serde_json::{Map, Value, json};
 
 use crate::{
     IMAGE, KubeletFixture, WAIT_TIMEOUT, is_ready, put_web_config_and_secret, web_pod_spec,
@@ -49,7 +49,7 @@ fn put_bad_pods(node: &KubeletFixture) {
     escape["containers"][0]["volumeMounts"][0]["subPath"] = "out".into();
     node.put_pod("symlink", &escape);
 
-    let keys: Map<String, Value> = (0..10_000)
+    let keys: Map = (0..10_000)
         .map(|n| (format!("key{n}"), "x".into()))
         .collect();
     let metadata = json!({"namespace": "default", "name": "large"});

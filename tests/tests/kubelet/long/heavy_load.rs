@@ -3,9 +3,9 @@
 //! another pod.
 
 use anyhow::{Result, ensure};
+use kontiki_json::json;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait::until;
-use serde_json::json;
 
 use super::{DEADLINE, import_image, run_in_worker, run_pod, wait_for_jsonpath};
 use crate::IMAGE;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_json::Value;
 use kontiki_vm::node_vm::{self, Lan};
 use kontiki_vm::print_line;
-use serde_json::Value;
 use xtask::process::Run;
 
 use super::Modules;

@@ -1,6 +1,6 @@
 //! Tests of decoding custom resources: kind checks, `fieldValidation`, and results of patches.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 

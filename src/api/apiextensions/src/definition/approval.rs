@@ -2,7 +2,7 @@
 //! `kubernetes.io` groups need. No I/O.
 
 use kontiki_api::object::text;
-use serde_json::Value;
+use kontiki_json::Value;
 
 pub(super) const ANNOTATION: &str = "api-approved.kubernetes.io";
 const PROPOSAL: &str = "see https://github.com/kubernetes/enhancements/pull/1111";

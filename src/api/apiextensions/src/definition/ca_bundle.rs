@@ -53,7 +53,7 @@ fn is_sequence(der: &[u8]) -> bool {
 }
 
 /// The bundle of a CRD's conversion webhook, or empty.
-pub(super) fn of(definition: &serde_json::Value) -> &str {
+pub(super) fn of(definition: &kontiki_json::Value) -> &str {
     let conversion = CustomResourceDefinition::of(definition).spec().conversion();
     conversion.webhook().client_config().ca_bundle().get()
 }

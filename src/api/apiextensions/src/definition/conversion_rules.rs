@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use kontiki_api::field::Error;
 use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::ca_bundle;
 use super::errors::{DefinitionErrors, FieldPath};

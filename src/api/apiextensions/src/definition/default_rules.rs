@@ -2,7 +2,7 @@
 //! declares it. No I/O.
 
 use kontiki_api::field::{Error, ErrorKind};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;

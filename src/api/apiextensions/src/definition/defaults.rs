@@ -1,7 +1,7 @@
 //! Sets the defaults of a CRD (upstream's `SetDefaults_CustomResourceDefinition`). No I/O.
 
+use kontiki_json::{Value, json};
 use kontiki_model::apiextensions_v1::CustomResourceDefinition;
-use serde_json::{Value, json};
 
 /// The port of a conversion webhook's Service.
 const WEBHOOK_PORT: i64 = 443;

@@ -3,7 +3,7 @@
 //! path of the value that they check as `at`.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The maximum size of the collected errors. A property's name is part of every path below it, so a
 /// small CRD could otherwise produce errors of any size.

@@ -100,7 +100,7 @@ fn next_token<'a>(rest: &mut &'a str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

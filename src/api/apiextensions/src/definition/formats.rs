@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::object::{get, list};
+use kontiki_json::Value;
 use kontiki_schema::DEPTH_MAX;
-use serde_json::Value;
 
 use super::node::{SchemaNode, is_deeper_than};
 
@@ -81,7 +81,7 @@ fn collect<'a>(found: &mut BTreeSet<&'a str>, schema: SchemaNode<'a>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

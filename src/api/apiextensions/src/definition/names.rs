@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use kontiki_api::catalogue;
 use kontiki_api::conditions;
 use kontiki_api::object::{list, text};
+use kontiki_json::{Map, Value, json};
 use kontiki_model::apiextensions_v1::{CustomResourceDefinition, CustomResourceDefinitionStatus};
 use kontiki_model::metadata;
-use serde_json::{Map, Value, json};
 
 use super::approval::{self, Approval};
 use super::ca_bundle;
@@ -96,7 +96,7 @@ pub fn is_condition_true(definition: &Value, kind: &str) -> bool {
 }
 
 /// The accepted names, and the condition `NamesAccepted`.
-fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, Condition) {
+fn accept_names(definition: &Value, others: &[&Value]) -> (Map, Condition) {
     let own = CustomResourceDefinition::of(definition);
     let requested = own.spec().names().json().unwrap_or(&Value::Null);
     let current = own.status().accepted_names().json().unwrap_or(&Value::Null);

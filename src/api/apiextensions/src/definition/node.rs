@@ -2,7 +2,7 @@
 //! validating the CRD.
 
 use kontiki_api::object::{list, text};
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 /// A JSON schema (`JSONSchemaProps`) in a definition that may be invalid.
 #[derive(Clone, Copy, Debug)]

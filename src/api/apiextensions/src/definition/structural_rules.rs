@@ -174,7 +174,11 @@ fn validate_meta_fields(
             .all(|(name, _)| matches!(name, "name" | "generateName")),
         _ => !metadata.has_non_default(key),
     };
-    let mut keys = metadata.0.as_object().into_iter().flat_map(|m| m.keys());
+    let mut keys = metadata
+        .0
+        .as_object()
+        .into_iter()
+        .flat_map(kontiki_json::Map::keys);
     if level == SchemaLevel::Root && !keys.all(|key| may_be_set(key)) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&at, why);

@@ -5,7 +5,7 @@
     reason = "tests pass literals by value"
 )]
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::{set_defaults, validate, validate_status, validate_update, warnings};
 

@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 use kontiki_api::field::{Error, ErrorKind};
 use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
 use kontiki_api::object::name;
+use kontiki_json::{Value, json};
 use kontiki_model::apiextensions_v1::{
     CustomResourceDefinition, CustomResourceDefinitionNames, CustomResourceDefinitionSpec,
     CustomResourceDefinitionVersion,
 };
 use kontiki_model::{Field, List};
 use kontiki_schema::DEPTH_MAX;
-use serde_json::{Value, json};
 
 use super::approval::{self, Approval};
 use super::errors::{DefinitionErrors, FieldPath};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::field::Error;
 use kontiki_api::object::get;
+use kontiki_json::Value;
 use kontiki_model::apiextensions_v1::{CustomResourceDefinitionVersion, SelectableField};
-use serde_json::Value;
 
 use super::errors::{DefinitionErrors, FieldPath};
 use super::field_path::{self, PathNotation};
@@ -409,7 +409,11 @@ fn validate_root_with_status(
         errors.invalid(&at.child("type"), kind, why);
         return;
     }
-    let keys = schema.0.as_object().into_iter().flat_map(|m| m.keys());
+    let keys = schema
+        .0
+        .as_object()
+        .into_iter()
+        .flat_map(kontiki_json::Map::keys);
     let is_allowed = |key: &str| ROOT_FIELDS.iter().any(|(allowed, _)| *allowed == key);
     if keys
         .filter(|k| schema.has_non_default(k))

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::text;
 use kontiki_cel::{Declaration, Environment, Program, Type};
+use kontiki_json::Value;
 use kontiki_schema::DEPTH_MAX;
-use serde_json::Value;
 
 use super::value_path::RulePath;
 use super::{CompiledCelRule, SchemaRules};

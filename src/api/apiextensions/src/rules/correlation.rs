@@ -4,7 +4,7 @@
 use std::cell::OnceCell;
 use std::collections::HashMap;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// A new value with its old value.
 #[derive(Debug)]

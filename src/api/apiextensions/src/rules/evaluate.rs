@@ -3,7 +3,7 @@
 
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_cel::{EvaluationError, Value as Evaluated};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::correlation::{Correlation, NewAndOldValue, items_by_map_keys, map_keys_of};
 use super::value_path::RulePath;

@@ -2,7 +2,7 @@
 //! refused.
 
 use kontiki_api::field::Path;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::Rules;
 

@@ -3,8 +3,8 @@
 
 use std::borrow::Cow;
 
+use kontiki_json::Value;
 use kontiki_schema::{MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, SchemaType};
-use serde_json::Value;
 
 use super::formats::SchemaFormat;
 use super::json_type::JsonType;
@@ -128,8 +128,8 @@ fn convert(node: &StructuralNode, preserves_unknown: bool) -> Schema {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_schema::ListType;
-    use serde_json::json;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
+use kontiki_json::Value;
 use kontiki_schema::ListType;
-use serde_json::Value;
 
 use super::node::StructuralNode;
 

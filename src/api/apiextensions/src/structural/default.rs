@@ -1,7 +1,7 @@
 //! Sets the `default` values of a CRD's schema in a custom resource, within a memory limit. The
 //! JSON of a large default is cached, so that it is not encoded again for each object.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::metadata::is_type_or_object_meta_field;
 use super::node::{AdditionalProperties, DefaultValue, Encoded, StructuralNode};
@@ -99,10 +99,10 @@ impl<'a> Defaulter<'a> {
         self.default_children(node, value);
     }
 
-    fn default_fields(&mut self, node: &'a StructuralNode, map: &mut Map<String, Value>) {
+    fn default_fields(&mut self, node: &'a StructuralNode, map: &mut Map) {
         for (name, property) in node.properties.iter().filter(|(_, p)| p.has_defaults) {
             self.path.push(name);
-            match map.get_mut(&**name) {
+            match map.get_mut(name) {
                 Some(value) => self.default_existing_value(property, value),
                 None if self.defers_default(node, property) => {}
                 None => {

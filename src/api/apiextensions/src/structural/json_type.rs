@@ -1,6 +1,6 @@
 //! [`JsonType`]: the `type` of a schema.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The JSON type of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 
 use kontiki_api::field::{Error, Path};
+use kontiki_json::{Map, Value};
 use kontiki_schema::ListType;
-use serde_json::{Map, Value};
 
 use super::node::{AdditionalProperties, StructuralNode};
 
@@ -139,7 +139,7 @@ fn validate_map_list(
             let value = items[i].get(&**key)?;
             Some((key.to_string(), value.clone()))
         });
-        let key: Map<String, Value> = present.collect();
+        let key: Map = present.collect();
         errors.push(Error::duplicate(&path(steps).index(i), key));
     }
 }

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
+use kontiki_json::{Map, Value};
 use kontiki_schema::{DecodeError, SchemaDefinition, Schemas, Strictness, check, definition_name};
-use serde_json::{Map, Value};
 
 use super::node::{AdditionalProperties, StructuralNode};
 
@@ -87,7 +87,7 @@ pub(super) fn validate_embedded(
     }
 }
 
-fn validate_resource(map: &Map<String, Value>, path: &Path, errors: &mut Vec<Error>) {
+fn validate_resource(map: &Map, path: &Path, errors: &mut Vec<Error>) {
     for name in ["apiVersion", "kind"] {
         let path = path.child(name);
         match map.get(name) {
@@ -120,7 +120,7 @@ fn validate_resource(map: &Map<String, Value>, path: &Path, errors: &mut Vec<Err
 
 /// Validates the coerced metadata of an embedded resource. Its kind is unknown, so names only need
 /// to be valid URL path segments.
-fn validate_metadata(metadata: &Map<String, Value>, path: &Path, errors: &mut Vec<Error>) {
+fn validate_metadata(metadata: &Map, path: &Path, errors: &mut Vec<Error>) {
     let mut add = |path: &Path, value: &str, problems: Vec<String>| {
         let invalid = problems.into_iter().map(|p| Error::invalid(path, value, p));
         errors.extend(invalid);

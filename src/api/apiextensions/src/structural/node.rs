@@ -3,8 +3,8 @@
 
 use std::sync::OnceLock;
 
+use kontiki_json::Value;
 use kontiki_schema::{DEPTH_MAX, ListType, MapType};
-use serde_json::Value;
 
 use super::formats::SchemaFormat;
 use super::json_type::JsonType;

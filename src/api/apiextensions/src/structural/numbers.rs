@@ -1,7 +1,7 @@
 //! Normalizes, compares and prints the numbers in custom resources as Go does, so that results and
 //! messages match upstream.
 
-use serde_json::{Number, Value};
+use kontiki_json::{Number, Value};
 
 /// Normalizes a number as Go encodes it: floats without a fraction become integers, and integers
 /// outside the range of `i64` become floats.
@@ -70,7 +70,7 @@ pub(super) fn is_integer(f: f64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Prunes custom resources: removes fields that the schema does not specify and nulls that it does
 //! not allow, and normalizes numbers and metadata. No I/O.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::metadata::{
     is_type_or_object_meta_field, prune_metadata, prune_metadata_dropping_malformed,
@@ -149,7 +149,7 @@ impl Pruning {
     fn prune_object(
         &mut self,
         node: &StructuralNode,
-        map: &mut Map<String, Value>,
+        map: &mut Map,
         parent: Option<&PrunePath<'_>>,
         preserves_unknown: bool,
         is_root: bool,

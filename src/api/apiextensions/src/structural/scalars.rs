@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use kontiki_api::field::ErrorKind;
-use serde_json::{Number, Value};
+use kontiki_json::{Number, Value};
 
 use super::formats::SchemaFormat;
 use super::json_type::JsonType;

@@ -1,6 +1,6 @@
 //! [`SchemaSource`]: holds a CRD's schema as compact JSON until it is first used, to save memory.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 /// A schema as JSON, without the keywords that only serve as documentation. Most CRDs of a cluster
 /// have no objects, and their parsed schemas would take twenty times the memory.
@@ -55,6 +55,6 @@ fn write(schema: &Value, out: &mut Vec<u8>) {
     });
 }
 
-fn write_properties(properties: &Map<String, Value>, out: &mut Vec<u8>) {
+fn write_properties(properties: &Map, out: &mut Vec<u8>) {
     write_fields(properties.iter(), out, |_, schema, out| write(schema, out));
 }

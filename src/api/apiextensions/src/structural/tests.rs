@@ -1,6 +1,6 @@
 //! Tests of pruning, defaulting and validating custom resources against a structural schema.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 //! gives the same messages as upstream's OpenAPI validator. No I/O.
 
 use kontiki_api::field::ErrorKind;
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::correlation::{OldItems, is_unchanged};
 use super::formats::SchemaFormat;
@@ -240,7 +240,7 @@ fn check_items(
 
 fn check_fields(
     node: &StructuralNode,
-    map: &Map<String, Value>,
+    map: &Map,
     old: Option<&Value>,
     value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
@@ -266,7 +266,7 @@ fn check_fields(
         }
     }
     for name in constraints.map_or(&[][..], |c| &c.required) {
-        if !map.contains_key(&**name) {
+        if !map.contains_key(name) {
             let value_path = value_path.field(name);
             out.add_error(ErrorKind::Required, &value_path, |_| (None, String::new()));
         }

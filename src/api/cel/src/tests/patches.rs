@@ -5,7 +5,7 @@
     reason = "a method of a type with a lifetime does not coerce to a higher-ranked function pointer"
 )]
 
-use serde_json::{Value as Json, json};
+use kontiki_json::{Value as Json, json};
 
 use crate::{Declaration, Environment, Program, Type, Value};
 

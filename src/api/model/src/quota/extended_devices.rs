@@ -7,7 +7,7 @@ use kontiki_api::Quantity;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{name, uid};
 use kontiki_api::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::{CLASS_DEVICES_SUFFIX, REQUESTS_PREFIX, device_usage};
 use crate::field::Field;
@@ -93,7 +93,7 @@ fn creation_order(claim: &Value) -> (&str, &str) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::DefinitionBundle;
 

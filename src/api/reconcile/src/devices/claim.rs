@@ -10,8 +10,8 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Toleration;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::{CLAIM_FINALIZER, CONSUMERS_MAX, DeviceSelector, SerdeQuantity};
 

@@ -3,7 +3,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::{ApiError, Reason, Resource, object as read};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::api::PatchKind;
 
@@ -35,6 +35,20 @@ fn has_list(value: &Value) -> bool {
     value.is_array() || value.as_object().is_some_and(|o| o.values().any(has_list))
 }
 
+/// Changes a value as the tree that `json_patch` works on.
+fn with_library_tree<T>(value: &mut Value, change: impl FnOnce(&mut serde_json::Value) -> T) -> T {
+    let mut tree = serde_json::json!(value);
+    let result = change(&mut tree);
+    *value = kontiki_json::json!(tree);
+    result
+}
+
+fn merge(target: &mut Value, patch: &Value) {
+    with_library_tree(target, |tree| {
+        json_patch::merge(tree, &serde_json::json!(patch));
+    });
+}
+
 /// Applies a patch.
 pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, ApiError> {
     let bad = |e: serde_json::Error| ApiError::bad_request(e.to_string());
@@ -45,11 +59,11 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
     let mut new = old.clone();
     match kind {
         PatchKind::Merge => {
-            json_patch::merge(&mut new, &serde_json::from_slice(body).map_err(bad)?);
+            merge(&mut new, &serde_json::from_slice(body).map_err(bad)?);
         }
         PatchKind::Json => {
             let p: json_patch::Patch = serde_json::from_slice(body).map_err(bad)?;
-            json_patch::patch(&mut new, &p)
+            with_library_tree(&mut new, |tree| json_patch::patch(tree, &p))
                 .map_err(|e| ApiError::new(Reason::Invalid, e.to_string()))?;
         }
         PatchKind::Strategic => {
@@ -58,7 +72,7 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
             if has_list(&patch) {
                 return Err(unsupported());
             }
-            json_patch::merge(&mut new, &patch);
+            merge(&mut new, &patch);
             if let Some(Value::Array(changed)) = changed {
                 let mut conditions = read::list(old, &["status", "conditions"]).to_vec();
                 for condition in changed {
@@ -70,7 +84,7 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
                         .iter_mut()
                         .find(|c| c["type"] == condition["type"])
                     {
-                        Some(existing) => json_patch::merge(existing, &condition),
+                        Some(existing) => merge(existing, &condition),
                         None => conditions.push(condition),
                     }
                 }

@@ -5,7 +5,7 @@
 
 use futures::StreamExt;
 use kontiki_api::catalogue::known;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::client::{Client, DeleteOptions};

@@ -3,8 +3,8 @@
 
 use kontiki_base::Metrics;
 use kontiki_base::testing::Wait;
+use kontiki_json::json;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::*;
 
@@ -97,7 +97,7 @@ fn own_writes_are_visible_at_once_and_not_undone_by_older_events() {
     let informer = Informer::<Thing>::default();
     let observe_own_write = |app: &str, revision: u64| {
         let metadata = with_revision(thing("a", "x", app), revision).metadata;
-        informer.cache_write_response(&serde_json::json!({ "metadata": metadata }));
+        informer.cache_write_response(&kontiki_json::json!({ "metadata": metadata }));
     };
     let app = || {
         informer
@@ -133,7 +133,7 @@ async fn an_informer_follows_the_api_and_survives_compaction() {
     let put = |name: &str| {
         fake.put(
             r,
-            serde_json::json!({"metadata": {"namespace": "a", "name": name}}),
+            kontiki_json::json!({"metadata": {"namespace": "a", "name": name}}),
         )
     };
     put("x");

@@ -3,11 +3,11 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::names;
+use kontiki_json::json;
 use kontiki_model::admissionregistration_v1::{
     MatchCondition, MatchPolicyType, MatchResources, RuleWithOperations, ScopeType,
 };
 use kontiki_model::{Field, FieldMut, List, Report};
-use serde_json::json;
 
 use crate::validation::Errors;
 use crate::validation::checks::Checks;

@@ -3,11 +3,11 @@
 
 use jiff::Timestamp;
 use kontiki_apiextensions::JsonPath;
+use kontiki_json::{Value, json};
 use kontiki_model::Report;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingAdmissionPolicy, ValidatingAdmissionPolicy as Policy,
 };
-use serde_json::{Value, json};
 
 use super::admission_rules::{default_match_criteria, validate_match_conditions};
 use super::policy_expressions::PolicyExpressions;

@@ -3,11 +3,11 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     ValidatingAdmissionPolicyBinding as Binding, ValidationAction,
 };
 use kontiki_model::{Enum, Field, List, Report};
-use serde_json::Value;
 
 use super::admission_rules::default_match_criteria;
 use super::admissionpolicy::UNSET_CELL_TEXT;
@@ -92,7 +92,7 @@ fn validate_actions(errors: &mut Errors, actions: Field<'_, List<ValidationActio
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::{empty_cluster_context, error_paths};

@@ -7,9 +7,9 @@ use kontiki_api::field::Error;
 use kontiki_cel::{
     AuthorizationCheck, Authorize, Declaration, Environment, Program, Type, Value as CelValue,
 };
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::ValidatingWebhook;
-use serde_json::Value;
 
 /// The cost limit of all conditions of a webhook together (upstream's
 /// `RuntimeCELCostBudgetMatchConditions`).
@@ -150,7 +150,7 @@ impl MatchConditions {
 #[cfg(test)]
 mod tests {
     use kontiki_cel::AuthorizationDecision;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_cel::{EvaluationError, Value as CelValue};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::policy_expressions::{Mutation, PolicyExpression, PolicyExpressions, Validation};
 use super::policy_variables::{EvaluationResult, PolicyVariables};
@@ -309,7 +309,7 @@ impl<'a> PolicyEvaluation<'a> {
 #[cfg(test)]
 mod tests {
     use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use kontiki_api::field::Error;
 use kontiki_cel::{Declaration, Environment, Program, Type};
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingAdmissionPolicy, PatchType, ValidatingAdmissionPolicy,
 };
-use serde_json::Value;
 
 use super::policy_variables::{
     ObjectTypes, base_environment, with_authorizer, with_variables_object,
@@ -234,7 +234,7 @@ fn trimmed(expression: Field<'_, str>) -> (&str, Field<'_, str>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -2,13 +2,13 @@
 //! upstream's order.
 
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     MatchResources, Mutation, OperationType, ParamKind, ParamRef, PatchType,
     ValidatingAdmissionPolicy, Validation, Variable,
 };
 use kontiki_model::meta_v1::StatusReason;
 use kontiki_model::{Field, List, Report};
-use serde_json::Value;
 
 use super::admission_rules::{validate_match_policy_and_selectors, validate_rule};
 use super::policy_expressions::ExpressionErrors;

@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 use kontiki_cel::{
     AuthorizationCheck, Authorize, Declaration, Environment, EvaluationError, Value as CelValue,
 };
+use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::{
     MutatingAdmissionPolicySpec, ValidatingAdmissionPolicySpec,
 };
-use serde_json::{Value, json};
 
 pub(super) type EvaluationResult<'a> = Result<CelValue<'a>, EvaluationError>;
 

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use kontiki_api::catalogue;
 use kontiki_apiextensions::Definition;
 use kontiki_cel::{Declaration, Environment, Program};
+use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::{
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec,
 };
 use kontiki_schema::{Schema, SchemaType, Schemas};
-use serde_json::{Value, json};
 
 use super::policy_expressions::declare_policy_variable;
 use super::policy_variables::{

@@ -3,12 +3,12 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingWebhook, MutatingWebhookConfiguration, ReinvocationPolicyType,
     SideEffectClass, WebhookClientConfig,
 };
 use kontiki_model::{Field, Report};
-use serde_json::Value;
 
 use super::admission_rules::{
     default_match_criteria, default_scopes, validate_match_conditions,
@@ -213,7 +213,7 @@ fn validate_url(errors: &mut Errors, field: Field<'_, str>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

@@ -12,8 +12,8 @@ use kontiki_api::{interned, names};
 use kontiki_apiextensions::{
     CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn,
 };
+use kontiki_json::Value;
 use kontiki_model::metadata;
-use serde_json::Value;
 
 use crate::printers::{self, Column, format_time_since};
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy, WritableMetadata};
@@ -277,7 +277,7 @@ impl Strategy for CustomResource {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

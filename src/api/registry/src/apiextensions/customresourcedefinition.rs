@@ -2,8 +2,8 @@
 
 use kontiki_api::field::Error;
 use kontiki_apiextensions::{definition, names};
+use kontiki_json::{Value, json};
 use kontiki_model::apiextensions_v1::CustomResourceDefinition as Definition;
-use serde_json::{Value, json};
 
 use crate::strategy::{Context, KindOptions, Strategy};
 

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::{Value, json};
 use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType, ConditionStatus};
 use kontiki_model::{Enum, Report};
-use serde_json::{Value, json};
 
 use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};
 use crate::validation::Errors;

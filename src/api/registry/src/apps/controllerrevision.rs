@@ -1,8 +1,8 @@
 //! The strategy for ControllerRevisions: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::{Report, apps_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -60,7 +60,7 @@ impl Strategy for ControllerRevision {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

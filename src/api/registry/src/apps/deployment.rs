@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 use kontiki_api::field::ErrorKind;
+use kontiki_json::{Value, json};
 use kontiki_model::apps_v1::{
     self, DeploymentStrategy, DeploymentStrategyType as StrategyType, RollingUpdateDeployment,
 };
 use kontiki_model::{Field, Report};
-use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;

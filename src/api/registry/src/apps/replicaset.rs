@@ -1,8 +1,8 @@
 //! The strategy for ReplicaSets: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::{Report, apps_v1};
-use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kontiki_api::field::ErrorKind;
 use kontiki_api::names::dns1123_label_errors;
+use kontiki_json::{Value, json};
 use kontiki_model::apps_v1::{
     self, PersistentVolumeClaimRetentionPolicyType as Retention, PodManagementPolicyType,
     StatefulSetSpec, StatefulSetUpdateStrategy, StatefulSetUpdateStrategyType as StrategyType,
 };
 use kontiki_model::core_v1::PodTemplateSpec;
 use kontiki_model::{Enum, Field, Report};
-use serde_json::{Value, json};
 
 use crate::core::persistentvolumeclaim::default_claim;
 use crate::pod_spec::defaults::default_pod_template;

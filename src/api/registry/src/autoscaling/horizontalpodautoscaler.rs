@@ -7,13 +7,13 @@ mod targets;
 use jiff::Timestamp;
 use kontiki_api::object::map_mut;
 use kontiki_api::{GroupVersion, Quantity, names};
+use kontiki_json::{Value, json};
 use kontiki_model::autoscaling_v2::{
     ContainerResourceMetricSource, CrossVersionObjectReference, HPAScalingRules,
     HorizontalPodAutoscaler as Autoscaler, MetricSourceType, MetricSpec, MetricTarget,
     ObjectMetricSource, ScalingPolicySelect,
 };
 use kontiki_model::{Field, FieldMut, Report};
-use serde_json::{Value, json};
 use targets::targets_cell;
 
 use crate::pod_spec::resources::validate_container_resource_name;
@@ -44,12 +44,7 @@ impl Strategy for HorizontalPodAutoscaler {
         }
     }
 
-    fn convert(
-        &self,
-        object: &mut serde_json::Map<String, Value>,
-        _from: GroupVersion,
-        to: GroupVersion,
-    ) {
+    fn convert(&self, object: &mut kontiki_json::Map, _from: GroupVersion, to: GroupVersion) {
         let mut autoscaler = Value::Object(std::mem::take(object));
         match to.version {
             "v2" => conversion::to_v2(&mut autoscaler),

@@ -1,8 +1,8 @@
 //! The table cells of `Scale`, the subresource of workloads. `Scale` objects are not stored.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::autoscaling_v1;
-use serde_json::Value;
 
 use crate::strategy::Strategy;
 

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::cron::Schedule;
+use kontiki_json::{Value, json};
 use kontiki_model::batch_v1::{self, ConcurrencyPolicy};
 use kontiki_model::{Field, Report};
-use serde_json::{Value, json};
 
 use super::job;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;

@@ -6,12 +6,12 @@ mod status;
 mod validation;
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::batch_v1::{
     self, CompletionMode, JobCondition, JobConditionType, JobSpec, JobStatus, PodReplacementPolicy,
 };
 use kontiki_model::core_v1::ConditionStatus;
 use kontiki_model::{Enum, Field, FieldMut};
-use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::{is_same_generation, template_and_name_warnings};

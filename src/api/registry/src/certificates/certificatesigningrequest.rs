@@ -5,9 +5,9 @@ mod spec;
 mod status;
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::certificates_v1::{CertificateSigningRequest as Request, RequestConditionType};
 use kontiki_model::{Enum, authentication_v1};
-use serde_json::{Value, json};
 
 use crate::printers::human_duration;
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};

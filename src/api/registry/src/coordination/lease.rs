@@ -1,8 +1,8 @@
 //! The API server's strategy for Leases: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::{Report, coordination_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -58,7 +58,7 @@ impl Strategy for Lease {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::defaulted;

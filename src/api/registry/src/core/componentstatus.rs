@@ -1,9 +1,9 @@
 //! The API server's strategy for ComponentStatuses, which are deprecated and never stored.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::core_v1;
 use kontiki_model::core_v1::ConditionStatus;
-use serde_json::Value;
 
 use crate::strategy::{KindOptions, Strategy};
 

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
+use kontiki_json::Value;
 use kontiki_model::{Bytes, Field, Map, Report, core_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
@@ -82,7 +82,7 @@ pub(super) fn forbid_change<T: ?Sized>(errors: &mut Errors, new: Field<'_, T>, o
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::{empty_cluster_context, error_paths};

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{EndpointAddress, EndpointSubset, Protocol};
 use kontiki_model::{Field, Report, core_v1};
-use serde_json::Value;
 
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -113,7 +113,7 @@ fn all_addresses(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_warnings};

@@ -11,9 +11,9 @@ use std::borrow::Cow;
 
 use jiff::Timestamp;
 use kontiki_api::{GroupVersion, names};
+use kontiki_json::Value;
 use kontiki_model::core_v1::EventSeries;
 use kontiki_model::{Field, Report, Text, core_v1, events_v1};
-use serde_json::Value;
 
 use crate::printers::format_time_since;
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy};
@@ -51,12 +51,7 @@ impl Strategy for Event {
         }
     }
 
-    fn convert(
-        &self,
-        object: &mut serde_json::Map<String, Value>,
-        _from: GroupVersion,
-        to: GroupVersion,
-    ) {
+    fn convert(&self, object: &mut kontiki_json::Map, _from: GroupVersion, to: GroupVersion) {
         if to.group.is_empty() {
             conversion::to_core(object);
         } else {
@@ -290,7 +285,7 @@ fn validate_series(errors: &mut Errors, series: Field<'_, EventSeries>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_update_errors};

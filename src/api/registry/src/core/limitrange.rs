@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use kontiki_api::field::Error;
 use kontiki_api::object::name;
 use kontiki_api::{Quantity, names};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{LimitRangeItem, LimitType, ResourceName};
 use kontiki_model::{Enum, Field, FieldMut, Map, Report, core_v1};
-use serde_json::Value;
 
 use crate::pod_spec::resources::{
     is_native_resource, round_to_millis, validate_container_resource_name, validate_resource_name,
@@ -74,7 +74,7 @@ fn default_limit(limit: &mut FieldMut<'_, LimitRangeItem>) {
     // Of entries with the same name, the last one counts.
     let merged = |lists: &[Field<'_, Map<Quantity>>]| {
         let entries = lists.iter().flat_map(Field::<Map<Quantity>>::iter);
-        serde_json::Map::from_iter(
+        kontiki_json::Map::from_iter(
             entries.filter_map(|(name, amount)| Some((name.to_owned(), amount.json()?.clone()))),
         )
     };
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
     use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
-    use serde_json::json;
+    use kontiki_json::json;
 
     fn defaulted_limit_range(limit: Value) -> Value {
         defaulted(&LimitRange, json!({"spec": {"limits": [limit]}}))

@@ -5,9 +5,9 @@ use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{FinalizerName, NamespacePhase};
 use kontiki_model::{Field, Report, core_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context};
-    use serde_json::json;
+    use kontiki_json::json;
 
     #[test]
     fn new_namespaces_are_active_and_have_label_and_finalizer() {

@@ -6,12 +6,12 @@ use std::collections::{BTreeSet, HashSet};
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     ConditionStatus, NodeAddressType, NodeConditionType, NodeSpec, Taint, TaintEffect,
 };
 use kontiki_model::meta_v1::OwnerReference;
 use kontiki_model::{Enum, Field, FieldMut, List, Map, Report, core_v1};
-use serde_json::Value;
 
 use crate::pod_spec::resources::{round_to_millis, validate_quantity};
 use crate::printers::cells::joined;
@@ -327,7 +327,7 @@ fn feature_name_errors(name: &str) -> Vec<String> {
 
 fn validate_avoided_pods(errors: &mut Errors, annotations: Field<'_, Map<str>>) {
     let text = annotations.entry(AVOID_PODS_ANNOTATION).get();
-    let avoided = match serde_json::from_str::<Option<serde_json::Map<String, Value>>>(text) {
+    let avoided = match serde_json::from_str::<Option<kontiki_json::Map>>(text) {
         _ if text.is_empty() => return,
         Ok(avoided) => Value::from(avoided),
         Err(error) => {
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_status_errors, assert_update_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
-    use serde_json::json;
+    use kontiki_json::json;
 
     #[test]
     fn allocatable_defaults_to_the_capacity() {

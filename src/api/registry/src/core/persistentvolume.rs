@@ -4,12 +4,12 @@ pub(crate) mod spec;
 mod update;
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::Report;
 use kontiki_model::core_v1::{
     self, PersistentVolumeMode, PersistentVolumePhase as Phase,
     PersistentVolumeReclaimPolicy as Reclaim,
 };
-use serde_json::Value;
 
 use super::persistentvolumeclaim::{class_annotation_warning, phase_cell, short_access_modes};
 use crate::pod_spec::defaults::default_volume_source;

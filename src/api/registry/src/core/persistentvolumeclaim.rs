@@ -3,13 +3,13 @@
 use jiff::Timestamp;
 use kontiki_api::names::qualified_name_errors;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
     self, PersistentVolumeAccessMode as AccessMode, PersistentVolumeClaimPhase as Phase,
     PersistentVolumeClaimSpec, ResourceName,
 };
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, FieldMut, List, Quantity, Report};
-use serde_json::{Value, json};
 
 use crate::pod_spec::resources::{is_native_resource, round_to_millis};
 use crate::printers::cells::joined;

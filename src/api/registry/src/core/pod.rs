@@ -7,11 +7,11 @@ mod table;
 mod update;
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
     self, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements,
 };
 use kontiki_model::{Enum, Field, FieldMut, Quantity, Report};
-use serde_json::{Value, json};
 
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::resources::CPU_AND_MEMORY;

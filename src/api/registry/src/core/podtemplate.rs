@@ -1,8 +1,8 @@
 //! The strategy for PodTemplates: defaults, validation, warnings and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::{Field, core_v1};
-use serde_json::Value;
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
@@ -58,7 +58,7 @@ impl Strategy for PodTemplate {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};

@@ -3,8 +3,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::labels::Selector;
+use kontiki_json::{Value, json};
 use kontiki_model::{Report, core_v1};
-use serde_json::{Value, json};
 
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::spec::validate_pod_template;

@@ -5,8 +5,8 @@ mod scopes;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::{Field, Map, Quantity, Report, core_v1};
-use serde_json::{Value, json};
 
 use crate::pod_spec::resources::{round_to_millis, validate_quantity, validate_resource_name};
 use crate::strategy::{Context, KindOptions, Strategy};

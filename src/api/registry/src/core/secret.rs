@@ -4,9 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
+use kontiki_json::Value;
 use kontiki_model::core_v1::SecretType;
 use kontiki_model::{Bytes, Field, Map, Report, core_v1};
-use serde_json::Value;
 
 use super::configmap::{DATA_BYTES_MAX, forbid_change, validate_binary_data};
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
@@ -125,14 +125,14 @@ fn validate_docker_config(errors: &mut Errors, value: Field<'_, Bytes>) {
         return errors.required(value, "");
     }
     let bytes = STANDARD.decode(value.get()).unwrap_or_default();
-    if let Err(e) = serde_json::from_slice::<Option<serde_json::Map<String, Value>>>(&bytes) {
+    if let Err(e) = serde_json::from_slice::<Option<kontiki_json::Map>>(&bytes) {
         errors.invalid_showing(value, "<secret contents redacted>", e.to_string());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_warnings};

@@ -9,12 +9,12 @@ mod warnings;
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
     LoadBalancerIPMode, Protocol, ServiceAffinity, ServiceExternalTrafficPolicy,
     ServiceInternalTrafficPolicy, ServiceSpec, ServiceType,
 };
 use kontiki_model::{Field, core_v1};
-use serde_json::{Value, json};
 
 use crate::printers::cells::{joined, labels_cell};
 use crate::printers::text_or_none_cell;
@@ -514,5 +514,29 @@ mod tests {
             {"type": "ExternalName", "externalIPs": ["1.2.3.4"]} => externalIPs is ignored;
         "#;
         assert_warnings(kind, &base, "/spec", cases);
+    }
+
+    #[test]
+    fn a_headless_service_can_get_a_selector_in_a_single_stack_cluster() {
+        let (cx, old) = (
+            empty_cluster_context(),
+            created(json!({"clusterIP": "None"})),
+        );
+        let mut new = service(json!({"selector": {"a": "b"}, "ipFamilyPolicy": "PreferDualStack"}));
+        Service.prepare_for_update(&cx, &mut new, &old);
+        assert_eq!(Service.validate_update(&cx, &new, &old), Vec::new());
+        assert_eq!(new["spec"]["ipFamilies"], json!(["IPv4"]));
+    }
+
+    #[test]
+    fn an_address_in_the_status_has_a_mode() {
+        let old = created(json!({"type": "LoadBalancer"}));
+        let mut new = old.clone();
+        new["status"]["loadBalancer"]["ingress"] = json!([{"ip": "192.0.2.1"}]);
+        let errors = Service.validate_status_update(&empty_cluster_context(), &new, &old);
+        assert_eq!(
+            error_paths(&errors),
+            ["status.loadBalancer.ingress[0].ipMode"]
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! The API server's strategy for ServiceAccounts: references to Secrets, warnings and table
 //! columns.
 
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::core_v1::ObjectReference;
-use serde_json::{Value, json};
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::warnings::warning;

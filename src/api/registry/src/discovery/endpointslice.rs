@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 use kontiki_api::names;
 use kontiki_base::{HasIpFamily, IpFamily};
+use kontiki_json::Value;
 use kontiki_model::core_v1::Protocol;
 use kontiki_model::discovery_v1::{AddressType, Endpoint, EndpointPort};
 use kontiki_model::{Enum, Field, List, Report, discovery_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -215,7 +215,7 @@ fn domain_name_errors(name: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_warnings};

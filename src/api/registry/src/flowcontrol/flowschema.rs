@@ -5,11 +5,11 @@ use kontiki_api::field::Error;
 use kontiki_api::names;
 use kontiki_api::object::name;
 use kontiki_flowcontrol::defaults::FLOW_SCHEMAS;
+use kontiki_json::{Value, json};
 use kontiki_model::flowcontrol_v1::{
     PolicyRulesWithSubjects, ResourcePolicyRule, ServiceAccountSubject, Subject, SubjectKind,
 };
 use kontiki_model::{Enum, Field, List, Report, flowcontrol_v1};
-use serde_json::{Value, json};
 
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};

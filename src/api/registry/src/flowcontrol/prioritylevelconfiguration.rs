@@ -4,12 +4,12 @@
 use jiff::Timestamp;
 use kontiki_api::object::name;
 use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
+use kontiki_json::{Value, json};
 use kontiki_model::flowcontrol_v1::{
     LimitResponseType, LimitedPriorityLevelConfiguration, PriorityLevelConfiguration as Level,
     PriorityLevelEnablement, QueuingConfiguration,
 };
 use kontiki_model::{Field, Report};
-use serde_json::{Value, json};
 
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};

@@ -4,12 +4,12 @@ use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::TypedLocalObjectReference;
 use kontiki_model::networking_v1::{
     HTTPIngressPath, IngressBackend, IngressRule, IngressSpec, PathType,
 };
 use kontiki_model::{Field, Report, networking_v1};
-use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
 use crate::printers::text_or_none_cell;

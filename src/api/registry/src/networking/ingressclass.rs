@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::{Report, networking_v1};
-use serde_json::Value;
 
 use super::ingress::validate_reference;
 use crate::printers::text_or_none_cell;
@@ -86,7 +86,7 @@ impl Strategy for IngressClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use kontiki_api::names;
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use kontiki_model::networking_v1::IPAddress;
 use kontiki_model::{Field, Report};
-use serde_json::Value;
 
 use crate::core::service::ipaddress_reserves_its_address;
 use crate::printers::age;
@@ -98,7 +98,7 @@ impl Strategy for IpAddress {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

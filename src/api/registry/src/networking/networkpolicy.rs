@@ -1,12 +1,12 @@
 //! The API server's strategy for NetworkPolicies: defaults, validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::Protocol;
 use kontiki_model::networking_v1::{
     IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec, PolicyType,
 };
 use kontiki_model::{Enum, Field, FieldMut, List, Report, networking_v1};
-use serde_json::{Value, json};
 
 use crate::printers::cells::selector_cell;
 use crate::strategy::{Context, KindOptions, Strategy};

@@ -1,9 +1,9 @@
 //! The API server's strategy for ServiceCIDRs: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::Report;
 use kontiki_model::networking_v1::ServiceCIDR;
-use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
 use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::names::dns1123_label_errors;
+use kontiki_json::Value;
 use kontiki_model::{Report, node_v1};
-use serde_json::Value;
 
 use crate::pod_spec::resources::validate_overhead;
 use crate::pod_spec::scheduling::{toleration_identity, validate_tolerations};
@@ -70,7 +70,7 @@ impl Strategy for RuntimeClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

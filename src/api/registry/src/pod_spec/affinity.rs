@@ -182,7 +182,7 @@ pub(super) fn validate_label_keys(errors: &mut Errors, term: Field<'_, PodAffini
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;

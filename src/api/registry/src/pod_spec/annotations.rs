@@ -7,11 +7,11 @@ use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, MIRROR_POD_ANNOTATION,
     POD_DELETION_COST_ANNOTATION, POD_SECCOMP_ANNOTATION,
 };
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
     AppArmorProfile, AppArmorProfileType as ProfileType, OSName, Pod, PodSpec,
 };
 use kontiki_model::{Enum, Field, FieldMut, Map, Report};
-use serde_json::{Value, json};
 
 use super::scheduling::validate_tolerations;
 use super::security::validate_app_armor_profile;
@@ -68,7 +68,7 @@ pub(crate) fn validate_annotations(
 }
 
 fn validate_tolerations_annotation(errors: &mut Errors, annotations: Annotations<'_>, text: &str) {
-    match serde_json::from_str::<Option<Vec<Option<serde_json::Map<String, Value>>>>>(text) {
+    match serde_json::from_str::<Option<Vec<Option<kontiki_json::Map>>>>(text) {
         Ok(tolerations) => {
             let path = annotations.error_path().child(TOLERATIONS_ANNOTATION);
             validate_tolerations(errors, Field::root(&json!(tolerations)).reported_at(&path));

@@ -195,13 +195,13 @@ fn validate_host_ports<'a>(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::pod_spec::defaults::default_pod_spec;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         default_pod_spec(PodSpec::of_mut(&mut spec));

@@ -2,6 +2,7 @@
 //! `SetDefaults_Volume` and others).
 
 use kontiki_api::names::dns1123_label_errors;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
     AzureDataDiskCachingMode, AzureDataDiskKind, Container, ContainerStatus, DNSPolicy,
     EnvVarSource, HTTPGetAction, HostPathType, PodSpec, PodStatus, PodTemplateSpec, Probe,
@@ -10,7 +11,6 @@ use kontiki_model::core_v1::{
 };
 use kontiki_model::resource_list::{ResourceField, containers_total};
 use kontiki_model::{FieldMut, Json, Map, Quantity};
-use serde_json::{Value, json};
 
 use super::resources::{is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis};
 use crate::validation::pvc_spec::default_claim_spec;

@@ -227,12 +227,12 @@ pub(super) fn validate_resource_field_ref(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn error_fields(e: Value) -> Vec<String> {
         error_paths(&errors_at("env", &json!([e]), validate_env))

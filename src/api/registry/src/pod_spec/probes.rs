@@ -112,12 +112,12 @@ fn validate_http_get(errors: &mut Errors, get: Field<'_, HTTPGetAction>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn error_fields(p: Value) -> Vec<String> {
         error_paths(&errors_at("p", &p, validate_liveness_probe))

@@ -166,7 +166,7 @@ fn validate_extended_resource_status(errors: &mut Errors, pod: Field<'_, Pod>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;

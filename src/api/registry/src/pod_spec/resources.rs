@@ -288,8 +288,8 @@ pub(super) fn validate_resize_policy(
 mod tests {
     use super::*;
     use crate::testing::cases::errors_at;
-    use serde_json::Value;
-    use serde_json::json;
+    use kontiki_json::Value;
+    use kontiki_json::json;
 
     fn error_fields(r: Value) -> Vec<String> {
         let e = errors_at("r", &r, validate_container_resources);

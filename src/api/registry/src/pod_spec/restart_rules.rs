@@ -46,12 +46,12 @@ pub(super) fn validate_rules(errors: &mut Errors, container: Field<'_, Container
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn error_fields(container: &Value) -> Vec<String> {
         error_paths(&errors_at("c", container, validate))

@@ -122,7 +122,7 @@ pub(super) fn validate_scheduling_gates(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;

@@ -1,11 +1,11 @@
 //! Validation of the security contexts of pods and containers.
 
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     AppArmorProfile, AppArmorProfileType as AppArmor, PodSELinuxChangePolicy, PodSecurityContext,
     PodSpec, ProcMountType, SeccompProfile, SeccompProfileType as Seccomp, SecurityContext, Sysctl,
 };
 use kontiki_model::{Field, Json, List, Report};
-use serde_json::Value;
 
 use super::operating_system::validate_windows_options;
 use crate::validation::checks::Checks;
@@ -235,7 +235,7 @@ fn go_struct_text(context: Field<'_, SecurityContext>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn sys_admin_can_be_added_without_privilege_escalation() {
         for (capability, refusals) in [("SYS_ADMIN", 0), ("CAP_SYS_ADMIN", 1)] {
-            let context = serde_json::json!({"allowPrivilegeEscalation": false, "capabilities": {"add": [capability]}});
+            let context = kontiki_json::json!({"allowPrivilegeEscalation": false, "capabilities": {"add": [capability]}});
             let errors = errors_at("c", &context, |e, c| validate_security_context(e, c, None));
             assert_eq!(errors.len(), refusals, "{capability}");
         }

@@ -208,14 +208,14 @@ fn validate_dns(errors: &mut Errors, spec: Field<'_, PodSpec>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::pod_spec::defaults::default_pod_spec;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
     use crate::validation::workload::validate_runs_forever;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);

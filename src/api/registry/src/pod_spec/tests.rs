@@ -1,6 +1,6 @@
 //! Tables of the rules for pod specs, checked through the strategies of Pods and PodTemplates.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::core::pod::Pod;
 use crate::core::podtemplate::PodTemplate;
@@ -250,7 +250,7 @@ fn a_new_pod_is_prepared() {
     assert_eq!(
         pod["metadata"]["annotations"]
             .as_object()
-            .map(serde_json::Map::len),
+            .map(kontiki_json::Map::len),
         Some(1)
     );
     assert_eq!(

@@ -159,12 +159,12 @@ fn validate_claim_template(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn error_fields(volumes: Value) -> Vec<String> {
         error_paths(&errors_at("v", &volumes, |e, v| {

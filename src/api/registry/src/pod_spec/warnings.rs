@@ -7,12 +7,12 @@ use kontiki_api::names::{dns1123_label_errors, label_value_errors};
 use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
 };
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     EnvVar, OSName, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource,
 };
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
-use serde_json::Value;
 
 use super::affinity::pod_affinities;
 use super::annotations::app_armor_field;
@@ -304,7 +304,7 @@ fn add_env_warnings(out: &mut Vec<String>, env: Field<'_, List<EnvVar>>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use kontiki_model::apps_v1::Deployment;

@@ -1,8 +1,8 @@
 //! The strategy for PodDisruptionBudgets: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::policy_v1;
-use serde_json::{Value, json};
 
 use crate::printers::cells::int_or_string_cell;
 use crate::strategy::{Context, KindOptions, Strategy};

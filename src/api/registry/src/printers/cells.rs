@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 use kontiki_api::labels;
+use kontiki_json::Value;
 use kontiki_model::core_v1::PodTemplateSpec;
 use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, IntOrString, Map, Time};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::{format_time_since, text_or_none_cell};
 

@@ -2,9 +2,9 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::rbac_v1::{ClusterRole, PolicyRule};
 use kontiki_model::{Field, Report};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -86,7 +86,7 @@ fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRule>, namespaced: b
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

@@ -3,9 +3,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::rbac_v1::Subject;
 use kontiki_model::{Field, Report, rbac_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
@@ -116,7 +116,7 @@ fn validate_subject(errors: &mut Errors, subject: Field<'_, Subject>, namespaced
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};

@@ -1,8 +1,8 @@
 //! The API server's strategy for DeviceClasses (selectors for devices): validation and table
 //! columns.
 
+use kontiki_json::Value;
 use kontiki_model::{Report, resource_v1};
-use serde_json::Value;
 
 use super::validation::{
     ITEMS_MAX, items_within_limit, validate_opaque_config, validate_selectors,

@@ -5,12 +5,12 @@ mod spec;
 mod status;
 
 use jiff::Timestamp;
+use kontiki_json::{Value, json};
 use kontiki_model::resource_v1::{
     DeviceAllocationMode, DeviceToleration, DeviceTolerationOperator, ExactDeviceRequest,
     ResourceClaimSpec,
 };
 use kontiki_model::{FieldMut, List, Report, resource_v1};
-use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
 use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};

@@ -1,8 +1,8 @@
 //! The API server's strategy for ResourceClaimTemplates (the ResourceClaims that are created for
 //! pods): defaults, validation and table cells.
 
+use kontiki_json::Value;
 use kontiki_model::{Report, resource_v1};
-use serde_json::Value;
 
 use super::resourceclaim::{default_spec, validate_spec};
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_update_errors};
     use crate::testing::defaulted;
-    use serde_json::json;
+    use kontiki_json::json;
 
     #[test]
     fn the_template_has_only_labels_and_annotations() {

@@ -6,9 +6,9 @@ mod spec;
 use std::collections::HashMap;
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::resource_v1::{Device, ResourceSlice as Slice};
 use kontiki_model::{Field, FieldMut, Report};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
@@ -112,7 +112,7 @@ fn prepare_device(device: &mut FieldMut<'_, Device>, old: Field<'_, Device>, now
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_warnings};

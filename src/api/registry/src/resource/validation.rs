@@ -2,9 +2,9 @@
 
 use kontiki_api::names;
 use kontiki_cel::DeviceSelector;
+use kontiki_json::Value;
 use kontiki_model::resource_v1::OpaqueDeviceConfiguration;
 use kontiki_model::{Field, Json, List, Report, resource_v1};
-use serde_json::Value;
 
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::validation::Errors;

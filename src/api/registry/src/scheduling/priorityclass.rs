@@ -1,9 +1,9 @@
 //! The API server's strategy for PriorityClasses: defaults, validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::core_v1::PreemptionPolicy;
 use kontiki_model::{Enum, Report, scheduling_v1};
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -99,7 +99,7 @@ impl Strategy for PriorityClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};

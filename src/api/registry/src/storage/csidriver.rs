@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::field::Path;
+use kontiki_json::Value;
 use kontiki_model::storage_v1::{CSIDriver, CSIDriverSpec, FSGroupPolicy, VolumeLifecycleMode};
 use kontiki_model::{Enum, Field, Report};
-use serde_json::Value;
 
 use crate::pod_spec::volumes::files::validate_token_lifetime;
 use crate::printers::cells::joined;
@@ -144,7 +144,7 @@ fn validate_token_requests(errors: &mut Errors, spec: Field<'_, CSIDriverSpec>) 
 mod tests {
     use super::*;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
-    use serde_json::json;
+    use kontiki_json::json;
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::Report;
 use kontiki_model::storage_v1::CSINode;
-use serde_json::Value;
 
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -81,7 +81,7 @@ impl Strategy for CsiNode {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

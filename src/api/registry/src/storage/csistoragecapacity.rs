@@ -1,9 +1,9 @@
 //! The API server's strategy for CSIStorageCapacities: validation.
 
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::Report;
 use kontiki_model::storage_v1::CSIStorageCapacity;
-use serde_json::Value;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
@@ -68,7 +68,7 @@ impl Strategy for CsiStorageCapacity {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_update_errors, assert_warnings};

@@ -6,12 +6,12 @@ use jiff::Timestamp;
 use kontiki_api::field::Error;
 use kontiki_api::names;
 use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     PersistentVolumeReclaimPolicy as ReclaimPolicy, TopologySelectorTerm,
 };
 use kontiki_model::storage_v1::VolumeBindingMode;
 use kontiki_model::{Field, List, Map, Report, storage_v1};
-use serde_json::Value;
 
 use crate::printers;
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -160,7 +160,7 @@ fn validate_topologies(errors: &mut Errors, terms: Field<'_, List<TopologySelect
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::{assert_create_errors, assert_warnings};

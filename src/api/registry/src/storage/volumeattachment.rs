@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_json::{Value, json};
 use kontiki_model::{Report, storage_v1};
-use serde_json::{Value, json};
 
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::strategy::{Context, KindOptions, Strategy, WritableMetadata};

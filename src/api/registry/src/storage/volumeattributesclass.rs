@@ -1,8 +1,8 @@
 //! The API server's strategy for VolumeAttributesClasses: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::{Report, storage_v1};
-use serde_json::Value;
 
 use super::storageclass::validate_provisioner;
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -57,7 +57,7 @@ impl Strategy for VolumeAttributesClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::assert_create_errors;

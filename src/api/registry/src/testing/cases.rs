@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::field::Path;
+use kontiki_json::Value;
 use kontiki_model::Field;
-use serde_json::Value;
 
 use super::{defaulted, empty_cluster_context};
 use crate::strategy::Strategy;

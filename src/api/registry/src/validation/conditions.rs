@@ -53,12 +53,12 @@ fn reason_errors(reason: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::error_paths;
     use kontiki_api::field::Path;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     #[test]
     fn conditions_need_type_status_time_and_reason() {

@@ -101,7 +101,7 @@ pub(crate) fn selector_is_empty(selector: Field<'_, LabelSelector>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::error_paths;

@@ -2,11 +2,11 @@
 
 use kontiki_api::field::{Error, ErrorKind};
 use kontiki_api::labels::Selector;
+use kontiki_json::Value;
 use kontiki_model::apps_v1::{ReplicaSet, ReplicaSetStatus};
 use kontiki_model::core_v1::{PodTemplateSpec, RestartPolicy};
 use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, Report};
-use serde_json::Value;
 
 use super::checks::Checks;
 use super::labels::{selector_is_empty, validate_label_selector};

@@ -2,7 +2,7 @@
 //! does not distinguish empty from missing. They are dropped only after managed fields are updated,
 //! because the client owns the fields that it sent.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::schema::{Omit, Property, Schema, SchemaType};
 
@@ -20,6 +20,10 @@ pub fn drop_empty_lists(schema: &Schema, value: &mut Value) {
     let Value::Object(fields) = value else {
         return;
     };
+    // Stored text has no such lists.
+    if fields.encoded_depth().is_some() {
+        return;
+    }
     for (name, v) in fields.iter_mut() {
         let is_empty = match v {
             Value::Array(items) => items.is_empty(),

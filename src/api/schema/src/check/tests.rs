@@ -1,8 +1,8 @@
 //! Tests that checking a body against a built-in schema gives the results and errors of Go's
 //! decoder.
 
+use kontiki_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::builtin::Schemas;

@@ -1,6 +1,6 @@
 //! Tests of decoding request bodies: kind checks, `fieldValidation`, and upstream's error messages.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 

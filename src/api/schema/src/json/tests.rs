@@ -64,7 +64,7 @@ fn errors_have_the_text_of_go() {
 fn duplicate_fields_are_reported_with_their_path() {
     let p = parse(br#"{"a":1,"b":[{"c":1,"c":2,"c":3}],"a":2}"#).unwrap();
     assert_eq!(p.duplicates, ["b[0].c", "a"]);
-    assert_eq!(p.value, serde_json::json!({"a": 2, "b": [{"c": 3}]}));
+    assert_eq!(p.value, kontiki_json::json!({"a": 2, "b": [{"c": 3}]}));
 }
 
 #[test]

@@ -3,9 +3,8 @@
 //! `k:{"name":"c"}`. No I/O.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::fields::{FieldSet, field_path_element};
 use super::list_items::{is_atomic_list, is_atomic_map, item_step};
@@ -97,9 +96,9 @@ pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value
     comparison
 }
 
-static NO_FIELDS: LazyLock<Map<String, Value>> = LazyLock::new(Map::new);
+static NO_FIELDS: Map = Map::new();
 
-fn as_map(value: Option<&Value>) -> &Map<String, Value> {
+fn as_map(value: Option<&Value>) -> &Map {
     value.and_then(Value::as_object).unwrap_or(&NO_FIELDS)
 }
 
@@ -116,6 +115,7 @@ fn compare(
         (None, None) => return,
     };
     match (old, new) {
+        (Value::Object(o), Value::Object(n)) if o.is_same_as(n) => {}
         // Empty maps and lists are leaves, unlike null.
         (Value::Object(o), Value::Object(n))
             if !is_atomic_map(cursor) && (!o.is_empty() || !n.is_empty()) =>
@@ -169,8 +169,8 @@ fn add_all_fields(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut Fie
 
 fn compare_fields(
     cursor: Option<SchemaCursor<'_>>,
-    old: &Map<String, Value>,
-    new: &Map<String, Value>,
+    old: &Map,
+    new: &Map,
     comparison: &mut Comparison,
     skipped: impl Fn(&str) -> bool,
 ) {

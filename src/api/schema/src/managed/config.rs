@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::fields::format_step;
 use super::list_items::{is_atomic_list, item_step};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use crate::cursor::SchemaCursor;
 
@@ -18,6 +18,8 @@ pub struct FieldSet {
     pub(super) contains_self: bool,
     /// The longer paths, by their next element. None of these sets is empty.
     pub(super) children: BTreeMap<String, FieldSet>,
+    /// Further children as `fieldsV1`, which [`FieldSet::from_value_along`] has passed over.
+    pub(super) passed_over: Map,
 }
 
 /// The error for a malformed `fieldsV1`.
@@ -46,7 +48,11 @@ impl FieldSet {
 
     /// Whether the set has no paths.
     pub fn is_empty(&self) -> bool {
-        !self.contains_self && self.children.is_empty()
+        !self.contains_self && !self.has_children()
+    }
+
+    fn has_children(&self) -> bool {
+        !self.children.is_empty() || !self.passed_over.is_empty()
     }
 
     /// Parses a `fieldsV1`.
@@ -73,10 +79,36 @@ impl FieldSet {
         Ok(set)
     }
 
+    /// Parses a `fieldsV1` only along the paths of `guides`, so that the cost follows the size of a
+    /// write. The result is only good for adding or subtracting these sets, and for being written.
+    pub(super) fn from_value_along(
+        value: Value,
+        guides: &[&FieldSet],
+    ) -> Result<Self, FieldsError> {
+        let Value::Object(mut map) = value else {
+            return Err(FieldsError::NotAnObject);
+        };
+        let mut children = BTreeMap::new();
+        for step in guides.iter().flat_map(|guide| guide.children.keys()) {
+            if let Some(value) = map.remove(step) {
+                let below = Vec::from_iter(guides.iter().filter_map(|g| g.children.get(step)));
+                let mut child = Self::from_value_along(value, &below)?;
+                child.contains_self |= !child.has_children();
+                children.insert(step.clone(), child);
+            }
+        }
+        Ok(FieldSet {
+            contains_self: map.remove(".").is_some(),
+            children,
+            passed_over: map,
+        })
+    }
+
     /// Writes a `fieldsV1`.
     pub fn into_value(self) -> Value {
-        let mut map = Map::new();
-        if self.contains_self && !self.children.is_empty() {
+        let needs_marker = self.contains_self && self.has_children();
+        let mut map = self.passed_over;
+        if needs_marker {
             map.insert(".".into(), Value::Object(Map::new()));
         }
         map.extend(
@@ -208,7 +240,7 @@ pub(super) fn format_step(step: &str) -> String {
     match kind {
         "f:" => format!(".{rest}"),
         "k:" => {
-            let keys: Map<String, Value> = serde_json::from_str(rest).unwrap_or_default();
+            let keys: Map = serde_json::from_str(rest).unwrap_or_default();
             let mut text = String::from("[");
             for (i, (name, value)) in keys.iter().enumerate() {
                 let comma = if i > 0 { "," } else { "" };
@@ -223,8 +255,8 @@ pub(super) fn format_step(step: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
 

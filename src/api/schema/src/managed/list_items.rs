@@ -1,7 +1,7 @@
 //! Computes the `fieldsV1` path element that identifies a list item, and recognizes atomic lists
 //! and maps. No I/O.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::cursor::{ListType, SchemaCursor};
 use crate::schema::is_zero;

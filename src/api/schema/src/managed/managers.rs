@@ -2,9 +2,9 @@
 //! fields that they own. No I/O.
 
 use kontiki_api::object::text;
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
-use super::fields::FieldSet;
+use super::fields::{FieldSet, FieldsError};
 
 /// The limit for entries of the operation `Update`; the oldest ones beyond it are merged.
 pub const UPDATE_MANAGERS_MAX: usize = 10;
@@ -74,7 +74,10 @@ impl Manager {
         )
     }
 
-    fn decode(entry: Value) -> Option<Manager> {
+    fn decode(
+        entry: Value,
+        parse: impl Fn(Value) -> Result<FieldSet, FieldsError>,
+    ) -> Option<Manager> {
         let Value::Object(mut entry) = entry else {
             return None;
         };
@@ -99,7 +102,7 @@ impl Manager {
             name,
             api_version,
             subresource,
-            fields: FieldSet::from_value(fields).ok()?,
+            fields: parse(fields).ok()?,
         })
     }
 
@@ -125,7 +128,23 @@ pub(super) fn decode(list: Option<Value>) -> Option<Vec<Manager>> {
     let Some(Value::Array(entries)) = list else {
         return Some(Vec::new());
     };
-    entries.into_iter().map(Manager::decode).collect()
+    entries
+        .into_iter()
+        .map(|entry| Manager::decode(entry, FieldSet::from_value))
+        .collect()
+}
+
+/// Parses a stored list for a write that changes only the fields in `written`; see
+/// [`FieldSet::from_value_along`].
+pub(super) fn decode_for_write(list: &[Value], written: &[&FieldSet]) -> Option<Vec<Manager>> {
+    // Managers beyond the limit are merged, which takes all their fields.
+    if list.len() >= UPDATE_MANAGERS_MAX {
+        return decode(Some(list.into()));
+    }
+    let parse = |fields| FieldSet::from_value_along(fields, written);
+    list.iter()
+        .map(|entry| Manager::decode(entry.clone(), parse))
+        .collect()
 }
 
 /// Parses a list from a client or a webhook. It is stricter than [`decode`], which has to read what

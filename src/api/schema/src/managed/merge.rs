@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::fields::{FieldSet, field_path_element};
 use super::list_items::{is_atomic_list, is_atomic_map, item_step};
@@ -40,11 +40,7 @@ pub(super) fn merge(
     }
 }
 
-fn merge_fields(
-    cursor: Option<SchemaCursor<'_>>,
-    live: &Map<String, Value>,
-    config: &Map<String, Value>,
-) -> Value {
+fn merge_fields(cursor: Option<SchemaCursor<'_>>, live: &Map, config: &Map) -> Value {
     let mut merged = Map::new();
     for (name, value) in live {
         if !config.contains_key(name) {
@@ -247,8 +243,8 @@ pub(super) fn empty_object(cursor: SchemaCursor<'_>) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
     use crate::cursor::tests::workload_schema;

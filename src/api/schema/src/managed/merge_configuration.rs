@@ -1,7 +1,7 @@
 //! Merges an apply configuration into an object without changing `managedFields`, for mutating
 //! admission policies (upstream's `policy/mutating/patch`). No I/O.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::config::type_errors;
 use super::list_items::is_atomic_list;
@@ -66,7 +66,7 @@ fn find_atomic(cursor: SchemaCursor<'_>, value: &Value, path: &str, found: &mut 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::cursor::tests::workload_schema;

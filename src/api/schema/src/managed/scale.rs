@@ -2,7 +2,7 @@
 //! `scale` conflict with the other managers of the replicas (upstream's `ScaleHandler`). No I/O.
 
 use kontiki_api::object::get;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::MANAGED_FIELDS;
 use super::fields::FieldSet;

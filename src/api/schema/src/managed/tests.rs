@@ -1,7 +1,7 @@
 //! Tests of `managedFields` and server-side apply: ownership, conflicts and pruning. Most use a
 //! hand-written schema that resembles a Deployment. No I/O.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::cursor::tests::workload_schema;

@@ -1,14 +1,14 @@
 //! [`AggregatedApiDocument`]: extracts the part of an aggregated API server's OpenAPI v2 document
 //! that is merged into this server's document. No I/O.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 /// The operations of one group version and the definitions that they refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AggregatedApiDocument {
-    pub(super) paths: Map<String, Value>,
-    pub(super) definitions: Map<String, Value>,
-    pub(super) parameters: Map<String, Value>,
+    pub(super) paths: Map,
+    pub(super) definitions: Map,
+    pub(super) parameters: Map,
 }
 
 impl AggregatedApiDocument {

@@ -4,8 +4,8 @@
 //! The messages are encoded directly from the JSON of each part, with the field numbers of that
 //! file.
 
+use kontiki_json::Value;
 use prost::encoding::{WireType, encode_key, encode_varint};
-use serde_json::Value;
 
 /// A message that is being encoded.
 #[derive(Default)]

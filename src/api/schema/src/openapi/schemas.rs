@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
+use kontiki_json::{Map, Value, json};
 
 use super::{GroupVersionKind, ServedApi};
 use crate::builtin::{Schemas, definition_name};
@@ -247,7 +247,7 @@ pub(super) fn definition(
     }
     // `union` has the form `discriminator;field=Name,…`, or is empty.
     if let Some((discriminator, fields)) = schema.union.split_once(';') {
-        let fields: Map<String, Value> = fields
+        let fields: Map = fields
             .split(',')
             .filter_map(|f| f.split_once('='))
             .map(|(field, name)| (field.to_owned(), name.into()))
@@ -273,11 +273,7 @@ fn schema_ref(n: &SchemaRef, values: &[SchemaText], version: OpenApiVersion) -> 
 }
 
 /// A schema without its description; `values` are the enum values of its scalars.
-fn inline_schema(
-    schema: &Schema,
-    values: &[SchemaText],
-    version: OpenApiVersion,
-) -> Map<String, Value> {
+fn inline_schema(schema: &Schema, values: &[SchemaText], version: OpenApiVersion) -> Map {
     let mut out = Map::new();
     let mut put = |k: &str, v: Value| out.insert(k.to_owned(), v);
     let (ty, format) = type_and_format(schema.ty, version);
@@ -313,7 +309,7 @@ fn inline_schema(
             .properties
             .iter()
             .map(|p| (p.name.to_string(), property(p, version)));
-        let properties: Map<String, Value> = properties.collect();
+        let properties: Map = properties.collect();
         if !properties.is_empty() {
             put("properties", Value::Object(properties));
         }

@@ -228,7 +228,7 @@ fn custom_resources_have_no_strategic_merge_patches_protobuf_or_watch_paths() {
         let path = format!("/{name}/namespaces/{{namespace}}/{path}/{{name}}");
         let content = &v["paths"][&path]["patch"]["requestBody"]["content"];
         assert_eq!(
-            content.as_object().map(serde_json::Map::len),
+            content.as_object().map(kontiki_json::Map::len),
             Some(types),
             "{path}"
         );

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
+use kontiki_json::{Map, Value, json};
 
 use super::operations::{
     self, OpenApiOperation, OperationBody, OperationResponse, PathItem, Paths,
@@ -141,7 +141,7 @@ pub(super) fn protobuf(api: &ServedApi<'_>, aggregated: &[Arc<AggregatedApiDocum
 /// Adds the parts of aggregated APIs' documents, skipping names that already exist.
 fn add_aggregated(
     aggregated: &[Arc<AggregatedApiDocument>],
-    part: fn(&AggregatedApiDocument) -> &Map<String, Value>,
+    part: fn(&AggregatedApiDocument) -> &Map,
     mut existing_names: BTreeSet<String>,
     mut add: impl FnMut(&str, &Value),
 ) {
@@ -204,7 +204,7 @@ fn operation(op: &OpenApiOperation) -> Value {
         OperationResponse::Stream => (json!({"type": "string"}), vec!["*/*"]),
         OperationResponse::UntypedJson => (json!({"type": "string"}), vec!["application/json"]),
     };
-    let mut responses: Map<String, Value> = op
+    let mut responses: Map = op
         .success_codes
         .iter()
         .map(|code| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use kontiki_json::{Map, Value, json};
 
 use super::operations::{OpenApiOperation, OperationBody, OperationResponse, PathItem, Paths};
 use super::parameters::Parameter;
@@ -113,7 +113,7 @@ fn operation(op: &OpenApiOperation) -> Value {
             content(&["application/json"], &json!({"type": "string"}))
         }
     };
-    let mut responses: Map<String, Value> = op
+    let mut responses: Map = op
         .success_codes
         .iter()
         .map(|code| {

@@ -3,7 +3,7 @@
 //! Different from the RFC: `replace` adds missing fields, `copy` of a missing field writes null, an
 //! index can be negative, a missing `value` is null, and `test` compares numbers as text.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::{JSON_PATCH_OPERATIONS_MAX, JSON_PATCH_SHIFTS_MAX, PatchError, parse};
 use crate::budget::{DecodeBudget, check_key};
@@ -15,7 +15,7 @@ const KNOWN_FIELDS: [&str; 4] = ["op", "from", "path", "value"];
 /// A parsed patch.
 #[derive(Debug)]
 pub struct JsonPatch {
-    operations: Vec<Map<String, Value>>,
+    operations: Vec<Map>,
     /// Warnings for the client about unknown fields of operations.
     pub warnings: Vec<String>,
 }
@@ -131,7 +131,7 @@ fn limit_exceeded(operation: &str, why: &dyn std::fmt::Display) -> PatchError {
 
 fn apply_one(
     document: &mut Value,
-    mut op: Map<String, Value>,
+    mut op: Map,
     budget: &mut PatchBudget,
 ) -> Result<(), PatchError> {
     let kind = string(&op, "op").unwrap_or_default().to_owned();
@@ -179,7 +179,7 @@ fn apply_one(
     }
 }
 
-fn string<'a>(op: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
+fn string<'a>(op: &'a Map, name: &str) -> Option<&'a str> {
     op.get(name).and_then(Value::as_str)
 }
 
@@ -336,7 +336,7 @@ fn test(document: &mut Value, path: &str, expected: &Value) -> Result<(), PatchE
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

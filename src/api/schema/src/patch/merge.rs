@@ -1,6 +1,6 @@
 //! Parses, applies and computes JSON merge patches (RFC 7386). No I/O.
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::{PatchError, parse};
 use crate::json::type_name;
@@ -38,7 +38,7 @@ pub fn apply(target: &mut Value, patch: Value) {
     }
 }
 
-fn apply_map(target: &mut Map<String, Value>, patch: Map<String, Value>) {
+fn apply_map(target: &mut Map, patch: Map) {
     for (key, value) in patch {
         if value.is_null() {
             target.remove(&key);
@@ -69,7 +69,7 @@ pub fn diff(from: &Value, to: &Value) -> Value {
         return to.clone();
     };
     let mut patch = Map::new();
-    for key in from.keys().filter(|k| !to.contains_key(*k)) {
+    for key in from.keys().filter(|k| !to.contains_key(k)) {
         patch.insert(key.clone(), Value::Null);
     }
     for (key, value) in to {
@@ -90,8 +90,8 @@ pub fn diff(from: &Value, to: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
 

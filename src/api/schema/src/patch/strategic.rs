@@ -9,7 +9,7 @@ mod lists;
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use crate::cursor::SchemaCursor;
 use crate::json::type_name;
@@ -21,7 +21,7 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList";
 const SET_ORDER: &str = "$setElementOrder";
 
-type JsonObject = Map<String, Value>;
+type JsonObject = Map;
 
 /// Parses a strategic merge patch from the body of a request.
 pub fn parse_patch(body: &[u8]) -> Result<Value, PatchError> {

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::{Map, Number, Value};
+use kontiki_json::{Map, Number, Value};
 
 use super::table::{Cardinality, Field, MessageDescriptor, json_schema_props_message, message_at};
 use super::wire::{self, WireReader};
@@ -16,7 +16,7 @@ use crate::json::{self, SyntaxError};
 pub(super) fn message(
     message: &MessageDescriptor,
     bytes: &[u8],
-    fields: &mut Map<String, Value>,
+    fields: &mut Map,
     budget: &mut DecodeBudget,
 ) -> Result<(), ProtobufError> {
     let mut reader = WireReader::new(bytes);
@@ -81,7 +81,7 @@ fn in_nested_budget<T>(
     Ok(read)
 }
 
-fn list_at<'a>(fields: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Value> {
+fn list_at<'a>(fields: &'a mut Map, name: &str) -> &'a mut Vec<Value> {
     let list = fields
         .entry(name)
         .or_insert_with(|| Value::Array(Vec::new()));

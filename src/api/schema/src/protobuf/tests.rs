@@ -1,7 +1,7 @@
 //! Tests of the protobuf codec: golden bytes, round trips, limits and malformed input.
 
+use kontiki_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 
@@ -117,15 +117,20 @@ fn a_list_is_encoded_item_by_item() {
     let metadata = json!({"resourceVersion": "7", "continue": "c"});
     let item =
         |name| json!({"kind": "Secret", "metadata": {"name": name}, "data": {"k": "AAECAw=="}});
-    for items in [vec![], vec![item("a"), item("b")]] {
+    for items in [vec![], vec![item("a".to_owned()), item("b".repeat(20_000))]] {
         let whole = json!({"metadata": metadata, "items": items});
-        let by_item = encode_list("v1", "SecretList", metadata.clone(), items.into_iter());
+        let messages = Vec::from_iter(
+            items
+                .iter()
+                .map(|i| encode_message("v1", "Secret", i).unwrap()),
+        );
+        let by_item = encode_list("v1", "SecretList", metadata.clone(), &messages);
         assert_eq!(
             by_item.unwrap(),
             encode("v1", "SecretList", &whole).unwrap()
         );
     }
-    assert!(encode_list("v1", "Secret", json!({}), std::iter::empty()).is_err());
+    assert!(encode_list("v1", "Secret", json!({}), &[b""; 0]).is_err());
 }
 
 #[test]

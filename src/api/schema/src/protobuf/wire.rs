@@ -31,9 +31,21 @@ pub(super) fn put_double(out: &mut Vec<u8>, number: u32, value: f64) {
 }
 
 pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
-    put_tag(out, number, BYTES);
-    put_varint(out, bytes.len() as u64);
+    put_length(out, number, bytes.len());
     out.extend_from_slice(bytes);
+}
+
+/// Starts a field of `length` bytes, which the caller appends.
+pub(super) fn put_length(out: &mut Vec<u8>, number: u32, length: usize) {
+    put_tag(out, number, BYTES);
+    put_varint(out, length as u64);
+}
+
+/// The number of bytes that [`put_bytes`] appends.
+pub(super) fn bytes_field_len(number: u32, length: usize) -> usize {
+    // A varint has seven bits in each byte.
+    let varint_len = |value: u64| (value | 1).ilog2() as usize / 7 + 1;
+    varint_len(u64::from(number) << 3) + varint_len(length as u64) + length
 }
 
 /// An encoded field.

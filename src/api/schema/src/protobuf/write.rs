@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::table::{Cardinality, Field, MessageDescriptor, json_schema_props_message, message_at};
 use super::wire::{put_bytes, put_double, put_int};
@@ -13,7 +13,7 @@ use crate::budget::{DEPTH_MAX, LimitExceeded};
 /// Encodes the fields of an object. Fields that the message does not have are skipped.
 pub(super) fn message(
     message: &MessageDescriptor,
-    fields: &Map<String, Value>,
+    fields: &Map,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), ProtobufError> {

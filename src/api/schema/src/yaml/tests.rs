@@ -1,6 +1,6 @@
 //! Tests of the YAML parser: YAML 1.1 scalars, aliases, limits and duplicate keys.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::MEMORY_BYTES_MAX;

@@ -1,6 +1,6 @@
 //! Runs the plan against simulated machines, one step of each per second.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::machine::{AssignmentFailure, StageFailure};

@@ -64,7 +64,7 @@ mod tests {
                 let line = ["kontiki".to_owned(), format!("--{flag}={text}")];
                 let matches = command.clone().try_get_matches_from(line).unwrap();
                 let from_flag = Options::from_arg_matches(&matches).unwrap();
-                let set = serde_json::to_value(&from_flag).unwrap();
+                let set = kontiki_json::to_value(&from_flag).unwrap();
                 let field = set.as_object().unwrap().keys().next().unwrap();
                 let from_file = Options::parse(&format!("{field}: {text:?}"));
                 assert_eq!(from_file.unwrap(), from_flag, "{field}: {text:?}");

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use kontiki_backup::Upload;
+use kontiki_json::{Value, json};
 use kontiki_machine::config::{ApiConfig, ClusterConfig, InitConfig, KeyPair};
 use kontiki_machine::{MachineConfig, MachineRole};
 use kontiki_pki::encryption::{self, EncryptionKey, RECOVERY_FILE};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Ca, CertificateProfile, Identity, Lifetime, files, kubeconfig};
 use kontiki_snapshot::transfer;
-use serde_json::{Value, json};
 
 use super::restore::{FoundSnapshot, SnapshotAccess};
 

@@ -276,7 +276,7 @@ async fn run_on(
     match command {
         RemoteCommand::Status { format, .. } => {
             let s = machine.status().await?;
-            let data = serde_json::json!({
+            let data = kontiki_json::json!({
                 "name": s.name, "version": s.version, "slot": s.slot, "addresses": s.addresses, "role": s.role, "health": s.health, "error": s.error,
                 "kernel": s.kernel, "uptimeSeconds": s.uptime_seconds, "memoryBytes": s.memory_bytes, "memoryAvailableBytes": s.memory_available_bytes,
                 "diskBytes": s.disk_bytes, "diskAvailableBytes": s.disk_available_bytes,

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow};
 use kontiki_cli::token::{self, JoinRole, TokenSpec};
+use kontiki_json::Value;
 use kontiki_pki::files::{self, ReadableBy};
-use serde_json::Value;
 
 use super::init::TERRAFORM_VARIABLES_FILE;
 use crate::commands::cluster_access::ClusterAccess;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_machine::options::OptionHelp;
 
 use kontiki_base::files;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::config::Options;
 
@@ -79,7 +79,7 @@ impl ConfigFileChange {
 /// The service has another working directory. An option is a path if `--help` says so.
 fn with_absolute_paths(flags: &Options, working_dir: &Path) -> Result<Options> {
     let is_path = |key: &str| OptionHelp::find(key).is_some_and(|option| option.is_path);
-    let mut flags = serde_json::to_value(flags)?;
+    let mut flags = kontiki_json::to_value(flags)?;
     for (key, value) in flags.as_object_mut().into_iter().flatten() {
         // `-` is the standard output.
         if let Value::String(text) = value
@@ -90,15 +90,15 @@ fn with_absolute_paths(flags: &Options, working_dir: &Path) -> Result<Options> {
             *text = working_dir.join(&*text).to_string_lossy().into_owned();
         }
     }
-    Ok(serde_json::from_value(flags)?)
+    Ok(kontiki_json::from_value(flags)?)
 }
 
 /// Sets options in the text of a configuration file.
 fn with_options(text: &str, flags: Options) -> Result<String> {
     let old = Options::parse(text)?;
-    let old_values = serde_json::to_value(&old)?;
+    let old_values = kontiki_json::to_value(&old)?;
     let mut text = text.to_owned();
-    for (key, value) in serde_json::to_value(&flags)?
+    for (key, value) in kontiki_json::to_value(&flags)?
         .as_object()
         .into_iter()
         .flatten()
@@ -167,7 +167,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let change = ConfigFileChange::new(dir.path().join("config.yaml"), &options("dataDir: d"));
         let data_dir = std::path::absolute("d").expect("a working directory");
-        let want = format!("dataDir: {}\n", serde_json::json!(data_dir));
+        let want = format!("dataDir: {}\n", kontiki_json::json!(data_dir));
         assert_eq!(change.expect("read").after, want);
     }
 

@@ -7,8 +7,8 @@ use aho_corasick::{AhoCorasick, MatchKind};
 use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_json::Value;
 use regex::Regex;
-use serde_json::Value;
 
 const REMOVED: &str = "(removed)";
 /// Shorter values would match all over the logs.
@@ -205,7 +205,7 @@ impl Redactor {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use kontiki_api::ObjectReader;
 use kontiki_api::own_kinds::CheckOwnKind;
 use kontiki_base::budget::Budget;
+use kontiki_json::Value;
 use kontiki_schema::yaml;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::admission::plugins::pod_security::PodSecurityConfiguration;
 

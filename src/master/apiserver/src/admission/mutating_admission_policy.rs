@@ -9,10 +9,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Cause, Reason};
 use kontiki_base::run_cpu_bound;
+use kontiki_json::Value;
 use kontiki_registry::PolicyPatch;
 use kontiki_schema::Strictness;
 use kontiki_schema::patch::{PatchError, json};
-use serde_json::Value;
 
 use super::policy::{
     AdmissionPolicies, Invocation, PolicyConfigurationError, RequestView, matching_invocations,

@@ -13,8 +13,8 @@ mod params;
 
 use std::sync::Arc;
 
+use kontiki_json::Value;
 use kontiki_registry::PolicyVariables;
-use serde_json::Value;
 
 use super::webhook::{ReviewRequest, authorization_check_for_request, run_authorization_check};
 use super::{AdmissionContext, AdmissionRequest};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The kinds of mutators that can be reinvoked.
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +111,7 @@ impl Calls {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

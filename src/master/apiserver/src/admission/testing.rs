@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use kontiki_api::{ApiError, ObjectReader, Resource, UserInfo, catalogue};
 use kontiki_base::{Metrics, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_schema::managed::merge_configuration;
 use kontiki_schema::{Schemas, Strictness};
-use serde_json::{Value, json};
 
 use super::webhook::KindVersions;
 use super::{

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Cause, Reason, Resource};
+use kontiki_json::json;
 use kontiki_registry::{PolicyDecision, PolicyRefusal};
-use serde_json::json;
 
 use super::policy::{
     AdmissionPolicies, Invocation, PolicyConfigurationError, RequestView, matching_invocations,

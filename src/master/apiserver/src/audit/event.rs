@@ -12,10 +12,10 @@ use jiff::Timestamp;
 use kontiki_api::UserInfo;
 use kontiki_api::object::micro_time_text;
 use kontiki_auth::authorizer::Attributes;
+use kontiki_json::{Value, json};
 use kontiki_schema::protobuf;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use super::policy::{AuditLevel, AuditStage, Decision};
 use crate::kinds::kind::Kind;

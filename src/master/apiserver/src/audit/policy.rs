@@ -4,8 +4,8 @@
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{UserInfo, names};
 use kontiki_auth::authorizer::Attributes;
+use kontiki_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 const API_VERSION: &str = "audit.k8s.io/v1";
 const KIND: &str = "Policy";

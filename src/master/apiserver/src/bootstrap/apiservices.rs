@@ -1,7 +1,7 @@
 //! Builds the APIServices of the built-in groups, which the server creates at startup. No I/O.
 
 use kontiki_api::catalogue;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::BootstrapObject;
 use crate::kinds::api_services::{APIREGISTRATION_GROUP, default_priority};

@@ -2,9 +2,9 @@
 //! header names with which extension servers authenticate users and this server.
 
 use kontiki_api::{ApiError, UserInfo};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, split_bundle};
-use serde_json::{Value, json};
 
 use super::{BootstrapObject, FIELD_MANAGER, server_request_context};
 use crate::config::ApiServerConfig;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_api::ApiError;
-use serde_json::{Map, Value};
+use kontiki_json::{Map, Value};
 
 use super::{Dispatcher, ResourceRequest};
 use crate::engine::options::WriteOptions;
@@ -71,7 +71,7 @@ fn connect_options(kind: &str, path: &ResourcePath, query: &RequestQuery) -> Val
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason};
+use kontiki_json::Value;
 use kontiki_registry::CustomResource;
 use kontiki_schema::{DecodedObject, ExpectedKind, Schema, protobuf};
-use serde_json::Value;
 
 use crate::engine::options::{DeleteOptions, FieldValidation, WriteVerb};
 use crate::engine::patches::Patch;

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use kontiki_api::{ApiError, catalogue, object};
 use kontiki_auth::serviceaccount::token_request;
+use kontiki_json::{Value, json};
 use kontiki_schema::ExpectedKind;
 use kontiki_schema::managed::{self, WriteContext};
-use serde_json::{Value, json};
 
 use super::{ApiRequestBody, AuthorizedOperation, Reply, decode, method_not_allowed};
 use crate::engine::{SCALE_KIND, TargetObject};

@@ -11,8 +11,8 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kontiki_auth::authenticator::jwt::HttpsJsonClient;
 use kontiki_base::{Tasks, error_chain};
+use kontiki_json::Value;
 use rustls_pki_types::ServerName;
-use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 

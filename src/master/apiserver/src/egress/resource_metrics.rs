@@ -47,7 +47,7 @@ pub(crate) struct ResourceMetrics {
     tasks: Tasks,
     /// Requests that arrive during a measurement wait for it.
     last_measurement: Arc<Mutex<LastMeasurement>>,
-    last_history: Mutex<Option<(Instant, serde_json::Value)>>,
+    last_history: Mutex<Option<(Instant, kontiki_json::Value)>>,
 }
 
 /// The last measurement.

@@ -7,10 +7,10 @@ use hyper::rt::Executor;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, ObjectReader, Reason, object};
 use kontiki_base::Tasks;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Pod, Service, ServiceType};
 use kontiki_model::discovery_v1::EndpointSlice;
 use rand::seq::SliceRandom;
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A ready endpoint of a Service.
@@ -94,7 +94,7 @@ pub(crate) fn find_for_proxy(
         addresses.iter().any(|a| a.ip().get() == host)
     };
     ready_endpoint(objects, service, port, &is_pod)?.ok_or_else(|| {
-        match objects.get_metadata("", "endpoints", namespace, name) {
+        match objects.get("", "endpoints", namespace, name) {
             Some(_) => no_endpoints(service),
             None => {
                 // Upstream's details name the resource of the request.
@@ -196,8 +196,8 @@ pub(super) fn ready_endpoints(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_model::FakeObjectReader;
-    use serde_json::json;
 
     use super::*;
 

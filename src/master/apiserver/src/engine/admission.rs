@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use kontiki_api::{ApiError, Resource, object};
 use kontiki_auth::authorizer::Attributes;
+use kontiki_json::Value;
 use kontiki_raft::{Op, Precondition, Revision};
-use serde_json::Value;
 
 use super::write::ExtraTxnParts;
 use super::{

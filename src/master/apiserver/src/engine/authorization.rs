@@ -8,7 +8,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_auth::ConsistentReader;
 use kontiki_auth::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use kontiki_auth::serviceaccount::SecretPatcher;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::{Engine, RequestContext, TargetObject, WritablePart, store_api_error};
 use crate::audit::RequestAudit;

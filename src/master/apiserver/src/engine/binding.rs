@@ -2,9 +2,9 @@
 //! store.
 
 use kontiki_api::{ApiError, Reason, object};
+use kontiki_json::{Value, json};
 use kontiki_model::Report;
 use kontiki_model::core_v1::{Binding, Pod, PodConditionType};
-use serde_json::{Value, json};
 
 use super::{Engine, RequestContext, TargetObject, metadata};
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
+use kontiki_json::json;
 use kontiki_model::coordination_v1::Lease;
-use serde_json::json;
 
 use super::Engine;
 use crate::kinds::kind::Kind;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_api::{ApiError, Reason, names, object};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::write::{MUST_NOT_EXIST, WriteOutcome};
 use super::{
@@ -208,9 +208,7 @@ impl Engine {
             if kind.cache.get(namespace, &name).is_some() {
                 return Err(exists());
             }
-            let object = serde_json::to_vec(&new)
-                .expect("a value is written to memory")
-                .into();
+            let object = new.to_vec().into();
             return Ok(Some(WriteResult {
                 object,
                 created: true,

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use kontiki_api::{ApiError, Resource, object};
+use kontiki_json::{Value, json};
 use kontiki_registry::GarbageCollectionPolicy;
-use serde_json::{Value, json};
 
 use super::list::ResourceVersionMatch;
 use super::update::{encode_with_resource_version, without_resource_version};

@@ -2,11 +2,11 @@
 //! the budget's status (upstream's `pkg/registry/core/pod/storage/eviction.go`).
 
 use kontiki_api::{ApiError, Cause, object};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Pod, PodConditionType, PodPhase};
 use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 use kontiki_model::policy_v1::{Eviction, PodDisruptionBudget, UnhealthyPodEvictionPolicyType};
 use kontiki_model::{disruption, metadata};
-use serde_json::{Value, json};
 
 use super::delete::check_preconditions;
 use super::update::{UpdateSource, without_resource_version};

@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, field_selector, labels};
+use kontiki_json::Value;
 use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{Engine, read, store_api_error};
 use crate::engine::request::RequestQuery;

@@ -3,12 +3,12 @@
 
 use kontiki_api::object::{map_mut, text};
 use kontiki_api::{ApiError, Cause, Reason};
+use kontiki_json::Value;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_registry::WritableMetadata;
 use kontiki_schema::Strictness;
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::managed::{self, ApplyError, FieldSet, VersionChanges, WriteContext};
-use serde_json::Value;
 
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;

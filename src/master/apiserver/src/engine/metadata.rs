@@ -5,16 +5,16 @@ use std::collections::HashSet;
 
 use kontiki_api::field::Error;
 use kontiki_api::{names, object};
+use kontiki_json::{Map, Value};
 use kontiki_model::meta_v1::{ObjectMeta, OwnerReference};
 use kontiki_model::{Field, List, Report, metadata};
 use kontiki_registry::{STANDARD_FINALIZERS, validate_labels_and_annotations};
-use serde_json::{Map, Value};
 
 use super::RequestContext;
 use crate::kinds::kind::Kind;
 
 /// Returns the metadata of an object, creating it if it is missing.
-pub(crate) fn get_mut(object: &mut Value) -> &mut Map<String, Value> {
+pub(crate) fn get_mut(object: &mut Value) -> &mut Map {
     object::map_mut(object, &["metadata"])
 }
 

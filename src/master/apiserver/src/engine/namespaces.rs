@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use kontiki_api::object;
+use kontiki_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::update::is_ready_for_removal;
 use super::{Engine, metadata};

@@ -3,7 +3,7 @@
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, object};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::engine::request::RequestQuery;
 
@@ -168,7 +168,7 @@ pub(crate) struct DeleteOptions {
 impl DeleteOptions {
     /// Options from the query, used where there is no body.
     pub(crate) fn from_query(query: &RequestQuery) -> Result<DeleteOptions, ApiError> {
-        let mut fields = serde_json::Map::new();
+        let mut fields = kontiki_json::Map::new();
         let grace = query.get("gracePeriodSeconds");
         if !grace.is_empty() {
             let n: i64 = grace.parse().map_err(|_| {
@@ -291,7 +291,7 @@ mod tests {
                 .code(),
             400
         );
-        let both = serde_json::json!({"propagationPolicy": "Orphan", "orphanDependents": true});
+        let both = kontiki_json::json!({"propagationPolicy": "Orphan", "orphanDependents": true});
         assert_eq!(
             DeleteOptions::from_value(&both).expect_err("both").code(),
             422

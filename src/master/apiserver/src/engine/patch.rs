@@ -2,8 +2,8 @@
 //! to an object, and stores the result.
 
 use kontiki_api::{ApiError, Reason, object};
+use kontiki_json::Value;
 use kontiki_model::metadata_mut;
-use serde_json::Value;
 
 use super::update::{UpdateSource, check_name};
 use super::{

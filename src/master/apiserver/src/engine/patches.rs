@@ -5,9 +5,9 @@ use bytes::Bytes;
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::map_mut;
 use kontiki_api::{ApiError, Reason};
+use kontiki_json::Value;
 use kontiki_schema::patch::{PatchError, json, merge, strategic};
 use kontiki_schema::{DecodedObject, ExpectedKind, Schema};
-use serde_json::Value;
 
 use crate::engine::options::FieldValidation;
 use crate::kinds::kind::Kind;
@@ -40,6 +40,7 @@ pub(crate) fn apply(
         patch,
         validation,
     )?;
+    let untouched = Untouched::take(kind, &mut new, old);
     match kind.custom_resource() {
         None => warnings.extend(check_patched_object(
             kind.schema(),
@@ -60,8 +61,50 @@ pub(crate) fn apply(
     }
     // The REST engine has built-in kinds in their storage version, and custom resources in the
     // version of the request.
-    kind.to_engine_version_with_defaults(&mut new);
+    if untouched.spec.is_some() {
+        kontiki_schema::default(kind.schema(), &mut new);
+        // Defaults of other fields may depend on the spec.
+        untouched.restore(&mut new);
+        kind.strategy.default(&mut new);
+    } else {
+        kind.to_engine_version_with_defaults(&mut new);
+    }
+    untouched.restore(&mut new);
     Ok((new, warnings))
+}
+
+/// The large parts of a built-in object that a patch has left alone. They keep their stored form,
+/// and are not checked again.
+#[derive(Default)]
+struct Untouched {
+    spec: Option<Value>,
+    managed_fields: Option<Value>,
+}
+
+impl Untouched {
+    fn take(kind: &Kind, new: &mut Value, old: &Value) -> Untouched {
+        if kind.custom_resource().is_some() || kind.is_converted_when_served() {
+            return Untouched::default();
+        }
+        let take = |new: &mut Value, old: &Value, name: &str| {
+            let is_untouched = old.get(name).is_some_and(|old| new.get(name) == Some(old));
+            new.as_object_mut().filter(|_| is_untouched)?.remove(name)
+        };
+        let metadata = new.get_mut("metadata");
+        Untouched {
+            managed_fields: metadata.and_then(|new| take(new, &old["metadata"], "managedFields")),
+            spec: take(new, old, "spec"),
+        }
+    }
+
+    fn restore(&self, new: &mut Value) {
+        if let Some(spec) = &self.spec {
+            map_mut(new, &[]).insert("spec".into(), spec.clone());
+        }
+        if let Some(managers) = &self.managed_fields {
+            map_mut(new, &["metadata"]).insert("managedFields".into(), managers.clone());
+        }
+    }
 }
 
 /// Applies a patch to a virtual object: one that is never stored, such as a Scale.

@@ -8,8 +8,8 @@ mod validation;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, object};
+use kontiki_json::Value;
 use kontiki_model::core_v1::Namespace;
-use serde_json::Value;
 
 use super::write::ExtraTxnParts;
 use super::{
@@ -196,7 +196,9 @@ impl Engine {
             };
             managed_fields::on_write(kind, Some(old), &mut new, write, &versions);
         }
-        metadata::remove_duplicate_owners(&mut new, call);
+        if source == UpdateSource::Patch {
+            metadata::remove_duplicate_owners(&mut new, call);
+        }
         if owns_all_sent_fields {
             part.reset_other_fields(kind, &mut new, old);
         }
@@ -283,9 +285,7 @@ pub(super) fn without_resource_version(v: &Value) -> Value {
 /// Encodes an object that is returned without being stored, with this resourceVersion.
 pub(super) fn encode_with_resource_version(mut object: Value, revision: u64) -> bytes::Bytes {
     metadata::get_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
-    serde_json::to_vec(&object)
-        .expect("a value is written to memory")
-        .into()
+    object.to_vec().into()
 }
 
 pub(super) fn check_name(object: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {

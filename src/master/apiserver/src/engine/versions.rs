@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Resource, catalogue, object};
+use kontiki_json::Value;
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::managed::{VersionChanges, manager_api_versions, merge_configuration};
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
-use serde_json::Value;
 
 use super::Engine;
 use crate::admission::webhook::KindVersions;

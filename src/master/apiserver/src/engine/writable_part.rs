@@ -2,8 +2,8 @@
 //! in the request are reset to their stored values. No I/O.
 
 use kontiki_api::object;
+use kontiki_json::Value;
 use kontiki_registry::WritableMetadata;
-use serde_json::Value;
 
 use crate::kinds::kind::Kind;
 use Writable::{All, Fields, Items};
@@ -130,8 +130,8 @@ fn item_name(item: &Value) -> &str {
     object::text(item, &["name"])
 }
 
-/// Resets the fields of an object in place. Only fields that differ are copied, because updates of
-/// the status are the most frequent writes.
+/// Resets the fields of an object in place. It then shares them with `old`, so that they are neither
+/// compared nor encoded again.
 fn reset_fields(new: &mut Value, old: &Value, writable: &dyn Fn(&str) -> Option<Writable>) {
     let fields = object::map_mut(new, &[]);
     fields.retain(|name, value| match writable(name) {
@@ -148,7 +148,7 @@ fn reset_fields(new: &mut Value, old: &Value, writable: &dyn Fn(&str) -> Option<
         match writable(name) {
             Some(All) => {}
             Some(inner) => reset(fields.entry(name).or_insert(Value::Null), value, inner),
-            None if fields.get(name) == Some(value) => {}
+            None if value.is_string() && fields.get(name) == Some(value) => {}
             None => drop(fields.insert(name.clone(), value.clone())),
         }
     }
@@ -157,7 +157,7 @@ fn reset_fields(new: &mut Value, old: &Value, writable: &dyn Fn(&str) -> Option<
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::kinds::served_kinds::ServedKinds;

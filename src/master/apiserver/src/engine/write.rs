@@ -14,9 +14,9 @@ use kontiki_api::object::text;
 use kontiki_api::own_kinds;
 use kontiki_api::user::{CLUSTER_ADMINS, MASTERS};
 use kontiki_api::{ApiError, Reason};
+use kontiki_json::Value;
 use kontiki_raft::StoreMetrics;
 use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
-use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 
 use super::fence::{fence_conflict, fence_unchanged};

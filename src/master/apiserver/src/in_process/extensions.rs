@@ -11,8 +11,8 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use kontiki_api::object::{list, text};
 use kontiki_api::{ApiError, Reason, Resource, Status};
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, ListPage, WatchEvent, WatchStream};
-use serde_json::Value;
 
 use super::InProcessApi;
 use crate::dispatch::resource_not_found;

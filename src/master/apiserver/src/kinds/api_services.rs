@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_api::{Resource, catalogue, interned};
+use kontiki_json::Value;
 use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType};
 use kontiki_reconcile::WorkQueue;
 use parking_lot::{Mutex, RwLock};
-use serde_json::Value;
 
 use crate::storage::cache::{CacheFollower, Entry};
 use crate::storage::keys;
@@ -399,7 +399,7 @@ impl CacheFollower for ServiceFollower {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

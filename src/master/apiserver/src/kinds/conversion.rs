@@ -18,8 +18,8 @@ use kontiki_api::object::text;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_base::{CancellationToken, run_cpu_bound};
+use kontiki_json::Value;
 use kontiki_registry::CustomResource;
-use serde_json::Value;
 
 use crate::egress::webhook_client::WebhookClient;
 use crate::kinds::crd_converter::CrdConverter;

@@ -15,9 +15,9 @@ use kontiki_api::catalogue::Subresource;
 use kontiki_api::object;
 use kontiki_api::{Resource, interned};
 use kontiki_apiextensions::{CustomResourceVersion, Definition, names};
+use kontiki_json::Value;
 use kontiki_registry::{CustomResource, SharedStrategy, Strategy, strategy};
 use parking_lot::RwLock;
-use serde_json::Value;
 
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::kind::{Kind, names_built_in_resource};
@@ -397,7 +397,7 @@ impl CacheFollower for DefinitionFollower {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_api::{Resource, catalogue};
+use kontiki_json::Value;
 use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, Strategy, convert};
 use kontiki_schema::Schema;
-use serde_json::Value;
 
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::schemas;
@@ -103,7 +103,7 @@ impl Kind {
     }
 
     /// Decodes an object of the engine into the version that is served.
-    pub(crate) fn decode_served(&self, stored: &[u8]) -> Value {
+    pub(crate) fn decode_served(&self, stored: &Bytes) -> Value {
         let mut object = crate::storage::stored::parse(stored);
         self.convert_to_served(&mut object);
         object

@@ -1,8 +1,8 @@
 //! Looks up the schemas of built-in kinds, and encodes objects as protobuf with them. No I/O.
 
 use kontiki_api::{ApiError, Reason, Resource};
+use kontiki_json::Value;
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
-use serde_json::Value;
 
 use crate::engine::options::FieldValidation;
 
@@ -49,16 +49,5 @@ pub(crate) fn delete_options() -> &'static Schema {
 pub(crate) fn encode_protobuf(value: &Value) -> Result<Vec<u8>, ApiError> {
     let text = |k: &str| value.get(k).and_then(Value::as_str).unwrap_or_default();
     kontiki_schema::protobuf::encode(text("apiVersion"), text("kind"), value)
-        .map_err(|e| ApiError::new(Reason::NotAcceptable, e.to_string()))
-}
-
-/// Encodes a list of a resource's objects as protobuf; 406 if its kind has no such form.
-pub(crate) fn encode_protobuf_list(
-    resource: &Resource,
-    metadata: Value,
-    items: impl Iterator<Item = Value>,
-) -> Result<Vec<u8>, ApiError> {
-    let kind = format!("{}List", resource.kind);
-    kontiki_schema::protobuf::encode_list(&resource.api_version(), &kind, metadata, items)
         .map_err(|e| ApiError::new(Reason::NotAcceptable, e.to_string()))
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use kontiki_api::Resource;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
+use kontiki_json::Value;
 use kontiki_registry::{SharedStrategy, storage_resource, strategy};
-use serde_json::Value;
 
 use crate::admission::AdmissionPolicies;
 use crate::admission::webhook::WebhookConfigurations;

@@ -12,9 +12,9 @@ use kontiki_api::user::UserInfo;
 use kontiki_auth::authenticator::ClientCertificate;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
 
+use kontiki_json::Value;
 use kontiki_pki::rotation::Validity;
 use rustls_pki_types::CertificateDer;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::engine::request::ResourcePath;
@@ -116,8 +116,8 @@ fn is_last_certificate_of_node(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_model::FakeObjectReader;
-    use serde_json::json;
 
     use super::*;
 

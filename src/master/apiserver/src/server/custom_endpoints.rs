@@ -75,7 +75,7 @@ impl std::fmt::Debug for EndpointResponse {
 
 impl EndpointResponse {
     /// A JSON response.
-    pub fn json(value: &serde_json::Value) -> EndpointResponse {
+    pub fn json(value: &kontiki_json::Value) -> EndpointResponse {
         EndpointResponse {
             status: StatusCode::OK,
             content_type: "application/json",

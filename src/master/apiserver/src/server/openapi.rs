@@ -11,10 +11,10 @@ use http::header::{
 use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::Resource;
 use kontiki_apiextensions::openapi::definitions as definitions_of;
+use kontiki_json::{Value, json};
 use kontiki_registry::strategy;
 use kontiki_schema::openapi::{AggregatedApiDocument, ServedApi};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha512};
 
 use crate::engine::request::RequestQuery;
@@ -244,7 +244,7 @@ impl OpenApi {
             Some((name, json!({"serverRelativeURL": url})))
         });
         let served = built_in.iter().cloned().chain(custom).map(path);
-        let paths: serde_json::Map<_, _> = served.chain(extensions).collect();
+        let paths: kontiki_json::Map = served.chain(extensions).collect();
         let mut r = respond::with_content_type(
             StatusCode::OK,
             "text/plain; charset=utf-8",

@@ -2,11 +2,11 @@
 //! No I/O.
 
 use kontiki_api::object::list;
-use serde_json::{Map, Value, json};
+use kontiki_json::{Map, Value, json};
 
 fn only(object: &Value, fields: &[&str]) -> Value {
     let field = |name: &&str| Some(((*name).to_owned(), object.get(name)?.clone()));
-    Value::Object(fields.iter().filter_map(field).collect::<Map<_, _>>())
+    Value::Object(fields.iter().filter_map(field).collect::<Map>())
 }
 
 /// The fields of a pod that NetworkPolicies depend on.

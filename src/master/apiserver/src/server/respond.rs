@@ -2,13 +2,17 @@
 //! errors into a `Status`. A *transform* is another representation of the objects that the client
 //! requests: a Table, or only their metadata.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::{
     ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, VARY, WARNING,
 };
 use http::{HeaderMap, Response, StatusCode};
-use kontiki_api::ApiError;
-use serde_json::{Value, json};
+use kontiki_api::{ApiError, Reason};
+use kontiki_json::{Value, json};
+use kontiki_schema::protobuf::{self, ProtobufError};
 
 use crate::engine::List;
 use crate::engine::request::RequestQuery;
@@ -19,6 +23,7 @@ use crate::server::negotiate::{
     AcceptedMediaType, MediaFormat, OfferedRepresentations, Transform, negotiate,
 };
 use crate::server::table;
+use crate::storage::cache::Entry;
 
 /// Smaller responses are not compressed, as upstream.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
@@ -185,6 +190,28 @@ fn compress_if_large(mut response: Response<Body>, format: &ResponseFormat) -> R
     response
 }
 
+fn protobuf_list(
+    kind: &Kind,
+    entries: &[Arc<Entry>],
+    metadata: Value,
+) -> Result<Vec<u8>, ProtobufError> {
+    let (resource, api_version) = (kind.resource, kind.resource.api_version());
+    let messages = entries.iter().map(|entry| {
+        if kind.is_converted_when_served() {
+            let object = kind.decode_served(entry.bytes());
+            return protobuf::encode_message(&api_version, resource.kind, &object).map(Cow::from);
+        }
+        entry.protobuf_message(resource).map(Cow::from)
+    });
+    let messages = messages.collect::<Result<Vec<_>, _>>()?;
+    protobuf::encode_list(
+        &api_version,
+        &format!("{}List", resource.kind),
+        metadata,
+        &messages,
+    )
+}
+
 /// The response with a list.
 pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response<Body> {
     let mut meta = json!({"resourceVersion": list.revision.to_string()});
@@ -219,12 +246,12 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         let objects = objects.map(|e| kind.decode_served(e.bytes()));
         let media = format.accepted.format;
         if is_untransformed && media == MediaFormat::Protobuf {
-            return match schemas::encode_protobuf_list(kind.resource, meta.clone(), objects) {
+            return match protobuf_list(kind, &list.entries, meta.clone()) {
                 Ok(body) => compress_if_large(
                     with_content_type(StatusCode::OK, media.content_type(), body),
                     format,
                 ),
-                Err(e) => api_error(&e),
+                Err(e) => api_error(&ApiError::new(Reason::NotAcceptable, e.to_string())),
             };
         }
         let v = table::list_in_requested_representation(

@@ -2,8 +2,8 @@
 //! prints) and `PartialObjectMetadata`. No I/O.
 
 use kontiki_api::object;
+use kontiki_json::{Map, Value, json};
 use kontiki_registry::Strategy;
-use serde_json::{Map, Value, json};
 
 use crate::kinds::kind::Kind;
 use crate::server::negotiate::{AcceptedMediaType, IncludeObject, Transform};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_api::ApiError;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
+use kontiki_schema::protobuf;
 
 use crate::engine::WatchItem;
 use crate::kinds::kind::Kind;
@@ -51,6 +52,15 @@ impl WatchEncoder {
                 let is_shared = self.accepted.format == MediaFormat::Protobuf
                     && self.accepted.transform == Transform::None
                     && !self.kind.is_converted_when_served();
+                let resource = self.kind.resource;
+                if is_shared
+                    && let Some(entry) = delivery.initial_entry()
+                    && let Ok(message) = entry.protobuf_message(resource)
+                {
+                    let object =
+                        protobuf::envelope(&resource.api_version(), resource.kind, message);
+                    return protobuf::watch_frame(delivery.event_type.as_str(), &object).into();
+                }
                 let is_pod_addresses = self.accepted.transform == Transform::PodAddresses;
                 let mut encode = || {
                     let v = self.kind.decode_served(&delivery.object());
@@ -114,7 +124,7 @@ impl WatchEncoder {
         };
         if self.accepted.format == MediaFormat::Protobuf {
             return match schemas::encode_protobuf(&object) {
-                Ok(b) => kontiki_schema::protobuf::watch_frame(event_type, &b).into(),
+                Ok(b) => protobuf::watch_frame(event_type, &b).into(),
                 Err(e) => error_event(&e, MediaFormat::Protobuf),
             };
         }
@@ -128,7 +138,7 @@ pub(crate) fn error_event(e: &ApiError, format: MediaFormat) -> Bytes {
     let status = e.0.to_value();
     if format == MediaFormat::Protobuf {
         let status = schemas::encode_protobuf(&status).expect("a Status has a protobuf encoding");
-        return kontiki_schema::protobuf::watch_frame("ERROR", &status).into();
+        return protobuf::watch_frame("ERROR", &status).into();
     }
     format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n").into()
 }

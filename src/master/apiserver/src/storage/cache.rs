@@ -26,8 +26,7 @@ mod filter;
 mod follower;
 // Measures the bytes of cached objects, from which flow control estimates the cost of a list.
 mod size;
-// Parses an object's JSON without `metadata.managedFields`, which no selector reads.
-mod skip_managed_fields;
+
 mod watchers;
 
 use by_node::NodeIndex;

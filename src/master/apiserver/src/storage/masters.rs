@@ -18,6 +18,7 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{CancellationToken, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::discovery_v1;
 use kontiki_model::{metadata, metadata_mut};
@@ -26,7 +27,6 @@ use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, Informer, PatchKind, Selection, SharedInformerFactory,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

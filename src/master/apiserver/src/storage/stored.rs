@@ -7,11 +7,14 @@
 //! slice of it.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_apiextensions::EncodedDefault;
+use kontiki_json::{Map, Value};
+use kontiki_schema::RESERVED_KEY;
+use memchr::memmem::Finder;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value};
 
 /// The format that this version writes.
 const FORMAT: u8 = 1;
@@ -22,6 +25,8 @@ const HEADER_BYTES: usize = 3;
 /// The start of the body. The resourceVersion is inserted after it.
 const METADATA: &[u8] = b"\"metadata\":{";
 const REVISION: &[u8] = b"\"resourceVersion\":\"";
+
+static RESERVED_KEY_FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(RESERVED_KEY));
 
 /// A stored value in an unknown format.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +52,7 @@ pub(crate) fn encode(object: &Value) -> Bytes {
 pub(crate) fn encode_with_defaults(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
     let map = object.as_object().expect("an object is a JSON object");
     let bytes: usize = defaults.iter().map(|d| d.json.len()).sum();
-    let mut out = Vec::with_capacity(1024 + bytes);
+    let mut out = Vec::with_capacity(2048 + bytes);
     out.extend_from_slice(&[FORMAT, 0, 0]);
     out.push(b'{');
     for key in ["apiVersion", "kind"] {
@@ -99,7 +104,7 @@ fn is_leading_field(key: &str) -> bool {
 /// that it lacks.
 fn write_fields_with_defaults(
     out: &mut Vec<u8>,
-    map: &Map<String, Value>,
+    map: &Map,
     defaults: &[&EncodedDefault<'_>],
     depth: usize,
 ) {
@@ -143,7 +148,7 @@ fn write_key(out: &mut Vec<u8>, key: &str) {
 
 fn write_field(out: &mut Vec<u8>, name: &str, value: &Value) {
     write_key(out, name);
-    serde_json::to_writer(&mut *out, value).expect("a value is written to memory");
+    value.write_to(out);
 }
 
 /// Splits a stored value into the offset of the body and the JSON.
@@ -171,28 +176,20 @@ pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
     parse_header(stored).map(|(_, json)| json)
 }
 
-/// The JSON of a stored value, starting at its `metadata`.
-pub(crate) fn metadata(stored: &[u8]) -> Result<&[u8], FormatError> {
-    // The constant includes the opening brace of the value.
-    parse_header(stored).map(|(body_offset, json)| &json[body_offset + METADATA.len() - 1..])
-}
-
-/// Parses the JSON of a stored object. Earlier versions could store objects that nest too deeply
-/// for the parser, or have its reserved key. Those parts are left out, so that such an object can
-/// still be read and deleted.
+/// Reads the JSON of a stored object, whose parts are decoded on demand. Earlier versions could store
+/// objects that nest too deeply for parsers, or have the key that `serde_json` reserves. Those parts
+/// are left out, so that such an object can still be written and deleted.
 ///
 /// # Errors
 /// The bytes are not JSON.
-pub(crate) fn try_parse(json: &[u8]) -> serde_json::Result<Value> {
+pub(crate) fn try_parse(json: &Bytes) -> serde_json::Result<Value> {
     fn readable_part(raw: &RawValue, levels: usize) -> serde_json::Result<Value> {
         let below = |raw| readable_part(raw, levels - 1);
         match raw.get().as_bytes().first() {
             Some(b'{' | b'[') if levels == 0 => Ok(Value::Null),
             Some(b'{') => {
                 let fields: BTreeMap<String, &RawValue> = serde_json::from_str(raw.get())?;
-                let fields = fields
-                    .into_iter()
-                    .filter(|(key, _)| !key.starts_with("$serde_json::"));
+                let fields = fields.into_iter().filter(|(key, _)| key != RESERVED_KEY);
                 fields.map(|(key, raw)| Ok((key, below(raw)?))).collect()
             }
             Some(b'[') => serde_json::from_str::<Vec<&RawValue>>(raw.get())?
@@ -202,12 +199,14 @@ pub(crate) fn try_parse(json: &[u8]) -> serde_json::Result<Value> {
             _ => serde_json::from_str(raw.get()),
         }
     }
-    serde_json::from_slice(json)
-        .or_else(|_| readable_part(serde_json::from_slice(json)?, kontiki_schema::DEPTH_MAX))
+    match Value::from_encoded(json.clone()) {
+        Ok(object) if RESERVED_KEY_FINDER.find(json).is_none() => Ok(object),
+        _ => readable_part(serde_json::from_slice(json)?, kontiki_schema::DEPTH_MAX),
+    }
 }
 
 /// As [`try_parse`], for bytes from the cache or the engine.
-pub(crate) fn parse(json: &[u8]) -> Value {
+pub(crate) fn parse(json: &Bytes) -> Value {
     try_parse(json).expect("the cache holds JSON")
 }
 
@@ -268,11 +267,6 @@ impl ServedJson {
         &self.bytes[usize::from(self.body_offset)..]
     }
 
-    /// The bytes from the opening brace of `metadata` to the end of the object.
-    pub(crate) fn metadata(&self) -> &[u8] {
-        &self.without_type_meta()[METADATA.len() - 1..]
-    }
-
     /// The object with another resourceVersion.
     pub(crate) fn at_revision(&self, revision: u64) -> Bytes {
         let from = usize::from(self.body_offset) + METADATA.len() + REVISION.len();
@@ -288,7 +282,7 @@ impl ServedJson {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -297,10 +291,11 @@ mod tests {
         let deep = format!("{}1{}", r#"{"a":["#.repeat(100), "]}".repeat(100));
         for spec in [deep.as_str(), r#"{"$serde_json::private::RawValue":1}"#] {
             let json = format!(r#"{{"metadata":{{"name":"x"}},"spec":{spec}}}"#);
-            assert!(serde_json::from_str::<Value>(&json).is_err());
-            let object = parse(json.as_bytes());
+            assert!(serde_json::from_str::<serde_json::Value>(&json).is_err());
+            let object = parse(&json.into());
             assert_eq!(object["metadata"]["name"], "x");
             assert_eq!(kontiki_schema::check_storable(&object), Ok(()));
+            assert!(object.to_string().parse::<serde_json::Value>().is_ok());
         }
     }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use http::Method;
+use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Store, Txn};
-use serde_json::{Value, json};
 
 use super::{TestApiServer, start_apiserver, start_configured};
 

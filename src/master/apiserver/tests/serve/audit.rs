@@ -8,8 +8,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use kontiki_api::catalogue::known;
 use kontiki_apiserver::{AuditConfig, AuditLogConfig, AuditPolicy};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::ListParams;
-use serde_json::{Value, json};
 
 use super::WAIT;
 use super::webhooks::FakeWebhookServer;

@@ -3,8 +3,8 @@
 
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
+use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateProfile, Identity};
-use serde_json::{Value, json};
 
 use super::{TestApiServer, TestResponse, start_apiserver, start_on_store};
 

@@ -6,9 +6,9 @@ use futures::StreamExt;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use kontiki_api::catalogue::known;
+use kontiki_json::{Value, json};
 use kontiki_pki::{Ca, CertificateProfile};
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams};
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::WAIT;

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::webhooks::FakeWebhookServer;
 use super::{DEADLINE, TestApiServer, start_apiserver, start_on_store};
@@ -66,7 +66,7 @@ fn definition(hooks: &FakeWebhookServer, path: &str, storage: usize) -> Value {
         let properties = fields
             .iter()
             .map(|f| (f.to_string(), json!({"type": "string"})));
-        let properties: serde_json::Map<String, Value> = properties.collect();
+        let properties: kontiki_json::Map = properties.collect();
         let selectable = fields.iter().map(|f| json!({"jsonPath": format!(".{f}")}));
         json!({
             "name": format!("v{}", i + 1), "served": true, "storage": i == storage,

@@ -2,7 +2,7 @@
 //! an in-memory store.
 
 use http::Method;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::{DEADLINE, TestApiServer, start_apiserver, start_on_store};
 

@@ -10,8 +10,8 @@ use http::Method;
 use kontiki_apiserver::storage::encryption::{EncryptedStore, EncryptionConfig};
 use kontiki_apiserver::storage::masters::Members;
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Store, Txn};
-use serde_json::{Value, json};
 
 use super::start_on_store;
 

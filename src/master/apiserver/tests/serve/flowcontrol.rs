@@ -7,9 +7,9 @@ use http::{Method, Request};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateProfile, Identity};
 use rustls_pki_types::ServerName;
-use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 

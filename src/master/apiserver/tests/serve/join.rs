@@ -13,8 +13,8 @@ use kontiki_api::ApiError;
 use kontiki_apiserver::server::custom_endpoints::{
     CustomEndpoints, EndpointRequest, EndpointResponse,
 };
+use kontiki_json::{Value, json};
 use kontiki_pki::CertificateProfile;
-use serde_json::{Value, json};
 
 use super::{TestApiServer, start_with_endpoints};
 
@@ -62,7 +62,7 @@ async fn create_token_secret(c: &TestApiServer, token: &str, extra_data: &[(&str
         ("usage-bootstrap-authentication", "true"),
     ];
     data.extend(extra_data);
-    let data: serde_json::Map<String, Value> = data
+    let data: kontiki_json::Map = data
         .into_iter()
         .map(|(k, v)| (k.to_owned(), STANDARD.encode(v).into()))
         .collect();

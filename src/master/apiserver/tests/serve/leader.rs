@@ -9,8 +9,8 @@ use http::Method;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_apiserver::Leader;
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client, DeleteOptions};
-use serde_json::Value;
 
 use super::masters::{in_process_client, start_two_masters};
 use super::{configmap, start_apiserver};

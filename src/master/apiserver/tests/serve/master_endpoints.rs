@@ -9,9 +9,9 @@ use kontiki_apiserver::storage::masters::{
     self, MASTER_UNREACHABLE_AFTER, Master, MasterRegistration, Members,
 };
 use kontiki_base::{SystemClock, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Client, PatchKind, SharedInformerFactory};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::custom_resources::{WIDGETS, define_widgets, widget};
 use super::{CONFIGMAPS, TestApiServer, configmap, start_apiserver};

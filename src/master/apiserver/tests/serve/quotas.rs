@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use http::Method;
+use kontiki_json::{Value, json};
 use kontiki_raft::Store;
-use serde_json::{Value, json};
 
 use super::custom_resources::{WIDGETS, define_widgets, wait_for_status, widget};
 use super::start_on_store;

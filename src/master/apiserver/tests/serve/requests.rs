@@ -703,3 +703,30 @@ async fn the_valid_values_of_a_capacity_differ_in_whole_units() {
         "FieldValueDuplicate"
     );
 }
+
+#[tokio::test]
+async fn a_spec_that_a_scale_creates_has_its_defaults() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    let mut bare = widget("a", json!({}));
+    let spec = send(&c, &format!("POST {WIDGETS}?dryRun=All"), JSON, &bare)
+        .await
+        .json()["spec"]
+        .take();
+    assert_ne!(spec, json!({}));
+    bare.as_object_mut().expect("an object").remove("spec");
+    send(&c, &format!("POST {WIDGETS}"), JSON, bare).await;
+    send(
+        &c,
+        &format!("PATCH {WIDGETS}/a/scale"),
+        MERGE,
+        json!({"spec": {"replicas": 2}}),
+    )
+    .await;
+    let mut expected = spec;
+    expected["replicas"] = 2.into();
+    assert_eq!(
+        send(&c, &format!("GET {WIDGETS}/a"), JSON, "").await.json()["spec"],
+        expected
+    );
+}

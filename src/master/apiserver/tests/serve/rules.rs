@@ -47,7 +47,7 @@ impl<'a> Case<'a> {
     fn patch(&mut self, patch: &str) {
         let text = format!("{{{}}}", expand(&patch.replace("NAME", &self.name)));
         let parsed = yaml::parse(text.as_bytes()).expect(patch);
-        let changes: BTreeMap<String, Value> = serde_json::from_value(parsed).expect(patch);
+        let changes: BTreeMap<String, Value> = kontiki_json::from_value(parsed).expect(patch);
         for (pointer, change) in changes {
             let steps = self.resolve(&pointer);
             let steps = steps.iter().map(String::as_str);

@@ -3,8 +3,8 @@
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full};
 use kontiki_api::catalogue::known;
+use kontiki_json::Value;
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
-use serde_json::Value;
 
 use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_apiserver};
 

@@ -13,10 +13,10 @@ use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use kontiki_pki::{Ca, CertificateProfile};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::WAIT;

@@ -13,13 +13,13 @@ use jiff::Timestamp;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::Clock;
+use kontiki_json::Value;
 use kontiki_model::core_v1::Secret;
 use kontiki_model::metadata;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{
     BOOTSTRAPPERS_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE, USER_PREFIX, is_valid_extra_group,
 };
-use serde_json::Value;
 
 use super::{TokenAuthenticator, unauthorized};
 use crate::ConsistentReader;
@@ -115,8 +115,8 @@ fn validate(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_pki::bootstrap::MASTER_JOIN_GROUP;
-    use serde_json::json;
 
     use super::*;
 
@@ -128,7 +128,7 @@ mod tests {
             ("expiration", "2030-01-02T00:00:00Z"),
         ];
         data.extend(overrides);
-        let data: serde_json::Map<String, Value> = data
+        let data: kontiki_json::Map = data
             .into_iter()
             .map(|(k, v)| (k.to_owned(), STANDARD.encode(v).into()))
             .collect();

@@ -9,10 +9,10 @@ use kontiki_api::well_known::{
     DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, GATEWAY_NODE_ROLE_ANNOTATION,
     INGRESS_CLASS_ANNOTATION, NODE_ROLE_LABEL_PREFIX,
 };
+use kontiki_json::Value;
 use kontiki_model::metadata;
 use kontiki_model::networking_v1::{Ingress, IngressClass};
 use serde::Deserialize;
-use serde_json::Value;
 
 const INGRESS_GROUP: &str = "networking.k8s.io";
 const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
@@ -72,12 +72,10 @@ pub(super) fn references_secret(
     secret: &str,
     objects: &dyn ObjectReader,
 ) -> bool {
-    objects
-        .get_metadata("", "nodes", "", node)
-        .is_some_and(|node| {
-            is_referenced_by_ingress(&node, in_namespace, secret, objects)
-                || is_referenced_by_gateway(&node, in_namespace, secret, objects)
-        })
+    objects.get("", "nodes", "", node).is_some_and(|node| {
+        is_referenced_by_ingress(&node, in_namespace, secret, objects)
+            || is_referenced_by_gateway(&node, in_namespace, secret, objects)
+    })
 }
 
 /// Whether the Node exists, and a BackendTLSPolicy names this ConfigMap of CA certificates.
@@ -99,7 +97,7 @@ pub(super) fn references_config_map(
                 .any(|r| r.kind == "ConfigMap" && r.name == config_map);
         },
     );
-    is_referenced && objects.get_metadata("", "nodes", "", node).is_some()
+    is_referenced && objects.get("", "nodes", "", node).is_some()
 }
 
 fn is_referenced_by_ingress(
@@ -193,8 +191,8 @@ fn has_reference_grant(from: &str, to: &str, secret: &str, objects: &dyn ObjectR
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_model::FakeObjectReader;
-    use serde_json::json;
 
     use super::*;
 

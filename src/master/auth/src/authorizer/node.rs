@@ -10,10 +10,10 @@ use std::sync::LazyLock;
 use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, field_selector};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_model::resource_v1::ResourceSlice;
 use kontiki_model::storage_v1::VolumeAttachment;
-use serde_json::Value;
 
 use super::rbac::{PolicyRule, bootstrap_policy};
 use super::{Attributes, gateway_references};
@@ -341,7 +341,7 @@ fn field_selector_requires(attributes: &Attributes<'_>, field: &str, value: &str
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use kontiki_model::FakeObjectReader;

@@ -1,7 +1,7 @@
 //! Unit tests of the authorizer's decisions and messages with the default RBAC policy. No I/O.
 
 use kontiki_api::user::{AUTHENTICATED, UNAUTHENTICATED};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::rbac::bootstrap_policy;
 use super::rbac::testing::rbac_with;

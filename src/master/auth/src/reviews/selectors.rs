@@ -98,7 +98,7 @@ pub(super) fn evaluation_error(attributes: Field<'_, ResourceAttributes>) -> Str
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 
 use kontiki_api::ApiError;
 use kontiki_api::user::UserInfo;
+use kontiki_json::{Value, json};
 use kontiki_model::authorization_v1::SelfSubjectRulesReview;
-use serde_json::{Value, json};
 
 use crate::authorizer::node::node_identity;
 use crate::authorizer::rbac::{PolicyRule, RbacAuthorizer};

@@ -4,9 +4,9 @@
 use kontiki_api::field::Error;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource};
+use kontiki_json::{Value, json};
 use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
 use kontiki_model::{Field, Json, Map, Report};
-use serde_json::{Value, json};
 
 use super::{AUTHORIZATION_GROUP, selectors};
 use crate::ConsistentReader;

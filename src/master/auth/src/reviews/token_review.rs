@@ -3,8 +3,8 @@
 
 use kontiki_api::ApiError;
 use kontiki_api::user::AUTHENTICATED;
+use kontiki_json::{Value, json};
 use kontiki_model::authentication_v1::TokenReview;
-use serde_json::{Value, json};
 
 use crate::authenticator::RequestAuthenticator;
 use crate::serviceaccount::ServiceAccountTokens;

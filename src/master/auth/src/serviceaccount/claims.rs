@@ -7,8 +7,8 @@
 use jiff::Timestamp;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
 use kontiki_api::{ObjectReader, object};
+use kontiki_json::Value;
 use kontiki_model::metadata;
-use serde_json::Value;
 
 use super::TokenIssuer;
 use super::verified_tokens::Dependency;

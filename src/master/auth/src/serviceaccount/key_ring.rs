@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::ApiError;
+use kontiki_json::Value;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
-use serde_json::Value;
 
 use super::signing_key::{SignatureAlgorithm, SigningKey};
 use super::{TOKEN_LIFETIME_MAX, legacy};
@@ -206,7 +206,7 @@ impl KeyRing {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

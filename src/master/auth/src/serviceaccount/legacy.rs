@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use kontiki_api::user::UserInfo;
 use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_api::{ApiError, ObjectReader, object};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::Secret;
 use kontiki_model::metadata;
-use serde_json::{Value, json};
 
 use super::ServiceAccountTokens;
 use super::claims::find_unless_deleted_before;

@@ -3,9 +3,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::{ApiError, ObjectReader, Reason, catalogue, field, object};
+use kontiki_json::{Value, json};
 use kontiki_model::authentication_v1::TokenRequest;
 use kontiki_model::core_v1::Pod;
-use serde_json::{Value, json};
 
 use super::claims::PRIVATE_CLAIMS;
 use super::{ServiceAccountTokens, TOKEN_LIFETIME_MAX};
@@ -75,7 +75,7 @@ impl ServiceAccountTokens {
         if let Some(bound) = bound_object(request, account, &*self.objects)? {
             private[bound.kind.to_lowercase()] = json!({"name": bound.name, "uid": bound.uid});
             if !bound.node_name.is_empty() {
-                let node = self.objects.get_metadata("", "nodes", "", &bound.node_name);
+                let node = self.objects.get("", "nodes", "", &bound.node_name);
                 let node = node.unwrap_or_default();
                 private["node"] = json!({"name": bound.node_name, "uid": object::uid(&node)});
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::object;
 use kontiki_api::user::UserInfo;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::ConsistentReader;
 use crate::expiring_cache::{CacheKey, ExpiringCache};

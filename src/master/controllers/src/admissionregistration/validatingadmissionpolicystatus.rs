@@ -5,9 +5,9 @@ use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
 use kontiki_api::{ObjectMeta, Resource, catalogue, view};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, run};
 use kontiki_registry::{check_policy_types, type_checked_api_groups};
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, queue_of_names};
 use crate::custom_resources::{self, CustomResourceDefinition};

@@ -12,12 +12,12 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
+use kontiki_json::json;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, Reconciler, run,
 };
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};

@@ -15,12 +15,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_json::{Value, json};
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
     NO_SUBRESOURCE, ObjectRef, Reconciler, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::{
@@ -245,7 +245,7 @@ impl DeploymentController {
             .client
             .get(known::replicasets(), &deployment.metadata.namespace, name)
             .await?;
-        if let Ok(set) = serde_json::from_value::<ReplicaSet>(existing.clone()) {
+        if let Ok(set) = kontiki_json::from_value::<ReplicaSet>(existing.clone()) {
             let owner = set.metadata.controller();
             let is_owned = owner.is_some_and(|o| o.uid == deployment.metadata.uid);
             if is_owned && find_new_replica_set(deployment, &[Arc::new(set)]).is_some() {

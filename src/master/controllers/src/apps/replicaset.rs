@@ -13,8 +13,8 @@ use futures::future::join_all;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_json::json;
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
-use serde_json::json;
 
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::workload_conditions;

@@ -16,11 +16,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Resource, object};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::{

@@ -19,13 +19,13 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::labels::Selector;
 use kontiki_base::error_chain;
+use kontiki_json::Value;
 use kontiki_model::autoscaling_v2::{MetricSourceType, MetricSpec};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ListParams, ObjectRef,
     Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::custom_resources::{self, CustomResourceDefinition};

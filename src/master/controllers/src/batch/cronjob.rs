@@ -9,13 +9,13 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{self, time_text};
+use kontiki_json::{Value, json};
 use kontiki_model::batch_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent, ObjectRef,
     Reconciler, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::Owner;

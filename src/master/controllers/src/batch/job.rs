@@ -17,12 +17,12 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::catalogue::known;
 use kontiki_api::names::GENERATE_NAME_BYTES_MAX;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Container, PodTemplateSpec};
 use kontiki_model::{FieldMut, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::{

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_base::Clock;
+use kontiki_json::json;
 use kontiki_model::authorization_v1::SubjectAccessReview;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
@@ -22,7 +23,6 @@ use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
     WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::certificates::signers::{NODE_USER_PREFIX, Signer};
 use crate::context::ControllerContext;
@@ -330,12 +330,12 @@ mod tests {
     use bytes::Bytes;
     use kontiki_api::Resource;
     use kontiki_base::{SystemClock, Tasks};
+    use kontiki_json::Value;
     use kontiki_pki::CertificateProfile;
     use kontiki_reconcile::fake::FakeApi;
     use kontiki_reconcile::{
         Api, ListPage, ListParams, Request, SharedInformerFactory, WatchParams, WatchStream,
     };
-    use serde_json::Value;
 
     use super::*;
     use crate::views::csr::tests::csr;
@@ -400,7 +400,7 @@ mod tests {
             ("w", "Unknown", false),
         ] {
             let node = json!({"spec": {"providerID": "gce://p/z/w"}, "status": {"conditions": [{"type": "Ready", "status": status}]}});
-            let node = serde_json::from_value(node).expect("a Node");
+            let node = kontiki_json::from_value(node).expect("a Node");
             assert_eq!(
                 is_recreated(&format!("system:bootstrap:{user}"), &node),
                 want,

@@ -101,8 +101,8 @@ impl Reconciler<String> for CsrCleaner {
 mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
+    use kontiki_json::json;
     use kontiki_pki::{Ca, CertificateProfile};
-    use serde_json::json;
 
     use super::*;
 
@@ -116,7 +116,7 @@ mod tests {
                 {"type": kind, "status": "True", "lastUpdateTime": "2030-01-01T10:00:00Z"}
             ]);
         }
-        let csr = serde_json::from_value(object).expect("a request");
+        let csr = kontiki_json::from_value(object).expect("a request");
         expiration(&csr).map(|t| t.to_string())
     }
 

@@ -10,10 +10,10 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_base::{Clock, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
 use kontiki_pki::{Ca, MACHINE_API_DNS_NAME};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
-use serde_json::{Value, json};
 
 use crate::certificates::signers::Signer;
 use crate::context::{ControllerContext, queue_of_names};
@@ -247,7 +247,7 @@ mod tests {
         assert!(why.contains("usages did not match"), "{why}");
         let status = failed_status(&csr, why, now());
         csr.status.conditions =
-            serde_json::from_value(status["conditions"].clone()).expect("conditions");
+            kontiki_json::from_value(status["conditions"].clone()).expect("conditions");
         assert_eq!(csr.status.conditions.len(), 2);
         assert_eq!(plan(&csr, YEAR, now()), None);
     }
@@ -298,7 +298,7 @@ mod tests {
             .until("it is signed", async || {
                 let object = api.object(r, "", "csr-1").expect("it exists");
                 let csr: CertificateSigningRequest =
-                    serde_json::from_value(object).expect("a request");
+                    kontiki_json::from_value(object).expect("a request");
                 Some(csr).filter(|csr| !csr.status.certificate.is_empty())
             })
             .await;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
+use kontiki_json::json;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
     CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
 };
-use serde_json::json;
 use tokio::sync::OnceCell;
 
 use crate::context::{ControllerKey, key_of};

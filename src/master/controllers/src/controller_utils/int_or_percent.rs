@@ -1,6 +1,6 @@
 //! Resolves values that are either a number or a percentage, such as `maxUnavailable`.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The percentage that a missing value stands for: the default of `maxSurge` and `maxUnavailable`.
 const PERCENT_DEFAULT: i64 = 25;

@@ -5,8 +5,8 @@ use std::future::Future;
 use futures::future::join_all;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{CallError, Client, DeleteOptions, EventRecorder, Informer};
-use serde_json::{Value, json};
 
 use super::{DeletionExpectations, Owner};
 use crate::views::Pod;

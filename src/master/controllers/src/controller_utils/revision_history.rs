@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{Resource, catalogue};
+use kontiki_json::{Value, json};
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
-use serde_json::{Value, json};
 
 use super::{ControllerRefManager, Owner, name_suffix_hash};
 use crate::context::ControllerContext;
@@ -145,7 +145,7 @@ impl RevisionHistory {
                 }
                 Err(e) => return Err(e),
             };
-            let revision: ControllerRevision = serde_json::from_value(stored.clone())
+            let revision: ControllerRevision = kontiki_json::from_value(stored.clone())
                 .map_err(|e| CallError::Malformed(e.to_string()))?;
             if revision.data != data {
                 *collision_count += 1;

@@ -9,13 +9,13 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, view};
 use kontiki_base::Clock;
+use kontiki_json::{Map, Value, json};
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
 };
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, Selection, WorkQueue, run,
 };
-use serde_json::{Map, Value, json};
 
 use crate::context::ControllerContext;
 use crate::views::BootstrapTokenSecret;
@@ -71,7 +71,7 @@ fn plan<'a>(
     data: &BTreeMap<String, String>,
     tokens: impl Iterator<Item = &'a BootstrapTokenSecret>,
     now: Timestamp,
-) -> Map<String, Value> {
+) -> Map {
     let Some(kubeconfig) = data.get(CLUSTER_INFO_KUBECONFIG) else {
         return Map::new();
     };
@@ -138,7 +138,7 @@ mod tests {
     fn valid_tokens_sign_and_other_signatures_are_removed() {
         let now: Timestamp = "2030-01-01T00:00:00Z".parse().expect("a time");
         let view = |id: &str, more: &[(&str, &str)]| -> BootstrapTokenSecret {
-            serde_json::from_value(secret(id, more)).expect("a secret")
+            kontiki_json::from_value(secret(id, more)).expect("a secret")
         };
         let tokens = [
             view("aaaaaa", &[]),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, run};
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::ReconcileThrottle;
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn addresses_are_divided_by_readiness_and_limited() {
         let v = json!({"metadata": {"name": "svc"}, "spec": {"ports": [{"port": 80, "protocol": "TCP"}]}});
-        let service: Service = serde_json::from_value(v).expect("a service");
+        let service: Service = kontiki_json::from_value(v).expect("a service");
         let (got, truncated) = subsets(&service, &[pod(1, true), pod(2, false)]);
         assert!(!truncated);
         assert_eq!(

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource, catalogue};
 use kontiki_base::error_chain;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
@@ -19,7 +20,6 @@ use kontiki_reconcile::{
 };
 use kontiki_reconcile::{AnyInformer, MetadataEvent};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::custom_resources::{self, WatchedVersions};

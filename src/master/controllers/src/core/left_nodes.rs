@@ -79,7 +79,7 @@ impl Reconciler<String> for LeftNodesController {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -98,7 +98,7 @@ mod tests {
                 json!({"annotations": {NODE_LEFT_ANNOTATION: "true"}, "labels": {label: ""}});
             let node = json!({"metadata": metadata, "spec": {"taints": [{"key": taint, "effect": "NoSchedule"}]}});
             assert_eq!(
-                may_be_deleted(&serde_json::from_value(node).expect("a Node")),
+                may_be_deleted(&kontiki_json::from_value(node).expect("a Node")),
                 expected,
                 "{taint} {label}"
             );

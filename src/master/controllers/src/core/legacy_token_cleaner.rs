@@ -12,12 +12,12 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_base::Clock;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::pod_references::referenced_objects;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, ListParams, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::core::serviceaccount_token::{Account, TokenSecret, token_secret_informer};
@@ -172,10 +172,10 @@ mod tests {
     #[test]
     fn generated_tokens_that_nothing_uses_are_invalidated_and_then_deleted() {
         let account: Account =
-            serde_json::from_value(json!({"secrets": [{"name": "s"}]})).expect("an account");
+            kontiki_json::from_value(json!({"secrets": [{"name": "s"}]})).expect("an account");
         let secret = |name: &str, created: &str, labels: Value| -> TokenSecret {
             let metadata = json!({"name": name, "creationTimestamp": created, "labels": labels});
-            serde_json::from_value(json!({ "metadata": metadata })).expect("a secret")
+            kontiki_json::from_value(json!({ "metadata": metadata })).expect("a secret")
         };
         let (old, new) = ("2028-01-01T00:00:00Z", "2029-12-01T00:00:00Z");
         for (name, created, labels, want) in [

@@ -12,6 +12,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::Backoff;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
@@ -19,7 +20,6 @@ use kontiki_reconcile::{
     WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::controller_utils::ReconcileThrottle;

@@ -11,11 +11,11 @@ use futures::future::join_all;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::views::NodeView;
@@ -255,7 +255,7 @@ mod tests {
         let both = parse_cluster_cidr("10.244.0.0/16,fd00::/56").expect("valid");
         let missing = |ranges: &[&str]| {
             let node =
-                serde_json::from_value(json!({"spec": {"podCIDRs": ranges}})).expect("a Node");
+                kontiki_json::from_value(json!({"spec": {"podCIDRs": ranges}})).expect("a Node");
             cidrs_without_node_range(&node, both).collect::<Vec<_>>()
         };
         assert_eq!(missing(&[]), [net("10.244.0.0/16"), net("fd00::/56")]);

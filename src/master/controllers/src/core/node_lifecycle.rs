@@ -12,13 +12,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, ConditionStatus, PodConditionType};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     PatchKind, Reconciler, Selection, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::context::ControllerContext;

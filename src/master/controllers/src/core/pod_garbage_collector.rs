@@ -9,8 +9,8 @@ use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
+use kontiki_json::json;
 use kontiki_reconcile::{Client, DeleteOptions};
-use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::views::{NodeView, Pod};
@@ -209,9 +209,9 @@ mod tests {
     #[test]
     fn only_terminating_pods_of_a_node_out_of_service_are_deleted() {
         let node = |name: &str, taint: &str, ready: &str| -> Arc<NodeView> {
-            let node = serde_json::json!({"metadata": {"name": name}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
+            let node = kontiki_json::json!({"metadata": {"name": name}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-            Arc::new(serde_json::from_value(node).expect("a node"))
+            Arc::new(kontiki_json::from_value(node).expect("a node"))
         };
         let taint = "node.kubernetes.io/out-of-service";
         let nodes = [

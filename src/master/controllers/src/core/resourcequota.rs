@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Quantity, Resource};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{ResourceQuotaSpec, ResourceQuotaStatus};
 use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_model::resource_list::{self, ResourceList};
@@ -20,7 +21,6 @@ use kontiki_reconcile::{
     WorkQueue, run,
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;

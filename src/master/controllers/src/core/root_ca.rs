@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, NO_SUBRESOURCE, PatchKind, Reconciler, Selection, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, queue_of_names};
 use crate::views::{ConfigMap, Namespace};

@@ -15,11 +15,11 @@ use kontiki_api::catalogue::known;
 use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     PatchKind, Reconciler, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::discovery::endpointslice::plan::MANAGED_BY_VALUE;
@@ -254,7 +254,7 @@ mod tests {
     fn service(kind: &str, deleted_at: Option<&str>) -> Arc<Service> {
         let metadata = json!({"name": "web", "deletionTimestamp": deleted_at});
         let service = json!({"metadata": metadata, "spec": {"type": kind}});
-        Arc::new(serde_json::from_value(service).expect("a Service"))
+        Arc::new(kontiki_json::from_value(service).expect("a Service"))
     }
 
     #[test]

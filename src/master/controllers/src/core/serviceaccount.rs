@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_json::json;
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, Selection, View, run};
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::context::{ControllerContext, queue_of_names};
 use crate::views::Namespace;

@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use kontiki_api::{ApiError, ObjectMeta, view};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ObjectReference;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, Selection, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::writes::{delete_if_same_uid, patch_if_unchanged};
@@ -177,7 +177,7 @@ impl TokensController {
     ) -> Result<Option<Value>, CallError> {
         let m = &secret.metadata;
         let (ca, namespace) = (STANDARD.encode(&self.ca_pem), STANDARD.encode(&m.namespace));
-        let mut data = serde_json::Map::new();
+        let mut data = kontiki_json::Map::new();
         let has_value = |key: &str| secret.data.get(key).is_some_and(|v| !v.is_empty());
         if !self.ca_pem.is_empty() && secret.data.get("ca.crt") != Some(&ca) {
             data.insert("ca.crt".into(), ca.into());

@@ -10,12 +10,12 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::taints::{NO_EXECUTE, Taint};
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
     WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::json;
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_node_indexer, pods_on_node};
@@ -221,7 +221,7 @@ impl Reconciler<ControllerKey> for TaintEvictionController {
 #[cfg(test)]
 mod tests {
     use kontiki_api::object::time_text;
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -239,7 +239,7 @@ mod tests {
         };
         let pod = |tolerations: Value| {
             let pod = json!({"spec": {"tolerations": tolerations}});
-            serde_json::from_value::<Pod>(pod).expect("a pod")
+            kontiki_json::from_value::<Pod>(pod).expect("a pod")
         };
         let taints = [taint("a", 100)];
         let plan = |pod: &Pod, taints: &[Taint], now| plan(pod, taints, |_| at(110), now);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::views::NodeView;

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
     run,
 };
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::{Owner, ReconcileThrottle, add_node_indexer, pods_on_node};

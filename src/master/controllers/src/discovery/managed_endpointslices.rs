@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE, Selection};
-use serde_json::Value;
 
 use crate::context::{ControllerContext, ControllerKey};
 use crate::views::EndpointSlice;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ObjectMeta, Resource, view};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
-use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::views::Service;
@@ -171,10 +171,10 @@ mod tests {
     fn addresses_follow_their_services() {
         let service = |name: &str| -> Service {
             let object = json!({"metadata": {"namespace": "ns", "name": name}, "spec": {"clusterIP": "10.0.0.7"}});
-            serde_json::from_value(object).expect("a Service")
+            kontiki_json::from_value(object).expect("a Service")
         };
         let to_view = |body: &Value| -> IpAddress {
-            serde_json::from_value(body.clone()).expect("an IPAddress")
+            kontiki_json::from_value(body.clone()).expect("an IPAddress")
         };
         let ip = "10.0.0.7";
         let Some(IpAddressCommand::Create(body)) = plan(ip, Some(&service("a")), None) else {

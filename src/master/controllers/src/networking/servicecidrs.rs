@@ -14,10 +14,10 @@ use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::conditions;
 use kontiki_api::{ObjectMeta, Resource, view};
 use kontiki_base::Clock;
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::views::{Condition, Service};
@@ -214,7 +214,7 @@ mod tests {
         if let Some(time) = deleted {
             object["metadata"]["deletionTimestamp"] = time.into();
         }
-        Arc::new(serde_json::from_value(object).expect("a ServiceCIDR"))
+        Arc::new(kontiki_json::from_value(object).expect("a ServiceCIDR"))
     }
 
     #[test]

@@ -6,10 +6,10 @@ use std::sync::{Arc, LazyLock};
 use async_trait::async_trait;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::{ObjectMeta, Resource, catalogue, view};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::writes::patch_if_unchanged;
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn role(v: Value) -> Arc<ClusterRole> {
-        Arc::new(serde_json::from_value(v).expect("a role"))
+        Arc::new(kontiki_json::from_value(v).expect("a role"))
     }
 
     fn role_aggregated_to(name: &str, to: &str, verb: &str) -> Arc<ClusterRole> {

@@ -8,12 +8,12 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_api::taints::NO_EXECUTE;
+use kontiki_json::json;
 use kontiki_reconcile::devices::{AllocatedDevice, ResourceClaim, ResourceSlice};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
     Reconciler, WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::core::taint_eviction::{self, Eviction};
@@ -190,7 +190,7 @@ impl DeviceTaintEvictionController {
 mod tests {
     use std::time::Duration;
 
-    use serde_json::{Value, from_value};
+    use kontiki_json::{Value, from_value};
 
     use super::*;
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use self::plan::{
     ClaimStep, POD_CLAIM_NAME_ANNOTATION, claim_from_template, is_pod_done, next_claim_write,
@@ -274,7 +274,7 @@ impl ResourceClaimController {
         let r = known::resourceclaims();
         let written =
             patch_if_unchanged(&self.client, &self.claims, r, claim, subresource, patch).await?;
-        Ok(written.and_then(|w| serde_json::from_value(w).ok()))
+        Ok(written.and_then(|w| kontiki_json::from_value(w).ok()))
     }
 
     /// Whether a consumer may still use a claim. A missing pod is confirmed with the API, because

@@ -16,12 +16,12 @@ use jiff::Timestamp;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_base::Clock;
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, ObjectRef,
     Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::context::ControllerContext;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PersistentVolumeClaimTemplate};
 use kontiki_model::{Field, metadata};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
     WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};

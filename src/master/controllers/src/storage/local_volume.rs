@@ -9,11 +9,11 @@ use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{COPY_SOURCE_ANNOTATION, CopyResult, VOLUME_NAME_PREFIX};
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
     WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::storage::local_volume_requests::{
@@ -201,7 +201,7 @@ mod tests {
         ] {
             let volume = json!({"metadata": {"deletionTimestamp": "now", "finalizers": finalizers},
                 "spec": {"persistentVolumeReclaimPolicy": policy}});
-            let volume = serde_json::from_value(volume).expect("a volume");
+            let volume = kontiki_json::from_value(volume).expect("a volume");
             assert_eq!(plan(&volume, results), want, "{policy} {finalizers:?}");
         }
     }

@@ -10,8 +10,8 @@ use kontiki_api::local_volumes::{
     self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
     parse_by_directory_name, parse_directory_names,
 };
+use kontiki_json::json;
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
-use serde_json::json;
 
 use crate::views::{NodeView, PersistentVolume};
 use crate::writes::patch_if_unchanged;

@@ -18,12 +18,12 @@ use kontiki_api::local_volumes::{
 };
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_base::Clock;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, Selection, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::storage::local_volume_requests::{

@@ -17,13 +17,13 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
+use kontiki_json::{Value, json};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, NO_SUBRESOURCE,
     ObjectRef, Reconciler, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::{

@@ -8,11 +8,11 @@ use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::object::time_text;
 use kontiki_base::Clock;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
     WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::{PersistentVolume, PersistentVolumeClaim};

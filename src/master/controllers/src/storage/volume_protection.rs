@@ -7,10 +7,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource};
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ObjectMeta, Resource};
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
-use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::views::{PartialObjectMetadata, PersistentVolume, PersistentVolumeClaim};

@@ -4,7 +4,7 @@
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
 use kontiki_api::{ObjectMeta, view};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// A HorizontalPodAutoscaler, with its status as JSON.
 #[view]

@@ -6,9 +6,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
-use serde_json::Value;
 
 use super::Condition;
 
@@ -99,9 +99,9 @@ impl CertificateSigningRequest {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use kontiki_json::json;
     use kontiki_pki::CertificateProfile;
     use kontiki_pki::rotation::generate_request;
-    use serde_json::json;
 
     use super::*;
 
@@ -122,7 +122,7 @@ pub(crate) mod tests {
                 "usages": usages, "username": user, "groups": ["system:authenticated"],
             },
         });
-        serde_json::from_value(object).expect("a request")
+        kontiki_json::from_value(object).expect("a request")
     }
 
     #[test]

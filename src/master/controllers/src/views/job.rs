@@ -7,12 +7,12 @@ use kontiki_api::conditions::Condition;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 pub(crate) use kontiki_reconcile::pod::job::{
     COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, TRACKING_FINALIZER,
 };
 pub use kontiki_reconcile::pod::job::{JobPodFields, PodConditionStatus};
 use serde::{Serialize, Serializer};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::workload::{selector, template};

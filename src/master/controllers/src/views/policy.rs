@@ -4,7 +4,7 @@
 
 use kontiki_api::{ObjectMeta, view};
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// A ResourceQuota, with spec and status as JSON.
 #[view(PartialEq)]

@@ -1,7 +1,7 @@
 //! Typed views of [`ControllerRevision`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::{ObjectMeta, view};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// A ControllerRevision.
 #[view]

@@ -4,9 +4,9 @@
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use kontiki_reconcile::views::{EndpointConditions, EndpointHints};
 use serde::Serialize;
-use serde_json::Value;
 
 /// An EndpointSlice.
 #[view]

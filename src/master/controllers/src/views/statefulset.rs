@@ -4,8 +4,8 @@
 
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::workload::{selector, template};

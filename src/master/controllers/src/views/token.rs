@@ -83,7 +83,7 @@ impl BootstrapTokenSecret {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -95,7 +95,7 @@ pub(crate) mod tests {
             ("usage-bootstrap-signing", "true"),
         ];
         data.extend(overrides);
-        let data: serde_json::Map<String, Value> = data
+        let data: kontiki_json::Map = data
             .into_iter()
             .map(|(k, v)| (k.to_owned(), STANDARD.encode(v).into()))
             .collect();
@@ -110,7 +110,7 @@ pub(crate) mod tests {
         let now: Timestamp = "2030-01-01T00:00:00Z".parse().expect("a time");
         let signs = |more: &[(&str, &str)]| {
             let view: BootstrapTokenSecret =
-                serde_json::from_value(secret("abcdef", more)).expect("a secret");
+                kontiki_json::from_value(secret("abcdef", more)).expect("a secret");
             view.signing_token(now).is_some()
         };
         assert!(signs(&[]) && signs(&[("expiration", "2030-01-01T00:00:01Z")]));

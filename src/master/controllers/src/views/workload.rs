@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use kontiki_api::conditions::Condition;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// A ReplicaSet or ReplicationController.

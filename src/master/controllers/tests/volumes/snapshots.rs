@@ -9,10 +9,10 @@ use kontiki_api::local_volumes::{
 };
 use kontiki_api::object::{name, text};
 use kontiki_controllers::views::{VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::volumes::SELECTED_NODE;
 use kontiki_reconcile::{Client, DeleteOptions, PatchKind};
-use serde_json::{Value, json};
 
 use super::{data_claim_of_class, start_volume_controllers, wait_for_claim_phase};
 
@@ -60,7 +60,7 @@ async fn answer_copy_request(fake: &FakeApi, prefix: &str, result: Value) -> (St
     let request = |nodes: &[Value]| {
         let all =
             serde_json::from_str(text(&nodes[0], &["metadata", "annotations", COPY_REQUESTS]));
-        let all: serde_json::Map<String, Value> = all.ok()?;
+        let all: kontiki_json::Map = all.ok()?;
         all.into_iter().find(|(name, _)| name.starts_with(prefix))
     };
     fake.wait_for(known::nodes(), "have a copy request", |n| {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, object};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Verb};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::{deployment, start_workload_controllers};
 

@@ -9,8 +9,8 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, Tasks};
 use kontiki_controllers::ControllersConfig;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::start_controllers;

@@ -14,9 +14,9 @@ use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ApiError, object};
 use kontiki_base::Tasks;
 use kontiki_controllers::ControllersConfig;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Verb};
-use serde_json::{Value, json};
 
 use fixture::start_controllers;
 

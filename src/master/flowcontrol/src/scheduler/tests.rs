@@ -5,7 +5,7 @@
 //! and the request, here a label. The closure that other methods take is called with each waiting
 //! request that starts.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 

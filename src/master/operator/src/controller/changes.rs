@@ -11,10 +11,10 @@ use kontiki_api::own_kinds::AUTHOR_ANNOTATION;
 use kontiki_base::error_chain;
 use kontiki_cluster::rollout::Outcome;
 use kontiki_cluster::{ClusterConfig, Login, RETRY_ANNOTATION, cluster_configs, is_older, reason};
+use kontiki_json::Value;
 use kontiki_model::core_v1::Secret;
 use kontiki_pki::RotationPhase;
 use kontiki_reconcile::{CallError, ObjectRef};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::ClusterController;
@@ -39,7 +39,7 @@ fn request_of(config: &ClusterConfig, desired: &ClusterState) -> String {
         .annotations
         .get(RETRY_ANNOTATION)
         .map_or("", String::as_str);
-    let secrets = serde_json::json!(desired.logins).to_string();
+    let secrets = kontiki_json::json!(desired.logins).to_string();
     format!(
         "{}/{}/{retry}/{secrets}",
         config.metadata.uid, config.metadata.generation

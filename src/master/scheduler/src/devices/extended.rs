@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::devices::{
     CLAIM_FINALIZER, DeviceClass, DeviceRequest, ExactDeviceRequest, RequestMapping, ResourceClaim,
 };
-use serde_json::{Value, json};
 
 use super::DeviceObjects;
 use crate::extended_request::ExtendedRequest;

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_cel::SelectableDevice;
+use kontiki_json::json;
 use kontiki_reconcile::devices::{Device, NodeSelection, ResourceSlice};
-use serde_json::json;
 
 /// Identifies a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

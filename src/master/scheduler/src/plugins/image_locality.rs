@@ -59,7 +59,7 @@ fn score_from_bytes(bytes: i64, containers: usize) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::testing::{cache_with, node, pod};
     use super::*;
@@ -72,7 +72,7 @@ mod tests {
                 |(image, mebibytes)| json!({"names": [image], "sizeBytes": mebibytes * MEBIBYTE}),
             );
             SchedulerNode {
-                images: serde_json::from_value(images.collect()).expect("images"),
+                images: kontiki_json::from_value(images.collect()).expect("images"),
                 ..node(name, &json!({}), &json!({}))
             }
         };

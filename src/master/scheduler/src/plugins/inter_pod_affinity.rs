@@ -321,7 +321,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;

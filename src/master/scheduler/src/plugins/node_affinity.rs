@@ -98,7 +98,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     // Both take a name, labels and a spec.
     use super::super::testing::{node, pod};
@@ -178,7 +178,7 @@ mod tests {
         let added = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
             {"matchExpressions": [{"key": "pool", "operator": "Exists"}]}]}});
         let profile = Profile {
-            added_affinity: serde_json::from_value(added).expect("an affinity"),
+            added_affinity: kontiki_json::from_value(added).expect("an affinity"),
             ..Profile::default()
         };
         let p = pod("p", &json!({}), &json!({}));

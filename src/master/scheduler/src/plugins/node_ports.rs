@@ -30,7 +30,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::super::testing::{node, node_without_pods, pod};
     use super::*;

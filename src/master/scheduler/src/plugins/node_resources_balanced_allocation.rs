@@ -43,7 +43,7 @@ fn balance(milli_cpu: i64, memory_bytes: i64, allocatable: &Resources) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::testing::{node, node_without_pods, pod};
     use super::*;

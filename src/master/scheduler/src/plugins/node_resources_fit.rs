@@ -142,8 +142,8 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use kontiki_json::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::super::testing::{node, node_without_pods, pod};
     use super::*;

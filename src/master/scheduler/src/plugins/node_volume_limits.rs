@@ -78,7 +78,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use crate::cache_update::CacheUpdate;
@@ -94,15 +94,15 @@ mod tests {
         let mut c = cache_with(nodes.into(), vec![]);
         for name in ["a", "b", "c"] {
             let volume = json!({"metadata": {"name": name}, "spec": {"csi": {"driver": "d", "volumeHandle": name}}});
-            let volume = serde_json::from_value(volume).expect("a volume");
+            let volume = kontiki_json::from_value(volume).expect("a volume");
             c.storage.set_volume(&Arc::new(volume), CacheUpdate::Store);
             let claim = json!({"metadata": {"namespace": "ns", "name": name, "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
                 "spec": {"volumeName": name}});
-            let claim = serde_json::from_value(claim).expect("a claim");
+            let claim = kontiki_json::from_value(claim).expect("a claim");
             c.storage.set_claim(&Arc::new(claim), CacheUpdate::Store);
         }
         let limits = json!({"metadata": {"name": "limited"}, "spec": {"drivers": [{"name": "d", "allocatable": {"count": 2}}]}});
-        let limits = serde_json::from_value(limits).expect("a CSINode");
+        let limits = kontiki_json::from_value(limits).expect("a CSINode");
         c.storage
             .csi
             .set_node(&Arc::new(limits), CacheUpdate::Store);
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(fits_by_node(&using("p", &["b", "c"]), &c), [false, true]);
         let attachment = json!({"metadata": {"name": "x"},
             "spec": {"attacher": "d", "nodeName": "limited", "source": {"persistentVolumeName": "c"}}});
-        let attachment = serde_json::from_value(attachment).expect("a VolumeAttachment");
+        let attachment = kontiki_json::from_value(attachment).expect("a VolumeAttachment");
         c.storage
             .csi
             .set_attachment(&Arc::new(attachment), CacheUpdate::Store);

@@ -459,7 +459,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
@@ -562,7 +562,7 @@ mod tests {
         let owned = |name: &str, kind: &str| {
             let mut p = app_pod(name);
             let owner = json!([{"apiVersion": "apps/v1", "kind": kind, "name": "rs", "uid": "u", "controller": true}]);
-            p.metadata.owner_references = serde_json::from_value(owner).expect("owners");
+            p.metadata.owner_references = kontiki_json::from_value(owner).expect("owners");
             p
         };
         let mut c = cache_with(
@@ -574,7 +574,7 @@ mod tests {
         assert_eq!(scores(&owned("p", "DaemonSet"), &c), [0, 0]);
         assert_eq!(scores(&app_pod("p"), &c), [0, 0]);
         let service = json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": {"selector": {"app": "x"}}});
-        let service = serde_json::from_value(service).expect("a Service");
+        let service = kontiki_json::from_value(service).expect("a Service");
         c.services.set(&service, CacheUpdate::Store);
         assert_eq!(scores(&app_pod("p"), &c), spread);
         c.services.set(&service, CacheUpdate::Remove);

@@ -132,7 +132,7 @@ fn interpolate(shape: &[ShapePoint], percent: i64) -> i64 {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::testing::{node, node_without_pods, pod};
     use super::*;

@@ -41,7 +41,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::testing::{node, pod};
     use super::*;

@@ -243,7 +243,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::super::testing::{node, pod};
     use super::*;
@@ -253,18 +253,18 @@ mod tests {
         let mut all = StorageObjects::default();
         let class = json!({"metadata": {"name": "c"}, "provisioner": provisioner, "volumeBindingMode": mode});
         all.set_class(
-            &Arc::new(serde_json::from_value(class).expect("a class")),
+            &Arc::new(kontiki_json::from_value(class).expect("a class")),
             CacheUpdate::Store,
         );
         let on_a = json!({"required": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]}]}});
         let volume = json!({"metadata": {"name": "v"}, "spec": {"storageClassName": "c", "nodeAffinity": on_a},
             "status": {"phase": "Available"}});
         all.set_volume(
-            &Arc::new(serde_json::from_value(volume).expect("a volume")),
+            &Arc::new(kontiki_json::from_value(volume).expect("a volume")),
             CacheUpdate::Store,
         );
         all.set_claim(
-            &Arc::new(serde_json::from_value(claim.clone()).expect("a claim")),
+            &Arc::new(kontiki_json::from_value(claim.clone()).expect("a claim")),
             CacheUpdate::Store,
         );
         all
@@ -336,14 +336,14 @@ mod tests {
                 "spec": {"resources": {"requests": {"storage": "1Gi"}}}})
         };
         let mut all = storage(&claim("d"), NO_PROVISIONER, "WaitForFirstConsumer");
-        let other = serde_json::from_value(claim("e")).expect("a claim");
+        let other = kontiki_json::from_value(claim("e")).expect("a claim");
         all.set_claim(&Arc::new(other), CacheUpdate::Store);
         for (name, node) in [("v", "a"), ("w", "b"), ("x", "b")] {
             let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
             let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
             let volume = json!({"metadata": {"name": name}, "status": {"phase": "Available"},
                 "spec": {"storageClassName": "c", "capacity": {"storage": "1Gi"}, "nodeAffinity": affinity}});
-            let volume = serde_json::from_value(volume).expect("a volume");
+            let volume = kontiki_json::from_value(volume).expect("a volume");
             all.set_volume(&Arc::new(volume), CacheUpdate::Store);
         }
         assert_eq!(reasons_for(&["d"], &all), [""; 2]);
@@ -357,12 +357,12 @@ mod tests {
         let mut all = storage(&claim, "driver", "WaitForFirstConsumer");
         assert_eq!(reasons(&all), [""; 2]);
         let driver = json!({"metadata": {"name": "driver"}, "spec": {"storageCapacity": true}});
-        let driver = Arc::new(serde_json::from_value(driver).expect("a CSIDriver"));
+        let driver = Arc::new(kontiki_json::from_value(driver).expect("a CSIDriver"));
         all.csi.set_driver(&driver, CacheUpdate::Store);
         assert_eq!(reasons(&all), [NO_SPACE; 2]);
         for (capacity, want) in [("4Gi", NO_SPACE), ("5Gi", "")] {
             let capacity = json!({"metadata": {"name": "x"}, "storageClassName": "c", "capacity": capacity, "nodeTopology": {}});
-            let capacity = Arc::new(serde_json::from_value(capacity).expect("a capacity"));
+            let capacity = Arc::new(kontiki_json::from_value(capacity).expect("a capacity"));
             all.csi.set_capacity(&capacity, CacheUpdate::Store);
             assert_eq!(reasons(&all), [want; 2]);
         }

@@ -106,7 +106,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
@@ -148,7 +148,7 @@ mod tests {
     fn uses_of_a_read_write_once_pod_claim_are_counted() {
         let volume = json!({"persistentVolumeClaim": {"claimName": "d"}});
         let claim = json!({"metadata": {"namespace": "ns", "name": "d"}, "spec": {"accessModes": ["ReadWriteOncePod"]}});
-        let claim = Arc::new(serde_json::from_value(claim).expect("a claim"));
+        let claim = Arc::new(kontiki_json::from_value(claim).expect("a claim"));
         let mut c = cache_with(vec![node("a", &json!({}), &json!({}))], vec![]);
         c.storage.set_claim(&claim, CacheUpdate::Store);
         let p = using("p", &volume);

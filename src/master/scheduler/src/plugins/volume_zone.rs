@@ -113,7 +113,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
@@ -132,7 +132,7 @@ mod tests {
         let mut c = cache_with(nodes, vec![]);
         let claim = json!({"metadata": {"namespace": "ns", "name": "d", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
             "spec": {"volumeName": "v"}});
-        let claim = serde_json::from_value(claim).expect("a claim");
+        let claim = kontiki_json::from_value(claim).expect("a claim");
         c.storage.set_claim(&Arc::new(claim), CacheUpdate::Store);
         let volume = json!({"persistentVolumeClaim": {"claimName": "d"}});
         let p = pod("p", &json!({}), &json!({"volumes": [volume]}));
@@ -142,7 +142,7 @@ mod tests {
             ("other", "1", [true; 4]),
         ] {
             let volume = json!({"metadata": {"name": "v", "labels": {label: value}}});
-            let volume = serde_json::from_value(volume).expect("a volume");
+            let volume = kontiki_json::from_value(volume).expect("a volume");
             c.storage.set_volume(&Arc::new(volume), CacheUpdate::Store);
             assert_eq!(fits_by_node(&p, &c), want, "{label} {value}");
         }

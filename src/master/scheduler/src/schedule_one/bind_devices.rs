@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
+use kontiki_json::{Value, json};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::devices::{AllocationResult, CLAIM_FINALIZER, ResourceClaim};
 use kontiki_reconcile::{CallError, EventType, ObjectRef, PatchKind};
-use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::SchedulingLoop;
@@ -277,7 +277,7 @@ impl SchedulingLoop {
             .patch(r, namespaced_name, subresource, PatchKind::Merge, &patch);
         let written = written.await?;
         self.resource_claims.cache_write_response(&written);
-        serde_json::from_value(written).map_err(|e| CallError::Malformed(e.to_string()))
+        kontiki_json::from_value(written).map_err(|e| CallError::Malformed(e.to_string()))
     }
 
     /// Waits for the binding conditions of a pod's devices. A claim whose devices fail or time out

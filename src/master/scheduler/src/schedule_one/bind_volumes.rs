@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_json::json;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{
     BOUND_BY_CONTROLLER, PersistentVolume, PersistentVolumeClaim, SELECTED_NODE,
 };
 use kontiki_reconcile::{CallError, PatchKind};
-use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
 use super::SchedulingLoop;
@@ -170,7 +170,7 @@ impl SchedulingLoop {
         }
         let (r, at) = (known::persistentvolumes(), ("", &*volume_meta.name));
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
-        if let Ok(written) = serde_json::from_value::<PersistentVolume>(written.await?) {
+        if let Ok(written) = kontiki_json::from_value::<PersistentVolume>(written.await?) {
             let mut s = self.lock_state();
             let storage = &mut s.cache.storage;
             // The informer may have shown the volume already.
@@ -196,7 +196,7 @@ impl SchedulingLoop {
             (&*metadata.namespace, &*metadata.name),
         );
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
-        if let Ok(claim) = serde_json::from_value::<PersistentVolumeClaim>(written.await?) {
+        if let Ok(claim) = kontiki_json::from_value::<PersistentVolumeClaim>(written.await?) {
             // The informer may show the claim without the annotation for a moment.
             let mut s = self.lock_state();
             let storage = &mut s.cache.storage;

@@ -5,9 +5,9 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_json::json;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{CallError, DeleteOptions, PatchKind};
-use serde_json::json;
 
 use super::SchedulingLoop;
 use super::bind_devices::BindDevicesError;

@@ -4,8 +4,8 @@
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{CallError, PatchKind};
-use serde_json::{Value, json};
 
 use super::SchedulingLoop;
 use crate::pod::Pod;

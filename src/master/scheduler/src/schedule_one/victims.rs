@@ -6,10 +6,10 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{self};
 use kontiki_base::error_chain;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PodConditionType};
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, DeleteOptions, EventType, ObjectRef, PatchKind};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::SchedulingLoop;

@@ -15,8 +15,8 @@ use kontiki_base::testing::reserve_tcp_port;
 use kontiki_gateway::gateway_api::{gateway_classes, gateways, route_resource};
 use kontiki_gateway::views::gateway_api::RouteKind;
 use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::Tasks;
+use kontiki_json::json;
 use kontiki_reconcile::{Api, Client};
-use serde_json::json;
 
 use super::COMPONENT;
 use crate::gateway_api::definitions::DEFINITIONS;

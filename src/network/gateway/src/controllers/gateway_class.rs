@@ -6,11 +6,11 @@ use async_trait::async_trait;
 use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
     WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use super::COMPONENT;
 use crate::gateway_api::condition::Condition;

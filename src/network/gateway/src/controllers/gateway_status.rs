@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{Clock, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Client, PatchKind};
-use serde_json::{Value, json};
 
 use super::addresses::GatewayAddresses;
 use crate::gateway_api::condition::{Condition, conditions_to_json};

@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::Resource;
 use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME};
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, Informer, PatchKind, Reconciler, Selection, WorkQueue, run,
 };
-use serde_json::{Value, json};
 
 use super::COMPONENT;
 use crate::ingress::class::{CLASS_NAME, is_default};
@@ -117,7 +117,7 @@ mod tests {
         let annotations = default.map(|v| json!({DEFAULT_INGRESS_CLASS_ANNOTATION: v}));
         let metadata = json!({"name": name, "annotations": annotations});
         let class = json!({"metadata": metadata, "spec": {"controller": controller}});
-        Arc::new(serde_json::from_value(class).expect("a class"))
+        Arc::new(kontiki_json::from_value(class).expect("a class"))
     }
 
     #[test]

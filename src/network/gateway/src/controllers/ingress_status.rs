@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
     Reconciler, Selection, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::COMPONENT;
 use super::addresses::GatewayAddresses;

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use kontiki_api::conditions;
 use kontiki_api::object::time_text;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 /// A condition without its timestamp and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]

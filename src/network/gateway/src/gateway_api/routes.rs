@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use kontiki_api::host_claims::HostClaims;
 use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
+use kontiki_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::condition::{Condition, conditions_to_json};
 use super::listeners::{Listener, ListenerMode, Listeners};

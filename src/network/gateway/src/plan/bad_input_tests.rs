@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::fake::{now, service_with_slice, simulate_request, tls_secret};
 use super::gateway_tests::{
@@ -160,7 +160,7 @@ fn an_invalid_backend_keeps_its_share_of_connections() {
 #[test]
 fn a_policy_with_other_subject_alternative_names_is_refused() {
     let (_, secret) = tls_secret("ca", "a.internal");
-    let secret = serde_json::from_value(secret).expect("a Secret");
+    let secret = kontiki_json::from_value(secret).expect("a Secret");
     let data = json!({"ca.crt": crate::certificates::secret_text(&secret, "tls.crt")});
     let objects = objects_with_services([(
         "ConfigMap",
@@ -173,7 +173,7 @@ fn a_policy_with_other_subject_alternative_names_is_refused() {
         let references = json!([{"kind": "ConfigMap", "name": "ca"}]);
         let validation = json!({"hostname": "a.internal", "caCertificateRefs": references, "subjectAltNames": [name]});
         let policy = json!({"metadata": {"namespace": "shop"}, "spec": {"validation": validation}});
-        let policy = serde_json::from_value(policy).expect("a policy");
+        let policy = kontiki_json::from_value(policy).expect("a policy");
         assert_eq!(
             backend_tls::resolve_policy(&policy, &objects).is_ok(),
             is_accepted,

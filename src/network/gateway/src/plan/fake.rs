@@ -8,10 +8,10 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
+use kontiki_json::{Value, json};
 use kontiki_pki::ca::{Ca, CertificateProfile};
 use kontiki_reconcile::View;
 use regex::Regex;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::config::{
@@ -188,7 +188,7 @@ pub(crate) fn secret(name: &str, data: &[(&str, &str)]) -> (&'static str, Value)
     let data = data
         .iter()
         .map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v).into()));
-    let data: serde_json::Map<String, Value> = data.collect();
+    let data: kontiki_json::Map = data.collect();
     ("Secret", json!({"metadata": {"name": name}, "data": data}))
 }
 

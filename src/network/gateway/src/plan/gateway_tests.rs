@@ -5,7 +5,7 @@
 
 use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::fake::{FakeObjects, now, service_with_slice, simulate_request, tls_secret};
 use super::*;
@@ -299,7 +299,7 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
 fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
     let (_, secret) = tls_secret("ca", "a.internal");
     let ca = crate::certificates::secret_text(
-        &serde_json::from_value(secret).expect("a Secret"),
+        &kontiki_json::from_value(secret).expect("a Secret"),
         "tls.crt",
     );
     let validation = json!({"hostname": "a.internal", "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});

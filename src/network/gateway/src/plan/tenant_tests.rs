@@ -1,7 +1,7 @@
 //! Unit tests of `GatewayPlan` with a hostile namespace `evil` beside the namespace `shop`.
 
 use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION, hosts_added};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::fake::{FakeObjects, now, secret, service_with_slice, simulate_request, tls_secret};
 use super::gateway_tests::{

@@ -4,7 +4,7 @@
 //! `NAMESPACE/SERVICE:PORT*WEIGHT`. `FakeObjects` puts objects into the namespace `shop`, and names
 //! the EndpointSlice of a Service `SERVICE-1`.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::fake::{
     FakeObjects, now, options, secret, service_with_slice, simulate_request, tls_secret,
@@ -35,7 +35,7 @@ pub(super) fn ingress(
     });
     let annotations = annotations.iter();
     let annotations = annotations.map(|(k, v)| (format!("{PREFIX}{k}"), Value::from(*v)));
-    let annotations: serde_json::Map<String, Value> = annotations.collect();
+    let annotations: kontiki_json::Map = annotations.collect();
     let rules: Vec<Value> = rules.collect();
     let metadata = json!({"name": name, "annotations": annotations, "creationTimestamp": "2026-01-01T00:00:00Z"});
     (

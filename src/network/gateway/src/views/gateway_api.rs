@@ -5,8 +5,8 @@
 
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// The kind of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

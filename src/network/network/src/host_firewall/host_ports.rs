@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_api::object::list;
 use kontiki_host::Nft;
 use kontiki_host::nft::{self, ChainState};
-use serde_json::json;
+use kontiki_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 

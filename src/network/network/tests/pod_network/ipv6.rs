@@ -7,9 +7,9 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, IpFamily, Tasks, ip};
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
+use kontiki_json::{Value, json};
 use kontiki_network::{NetworkConfig, NetworkMode, NodeIpAndCidrs, cleanup};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use crate::support::{
     node_config, run_cni_plugins, run_pod_network_until_ready_and, source_address_seen_by_server,

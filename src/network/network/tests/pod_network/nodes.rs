@@ -17,10 +17,10 @@ use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_host::gateway_source::GATEWAY_PROXY_ID;
 use kontiki_host::testing::NetworkNamespace;
+use kontiki_json::Value;
 use kontiki_network::node_view::MTU_ANNOTATION;
 use kontiki_network::{NetworkConfig, NetworkMode, VXLAN_LINK, WIREGUARD_LINK, cleanup};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::Value;
 
 use crate::support::{
     TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until_ready_and,

@@ -7,12 +7,12 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, Tasks};
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_host::{FakeHostNetwork, HostNetwork, Links, Sysctls};
+use kontiki_json::{Value, json};
 use kontiki_network::cni::FILE_NAME;
 use kontiki_network::{
     NetworkConfig, NetworkError, NetworkStatus, NodeIpAndCidrs, PodNetwork, VXLAN_LINK, cleanup,
 };
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use crate::support::{
     TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until_ready_and,

@@ -10,10 +10,10 @@ use std::time::Duration;
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
+use kontiki_json::{Value, json};
 use kontiki_network::cni::FILE_NAME;
 use kontiki_network::{NetworkConfig, NetworkStatus, NodeIpAndCidrs, PodNetwork};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 

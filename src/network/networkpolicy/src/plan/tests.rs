@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use kontiki_host::FakeNft;
 use kontiki_host::Nft as _;
+use kontiki_json::{Value, json};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use model::{Cluster, Packet};
@@ -137,7 +137,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 fn parse<T: serde::de::DeserializeOwned>(object: Option<&Value>) -> Option<T> {
-    object.map(|o| serde_json::from_value(o.clone()).expect("a valid object"))
+    object.map(|o| kontiki_json::from_value(o.clone()).expect("a valid object"))
 }
 
 /// Applies a change to the plan and to the model.

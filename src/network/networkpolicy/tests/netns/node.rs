@@ -14,9 +14,9 @@ use kontiki_base::{DualStack, IpFamily, Tasks};
 pub(crate) use kontiki_host::testing::bridge_member_ip as pod_ip;
 use kontiki_host::testing::{BridgedHost, NetworkNamespace};
 use kontiki_host::{Nft, nft::NftProgram};
+use kontiki_json::{Value, json};
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig, PoliciesNotEnforced};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 /// The time for expected answers and changes. It is long enough for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);

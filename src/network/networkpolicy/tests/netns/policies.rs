@@ -7,7 +7,7 @@
 
 use std::net::UdpSocket;
 
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::node::{
     Enforcement, SHORT_TIMEOUT, TestNode, WAIT, connect, gets_echo, pod_ip, policy_resource,

@@ -1,7 +1,7 @@
 //! Tests that NetworkPolicies stay enforced while the process is stopped, and are updated after a
 //! restart. Runs in network namespaces, with the pods `a`, `b` and `c` at 10.244.0.5 to 10.244.0.7.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::node::{Enforcement, TestNode, policy_resource, tcp_reaches};
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kontiki_api::catalogue::known;
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::node::{Enforcement, TestNode, WAIT, policy_resource, tcp_reaches, udp_reaches};
 

@@ -4,8 +4,8 @@
 use std::net::UdpSocket;
 
 use kontiki_host::testing::NetworkNamespace;
+use kontiki_json::json;
 use rustix::net::{AddressFamily, SocketType, ipproto};
-use serde_json::json;
 
 use crate::node::{Enforcement, SHORT_TIMEOUT, TestNode, WAIT, udp_reaches};
 

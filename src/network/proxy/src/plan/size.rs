@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kontiki_api::ObjectReader;
 use kontiki_base::budget::Budget;
+use kontiki_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::views::{EndpointSliceView, ServiceView};
 

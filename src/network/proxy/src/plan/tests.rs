@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::views::{EndpointSliceView, PROXY_NAME_LABEL, ServiceView};
@@ -30,14 +30,16 @@ fn service_with_spec(spec: Value) -> ServiceView {
     for (k, v) in spec.as_object().expect("fields") {
         all[k] = v.clone();
     }
-    serde_json::from_value(json!({"metadata": {"name": "s", "namespace": "default"}, "spec": all}))
-        .expect("a service")
+    kontiki_json::from_value(
+        json!({"metadata": {"name": "s", "namespace": "default"}, "spec": all}),
+    )
+    .expect("a service")
 }
 
 fn slice(endpoints: Value) -> Vec<Arc<EndpointSliceView>> {
     let o = json!({"metadata": {"name": "s-1", "namespace": "default"}, "addressType": "IPv4",
         "ports": [{"name": "web", "protocol": "TCP", "port": 8080}], "endpoints": endpoints});
-    vec![Arc::new(serde_json::from_value(o).expect("a slice"))]
+    vec![Arc::new(kontiki_json::from_value(o).expect("a slice"))]
 }
 
 /// The routes of a Service by the names of their frontends.
@@ -63,7 +65,7 @@ fn no_service_takes_a_port_of_a_master() {
     let spec = json!({"type": "LoadBalancer", "externalIPs": ["192.0.2.1", "192.0.2.9"], "ports": [{"name": "web", "port": 6443}]});
     let mut service = service_with_spec(spec);
     let ingress = json!([{"ip": "192.0.2.1"}, {"ip": "198.51.100.1"}]);
-    service.status.load_balancer.ingress = serde_json::from_value(ingress).expect("addresses");
+    service.status.load_balancer.ingress = kontiki_json::from_value(ingress).expect("addresses");
     let node = NodeTopology {
         master_ips: vec![[192, 0, 2, 1].into()],
         ..node()
@@ -267,7 +269,7 @@ fn routes_have_affinity_source_ranges_and_scheduler() {
         "sessionAffinity": "ClientIP", "loadBalancerSourceRanges": ["192.0.2.0/25", "192.0.2.128/25", " 10.0.0.1/8"],
         "ports": [{"name": "web", "port": 80, "nodePort": 30080}]}),
     );
-    service_view.status = serde_json::from_value(json!({"loadBalancer": {"ingress": [
+    service_view.status = kontiki_json::from_value(json!({"loadBalancer": {"ingress": [
         {"ip": "203.0.113.1"}, {"ip": "203.0.113.2", "ipMode": "Proxy"}, {"hostname": "x"}]}}))
     .expect("a status");
     service_view
@@ -312,7 +314,7 @@ fn invalid_source_ranges_refuse_all_clients() {
         let mut service_view =
             service_with_spec(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": texts}));
         service_view.status =
-            serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}))
+            kontiki_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}))
                 .expect("a status");
         let all = routes(&service_view, &[])["203.0.113.1/tcp/80"]
             .source_ranges
@@ -452,7 +454,7 @@ fn excluded_nodes_and_services_of_other_load_balancers_are_not_announced() {
             "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.20", "loadBalancerClass": class, "ports": [{"port": 80}]},
             "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}},
         });
-        let balancer = serde_json::from_value(balancer).expect("a service");
+        let balancer = kontiki_json::from_value(balancer).expect("a service");
         let node = NodeTopology {
             uses_bgp: true,
             is_excluded_from_load_balancers: is_excluded,

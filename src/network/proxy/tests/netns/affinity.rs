@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::cluster::{
     SERVICE_ADDRESS, TestProxy, node_with_service, ports_with_node_port, put_slice_of_pods,

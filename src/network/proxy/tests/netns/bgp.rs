@@ -6,9 +6,9 @@ use std::process::{Child, Command};
 
 use kontiki_api::catalogue::known;
 use kontiki_base::DualStack;
+use kontiki_json::json;
 use kontiki_proxy::{BgpConfig, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::json;
 
 use crate::cluster::{TestProxy, config, ports_with_node_port, put_slice_of_pods, service_object};
 use crate::ipv6::put_ipv6_slice;

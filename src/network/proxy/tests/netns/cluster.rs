@@ -10,9 +10,9 @@ use kontiki_api::catalogue::known;
 use kontiki_base::logging::LogFormat;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_host::HostNetwork;
+use kontiki_json::{Value, json};
 use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMode};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use crate::node::{DEADLINE, NODE_IP, TestNode, pod_ip, start_server};
 

@@ -7,7 +7,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::cluster::{
     TestProxy, endpoint, node_with_pods, node_with_service, ports_with_node_port,
@@ -117,7 +117,7 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
     put_service_with_ip(&api, "ext", "10.96.0.20", &external);
     put_slice_of_pods(&api, "ext", &[0]);
-    let set_source_ranges = |ranges: serde_json::Value| {
+    let set_source_ranges = |ranges: kontiki_json::Value| {
         let more = json!({"loadBalancerSourceRanges": ranges});
         put_load_balancer(&api, "lb", "10.96.0.21", "198.51.100.2", &more);
     };
@@ -198,7 +198,7 @@ fn health_checks_report_local_endpoints() {
     put_slice_of_pods(&api, "lb", &[0]);
     let _proxy = TestProxy::start(&test_node, &api);
     let (status, body) = check_health(&test_node, 31000).expect("an answer");
-    let body: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+    let body: kontiki_json::Value = serde_json::from_str(&body).expect("JSON");
     let want = json!({"service": {"namespace": "default", "name": "lb"}, "localEndpoints": 1, "serviceProxyHealthy": true});
     assert_eq!((status.as_str(), body), ("200", want));
     put_slice(&api, "lb", &[terminating_endpoint(pod_ip(0), "n1")]);

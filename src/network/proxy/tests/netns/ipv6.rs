@@ -10,9 +10,9 @@ use std::net::Ipv6Addr;
 use kontiki_api::catalogue::known;
 use kontiki_base::DualStack;
 use kontiki_host::testing::bridge_member_ipv6;
+use kontiki_json::{Value, json};
 use kontiki_proxy::{ProxyConfig, ProxyFamily};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use crate::cluster::{
     SERVICE_ADDRESS, TestProxy, config, endpoint, ports_with_node_port, put_service_with_ip,

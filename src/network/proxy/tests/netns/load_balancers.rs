@@ -5,8 +5,8 @@
 use std::net::Ipv4Addr;
 
 use kontiki_api::catalogue::known;
+use kontiki_json::json;
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::json;
 
 use crate::cluster::{
     TestProxy, node_with_pods, ports_with_node_port, put_slice_of_pods, service_object,

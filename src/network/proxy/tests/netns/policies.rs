@@ -8,7 +8,7 @@
 use std::io::ErrorKind;
 use std::net::TcpStream;
 
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::cluster::{
     SERVICE_ADDRESS, TestProxy, endpoint, node_with_pods, node_with_service, put_service_with_ip,

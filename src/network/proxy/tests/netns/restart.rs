@@ -7,8 +7,8 @@
 
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
+use kontiki_json::json;
 use kontiki_proxy::cleanup;
-use serde_json::json;
 
 use crate::cluster::{
     SERVICE_ADDRESS, TestProxy, config, node_with_pods, node_with_service, put_service_with_ip,

@@ -5,7 +5,7 @@
 //! which respond with their name. Its name is `n1`; endpoints on `n2` are remote. `scaled_count`
 //! reduces a number on slow machines.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::cluster::{
     TestProxy, endpoint, node_with_pods, put_service_with_ip, put_slice, put_slice_of_pods,

@@ -2,7 +2,7 @@
 //! pods 0 and 1 run servers that answer with their names, `a` and `b`.
 
 use kontiki_api::catalogue::known;
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::cluster::{
     TestProxy, node_with_pods, ports_with_node_port, put_slice_of_pods, service_object,

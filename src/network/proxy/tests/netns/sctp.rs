@@ -4,9 +4,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
+use kontiki_json::json;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketType, ipproto};
-use serde_json::json;
 
 use crate::cluster::{TestProxy, endpoint, node_with_pods, put_service_with_ip, put_slice};
 use crate::node::{TIMEOUT, pod_ip};

@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use kontiki_api::catalogue::known;
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::cluster::{
     DNS_IP, SERVICE_ADDRESS, TestProxy, endpoint, node_with_pods, node_with_service,

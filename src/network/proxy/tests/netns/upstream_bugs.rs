@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::cluster::{
     SERVICE_ADDRESS, TestProxy, endpoint, node_with_pods, node_with_service, ports_with_node_port,

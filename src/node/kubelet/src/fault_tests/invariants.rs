@@ -9,7 +9,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::{list, name, text};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::mounts::Mounts;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::node::FaultyNode;
 use super::pods::MOUNT_POINTS_DIR;

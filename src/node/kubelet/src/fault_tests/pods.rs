@@ -2,10 +2,10 @@
 //! their volumes need in the fake API server.
 
 use kontiki_api::catalogue::{self, known};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use rand::Rng;
 use rand::rngs::StdRng;
-use serde_json::{Value, json};
 
 use crate::testing::csi_driver::DRIVER_NAME;
 

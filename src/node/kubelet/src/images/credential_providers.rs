@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use kontiki_api::go_duration::{self, GO_UNITS};
+use kontiki_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;

@@ -58,14 +58,15 @@ impl NodeHealth {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
     #[test]
     fn under_pressure_only_some_pods_are_accepted() {
-        let pod =
-            |spec: &Value| -> Pod { serde_json::from_value(json!({"spec": spec})).expect("a pod") };
+        let pod = |spec: &Value| -> Pod {
+            kontiki_json::from_value(json!({"spec": spec})).expect("a pod")
+        };
         let simple = json!({"containers": [{"name": "c"}]});
         let requests =
             json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});

@@ -3,9 +3,9 @@
 use kontiki_api::catalogue::known;
 use kontiki_api::object::micro_time_text;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_json::json;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{CallError, PatchKind};
-use serde_json::json;
 
 use crate::node::status::{NodeContext, RETRY_DELAY_INITIAL, RETRY_DELAY_MAX};
 

@@ -74,7 +74,7 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::config::ShutdownGroups;
@@ -93,7 +93,7 @@ mod tests {
     fn a_pod_belongs_to_the_highest_group_not_above_its_priority() {
         let pod = |priority: i64| ActivePod {
             pod: Arc::new(
-                serde_json::from_value(json!({"spec": {"priority": priority}})).expect("a pod"),
+                kontiki_json::from_value(json!({"spec": {"priority": priority}})).expect("a pod"),
             ),
             runtime_status: PodRuntimeStatus::default(),
         };

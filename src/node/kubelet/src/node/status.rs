@@ -11,10 +11,10 @@ use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Quantity, view};
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::{EventRecorder, ObjectRef};
 use kontiki_reconcile::{CallError, Client, PatchKind};
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -576,7 +576,7 @@ mod tests {
         let mut patch = json!({"allocatable": {"cpu": "1"}});
         allocate_extended_resources(
             &mut patch,
-            &serde_json::from_value(current).expect("a status"),
+            &kontiki_json::from_value(current).expect("a status"),
         );
         let expected = json!({"cpu": "1", "example.com/new": "4", "example.com/gone": null});
         assert_eq!(patch["allocatable"], expected);

@@ -258,7 +258,7 @@ pub fn resize_rejection(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
     use crate::testing;
@@ -266,7 +266,8 @@ mod tests {
     fn pod(uid: &str, cpu: &str) -> Arc<Pod> {
         let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
         Arc::new(
-            serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).expect("a pod"),
+            kontiki_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec}))
+                .expect("a pod"),
         )
     }
 
@@ -297,8 +298,8 @@ mod tests {
         // The CPU can become free, but the memory cannot.
         let requests = json!({"cpu": "600m", "memory": "2Gi"});
         let spec = json!({"containers": [{"name": "c", "resources": {"requests": requests}}]});
-        let both: Pod =
-            serde_json::from_value(json!({"metadata": {"uid": "b"}, "spec": spec})).expect("a pod");
+        let both: Pod = kontiki_json::from_value(json!({"metadata": {"uid": "b"}, "spec": spec}))
+            .expect("a pod");
         assert_eq!(reason(&both).as_deref(), Some("Infeasible"));
     }
 
@@ -309,7 +310,7 @@ mod tests {
             let spec = json!({list: [{"name": "c", "restartPolicy": "Always", "ports": [port]}]});
             let status = json!({"phase": phase});
             let pod = json!({"metadata": {"uid": uid}, "spec": spec, "status": status});
-            Arc::new(serde_json::from_value(pod).expect("a pod"))
+            Arc::new(kontiki_json::from_value(pod).expect("a pod"))
         };
         let port_80 = json!({"hostPort": 80, "hostIP": "10.0.0.1", "protocol": "TCP"});
         for (port, is_free) in [
@@ -341,7 +342,7 @@ mod tests {
     fn pods_of_another_operating_system_are_refused() {
         let reason = |os: &str| {
             let pod = json!({"metadata": {"uid": "a"}, "spec": {"os": {"name": os}, "containers": [{"name": "c"}]}});
-            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            let pod: Pod = kontiki_json::from_value(pod).expect("a pod");
             let machine = MachineInfo {
                 cpus: 1,
                 memory_bytes: 1 << 30,
@@ -364,7 +365,7 @@ mod tests {
         let all = ["a", "b"].map(|uid| -> Arc<Pod> {
             let spec = json!({"containers": [{"resources": {"limits": {"hugepages-2Mi": "4Mi"}}}]});
             Arc::new(
-                serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec}))
+                kontiki_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec}))
                     .expect("a pod"),
             )
         });
@@ -385,7 +386,8 @@ mod tests {
                 json!({"containers": [{"resources": {"requests": {"ephemeral-storage": "6Gi"}}}]});
             let metadata = json!({"uid": uid, "labels": {"kubernetes.io/os": os}});
             Arc::new(
-                serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod"),
+                kontiki_json::from_value(json!({"metadata": metadata, "spec": spec}))
+                    .expect("a pod"),
             )
         };
         let reason = |os, others: &[Arc<Pod>]| {

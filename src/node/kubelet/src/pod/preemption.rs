@@ -121,7 +121,7 @@ pub(crate) fn victims(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -131,7 +131,7 @@ mod tests {
         let spec =
             json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
         let pod = json!({"metadata": {"uid": uid}, "spec": spec});
-        Arc::new(serde_json::from_value(pod).expect("a pod"))
+        Arc::new(kontiki_json::from_value(pod).expect("a pod"))
     }
 
     #[test]

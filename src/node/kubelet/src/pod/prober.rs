@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn results_survive_a_restart_of_the_kubelet() {
         let mut pod = Pod::default();
-        pod.status.container_statuses = serde_json::from_value(serde_json::json!([
+        pod.status.container_statuses = kontiki_json::from_value(kontiki_json::json!([
             {"name": "c", "containerID": "containerd://abc", "ready": true, "started": true},
         ]))
         .expect("read");

@@ -96,7 +96,7 @@ fn completed_at(pod: &Pod, observed: &PodRuntimeStatus, round: u32) -> Option<Ti
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -121,7 +121,7 @@ mod tests {
         let sidecar =
             json!({"name": "watch", "restartPolicy": "Always", "restartPolicyRules": rules});
         let spec = json!({"restartPolicy": "Never", "initContainers": [sidecar], "containers": [{"name": "main"}]});
-        let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
+        let pod: Pod = kontiki_json::from_value(json!({"spec": spec})).expect("a pod");
         let round = |sidecar, main| {
             let observed = PodRuntimeStatus {
                 containers: vec![sidecar, main],

@@ -9,8 +9,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_base::{Backoff, CancellationToken};
 use kontiki_host::cgroups::CgroupLimits;
+use kontiki_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::pod::crash_backoff::{CrashBackoff, saturating_add};

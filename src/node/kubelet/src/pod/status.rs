@@ -6,8 +6,8 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
+use kontiki_json::{Map, Value, json};
 use kontiki_model::core_v1::{self, RecursiveReadOnlyMode, VolumeMountStatus};
-use serde_json::{Map, Value, json};
 
 use crate::resources::allocation::PodResources;
 

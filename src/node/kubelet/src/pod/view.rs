@@ -172,8 +172,8 @@ impl JsonQuantity {
 fn decodable_items<'de, D: serde::Deserializer<'de>, T: serde::de::DeserializeOwned>(
     d: D,
 ) -> Result<Vec<T>, D::Error> {
-    let items = Option::<Vec<serde_json::Value>>::deserialize(d)?.unwrap_or_default();
-    let decode = |item| serde_json::from_value(item).ok();
+    let items = Option::<Vec<kontiki_json::Value>>::deserialize(d)?.unwrap_or_default();
+    let decode = |item| kontiki_json::from_value(item).ok();
     Ok(items.into_iter().filter_map(decode).collect())
 }
 
@@ -211,10 +211,10 @@ pub struct ContainerStatusView {
     pub image: String,
     #[serde(rename = "imageID")]
     pub image_id: String,
-    pub state: serde_json::Value,
-    pub last_state: serde_json::Value,
-    pub allocated_resources: serde_json::Value,
-    pub resources: serde_json::Value,
+    pub state: kontiki_json::Value,
+    pub last_state: kontiki_json::Value,
+    pub allocated_resources: kontiki_json::Value,
+    pub resources: kontiki_json::Value,
 }
 
 impl ContainerStatusView {
@@ -362,13 +362,13 @@ impl Pod {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     #[test]
     fn a_pod_is_read_with_null_lists_and_both_forms_of_ports() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "web", "namespace": "a", "uid": "u"},
             "spec": {"volumes": null, "hostNetwork": true, "restartPolicy": "Never", "containers": [{
                 "name": "c", "image": "i", "env": null,
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn a_container_status_that_cannot_be_decoded_does_not_hide_the_pod() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "web"},
             "status": {"phase": "Running", "containerStatuses": [
                 {"name": "a", "restartCount": -1},

@@ -412,7 +412,7 @@ impl Allocations {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -421,7 +421,7 @@ mod tests {
         let fields = container.as_object().expect("an object").clone();
         c.as_object_mut().expect("an object").extend(fields);
         let object = json!({"metadata": {"uid": uid}, "spec": {"containers": [c]}});
-        Arc::new(serde_json::from_value(object).expect("a pod"))
+        Arc::new(kontiki_json::from_value(object).expect("a pod"))
     }
 
     fn requests(cpu: &str) -> Value {
@@ -451,7 +451,7 @@ mod tests {
     fn a_container_that_has_the_new_limits_of_its_pod_is_not_resized_again() {
         let limited = |cpu: &str| {
             let mut pod = Pod::clone(&pod("u", &json!({})));
-            let limits = serde_json::from_value(json!({"limits": {"cpu": cpu}}));
+            let limits = kontiki_json::from_value(json!({"limits": {"cpu": cpu}}));
             pod.spec.resources = Some(limits.expect("resources"));
             Arc::new(pod)
         };

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
 use kontiki_base::error_chain;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::Client;
 use kontiki_reconcile::devices::{
     AllocatedDevice, ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim,
 };
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use crate::config::KubeletConfig;
 use crate::pod::view::{Container, Pod};

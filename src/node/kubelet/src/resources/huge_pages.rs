@@ -149,7 +149,7 @@ impl HugePagePools {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -158,7 +158,7 @@ mod tests {
     fn pod(limits: &[Value]) -> Pod {
         let container = |limits: &Value| json!({"resources": {"limits": limits}});
         let containers: Vec<Value> = limits.iter().map(container).collect();
-        serde_json::from_value(json!({"spec": {"containers": containers}})).expect("a pod")
+        kontiki_json::from_value(json!({"spec": {"containers": containers}})).expect("a pod")
     }
 
     #[test]

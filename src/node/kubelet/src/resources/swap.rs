@@ -109,7 +109,7 @@ pub(crate) fn can_swap_memory_volumes(machine: &MachineInfo) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -137,7 +137,7 @@ mod tests {
 
     fn pod(resources: &Value) -> Pod {
         let spec = json!({"containers": [{"name": "c", "resources": resources}]});
-        serde_json::from_value(json!({"spec": spec})).expect("a pod")
+        kontiki_json::from_value(json!({"spec": spec})).expect("a pod")
     }
 
     fn pod_requesting(memory: &str) -> Pod {
@@ -201,7 +201,7 @@ mod tests {
         assert!(policy.resize_rejection(&old, &old).is_none());
         assert!(policy.resize_rejection(&old, &new).is_some());
         let restart = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
-        old.spec.containers[0].resize_policy = serde_json::from_value(restart).expect("a policy");
+        old.spec.containers[0].resize_policy = kontiki_json::from_value(restart).expect("a policy");
         assert!(policy.resize_rejection(&old, &new).is_none());
     }
 

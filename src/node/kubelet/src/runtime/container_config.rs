@@ -156,14 +156,14 @@ pub fn file_mount(container_path: &str, host_path: &Path) -> cri::Mount {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing;
 
     #[test]
     fn commands_are_expanded_and_only_the_image_changes_the_hash() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"containers": [{"name": "c", "image": "i:1", "command": ["run"], "args": ["--x=$(X)", "$$(X)"]}]},
         }))

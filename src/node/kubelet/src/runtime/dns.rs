@@ -158,7 +158,7 @@ pub fn pod_domain(pod: &Pod, cluster_domain: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -170,7 +170,7 @@ mod tests {
         reason = "a json! reads better at the calls"
     )]
     fn config_for_spec(spec: Value) -> cri::DnsConfig {
-        let pod: Pod = serde_json::from_value(
+        let pod: Pod = kontiki_json::from_value(
             json!({"metadata": {"namespace": "n", "name": "p"}, "spec": spec}),
         )
         .expect("a pod");

@@ -69,7 +69,7 @@ fn format_map(map: &std::collections::BTreeMap<String, String>) -> String {
     for (k, v) in map {
         // Upstream quotes as Go does. JSON differs only in rare control characters.
         let sep = if out.is_empty() { "" } else { "\n" };
-        write!(out, "{sep}{k}={}", serde_json::Value::from(v.as_str()))
+        write!(out, "{sep}{k}={}", kontiki_json::Value::from(v.as_str()))
             .expect("writing to a String does not fail");
     }
     out
@@ -130,14 +130,14 @@ pub fn resource_value(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     #[test]
     fn labels_are_listed_quoted() {
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"labels": {"b": "x\"y", "a": "1"}}}))
+            kontiki_json::from_value(json!({"metadata": {"labels": {"b": "x\"y", "a": "1"}}}))
                 .expect("a pod");
         let context = DownwardContext::default();
         assert_eq!(
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn resources_are_divided_and_rounded_up() {
-        let c: Container = serde_json::from_value(
+        let c: Container = kontiki_json::from_value(
             json!({"name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "64Mi"}}}),
         )
         .expect("a container");
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_missing_limit_defaults_to_the_pod_level_limit() {
-        let pod: Pod = serde_json::from_value(json!({"spec": {
+        let pod: Pod = kontiki_json::from_value(json!({"spec": {
             "resources": {"limits": {"memory": "300", "hugepages-2Mi": "4Mi"}},
             "containers": [{"name": "unlimited"}, {"name": "limited", "resources": {"limits": {"memory": "100"}}}],
         }})).expect("a pod");

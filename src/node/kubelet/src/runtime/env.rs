@@ -378,7 +378,7 @@ fn referenced_value(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -406,7 +406,7 @@ mod tests {
         let mut env = vec![json!({"name": "A", "value": "x"})];
         env.extend(vec![json!({"name": "A", "value": "$(A)$(A)"}); 27]);
         let pod = json!({"spec": {"containers": [{"name": "c", "env": env}]}});
-        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let pod: Pod = kontiki_json::from_value(pod).expect("a pod");
         let (objects, context) = (ConfigObjects::default(), DownwardContext::default());
         let variables = container_variables(
             &pod,
@@ -420,7 +420,7 @@ mod tests {
     }
 
     fn service(name: &str, ip: &str) -> ServiceView {
-        serde_json::from_value(json!({
+        kontiki_json::from_value(json!({
             "metadata": {"name": name, "namespace": "default"},
             "spec": {"clusterIP": ip, "ports": [{"name": "http-web", "port": 80, "protocol": "TCP"}]},
         }))
@@ -439,7 +439,7 @@ mod tests {
 
     #[test]
     fn variables_are_ordered_and_can_refer_to_earlier_ones() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "labels": {"app": "x"}},
             "spec": {"containers": [{"name": "c",
                 "envFrom": [{"prefix": "P_", "configMapRef": {"name": "cm"}}, {"secretRef": {"name": "no", "optional": true}}],

@@ -41,13 +41,13 @@ pub fn hosts_file(pod: &Pod, pod_ips: &[String], cluster_domain: &str, node_host
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     #[test]
     fn the_hosts_file_has_the_pod_and_its_aliases() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n"},
             "spec": {"subdomain": "s", "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["x", "y"]}]},
         }))

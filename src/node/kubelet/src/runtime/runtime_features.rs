@@ -2,7 +2,7 @@
 //! RuntimeClass names. Runtimes ignore unknown fields, so a pod that relies on such a feature is
 //! not started unless the runtime reports it. No I/O.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::pod::view::Pod;
 use crate::pod::view::volume::VolumeMount;

@@ -101,7 +101,7 @@ fn port_mappings(pod: &Pod) -> Vec<cri::PortMapping> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::runtime::labels::POD_UID_LABEL;
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_sandbox_has_the_labels_of_its_pod() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"app": "x", "io.kubernetes.pod.uid": "forged"}},
             "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]}]},
         }))
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_sandbox_in_the_host_network_has_no_host_name_and_no_port_mappings() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kontiki_json::from_value(json!({
             "metadata": {"name": "p"},
             "spec": {"hostNetwork": true, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]},
         }))

@@ -294,7 +294,7 @@ fn check_not_root(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -303,7 +303,7 @@ mod tests {
         reason = "a json! reads better at the calls"
     )]
     fn pod(spec: Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}))
+        kontiki_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}))
             .expect("a pod")
     }
 

@@ -17,10 +17,10 @@ use kontiki_auth::authenticator::bearer_token;
 use kontiki_auth::expiring_cache::{CacheKey, ExpiringCache, cache_key};
 use kontiki_auth::reviews::parse_user;
 use kontiki_base::Clock;
+use kontiki_json::{Value, json};
 use kontiki_model::authentication_v1::TokenReviewStatus;
 use kontiki_model::authorization_v1::SubjectAccessReviewStatus;
 use kontiki_reconcile::{Api, CallError, Client};
-use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use super::peer::{Peer, is_api_server_or_in_system_masters};

@@ -7,8 +7,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{BufMut, Bytes, BytesMut};
+use kontiki_json::Value;
 use kontiki_model::meta_v1::Status;
-use serde_json::Value;
 use tokio_tungstenite::tungstenite::Message;
 
 /// The channels of exec and attach.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_api::Quantity;
 use kontiki_api::go_duration;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use crate::config::KubeletConfig;
 use crate::config::threshold::{Signal, Threshold, ThresholdValue};

@@ -205,13 +205,13 @@ pub(super) async fn handle(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn pod(statuses: &Value) -> Pod {
-        serde_json::from_value(json!({
+        kontiki_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"containers": [{"name": "c"}]},
             "status": {"containerStatuses": statuses},

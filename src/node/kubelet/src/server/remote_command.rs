@@ -238,7 +238,7 @@ async fn forward_output(
 /// Returns a failure status for a stream that the runtime closed without a status, which clients
 /// would treat as success.
 fn missing_status() -> Bytes {
-    let status = serde_json::json!({
+    let status = kontiki_json::json!({
         "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,
         "message": "the container runtime ended the stream without a result",
     });
@@ -376,10 +376,10 @@ mod tests {
         let Some(Message::Binary(last)) = messages.last() else {
             panic!("{messages:?}")
         };
-        let status: serde_json::Value = serde_json::from_slice(&last[1..]).expect("JSON");
+        let status: kontiki_json::Value = serde_json::from_slice(&last[1..]).expect("JSON");
         assert_eq!(
             (last[0], &status["status"]),
-            (channels::ERROR, &serde_json::json!("Failure"))
+            (channels::ERROR, &kontiki_json::json!("Failure"))
         );
     }
 }

@@ -7,7 +7,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::error_chain;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::runtime::cri::RuntimeError;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::ApiError;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::response::runtime_error;
 use crate::pod::view::{ContainerStatusView, Pod};
@@ -169,7 +169,7 @@ fn object_of_present_values(pairs: &[(&str, Option<u64>)]) -> Value {
     pairs
         .iter()
         .filter_map(|(k, v)| Some(((*k).to_owned(), Value::from((*v)?))))
-        .collect::<serde_json::Map<_, _>>()
+        .collect::<kontiki_json::Map>()
         .into()
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kontiki_api::ApiError;
 use kontiki_api::object::text;
 use kontiki_host::cgroups::{CgroupUsage, ResourcePressure, StallTime};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::ServerState;
 use super::cgroup_usage::{CgroupSample, CgroupScope, InterfaceUsage, node_interfaces};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kontiki_api::object::text;
 use kontiki_host::DiskUsage;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::cgroup_usage::StatsSources;
 use crate::runtime::logs::pod_log_dir;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::Tasks;
+use kontiki_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::system_usage::SystemUsage;
@@ -59,7 +59,7 @@ impl UsageHistory {
             let ((before, cpu_before, _), (time, cpu, bytes)) = (pair[0], pair[1]);
             let nanos = (time - before).as_nanos().max(1);
             let cores = cpu.saturating_sub(cpu_before) as f64 / nanos as f64;
-            serde_json::json!([time.elapsed().as_secs(), cores, bytes])
+            kontiki_json::json!([time.elapsed().as_secs(), cores, bytes])
         };
         all.windows(2).map(sample).collect()
     }

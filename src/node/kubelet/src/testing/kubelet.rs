@@ -6,8 +6,8 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_host::cgroups::FakeCgroups;
 use kontiki_host::mounts::FakeMounts;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use crate::config::KubeletConfig;
 use crate::pod::workers::{PodWorkers, WorkerContext};

@@ -7,10 +7,10 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_base::error_chain;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::PersistentVolumeClaimCondition;
 use kontiki_reconcile::PatchKind;
 use kontiki_reconcile::events::ObjectRef;
-use serde_json::{Value, json};
 
 use super::claims::{self, BoundClaim, PersistentVolume, storage_quantity};
 use super::size_limits::SizeLimit;

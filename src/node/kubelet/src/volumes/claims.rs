@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use kontiki_api::catalogue::known;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::{ObjectMeta, Quantity, Resource, view};
+use kontiki_json::Value;
 use kontiki_reconcile::Client;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::VolumeError;
 use crate::pod::view::Pod;

@@ -23,13 +23,13 @@ use kontiki_api::local_volumes::{
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::reflink::reflink_tree;
+use kontiki_json::json;
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, ListParams, PatchKind, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::blocking;

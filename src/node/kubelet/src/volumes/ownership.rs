@@ -146,7 +146,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -181,7 +181,8 @@ mod tests {
     #[test]
     fn only_a_user_that_all_containers_share_counts() {
         let pod = |spec: Value| -> Pod {
-            serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
+            kontiki_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec}))
+                .expect("a pod")
         };
         let user = |containers: Value| {
             let pod_level = json!({"securityContext": {"runAsUser": 7}, "containers": containers});

@@ -111,7 +111,7 @@ impl Volumes {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -120,11 +120,11 @@ mod tests {
         volume["name"] = "v".into();
         let container = json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
         let pod = json!({"spec": {"containers": [container], "volumes": [volume]}});
-        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let pod: Pod = kontiki_json::from_value(pod).expect("a pod");
         let claims = ClaimRelabelling::default();
         if let Some(spec) = bound_to {
             let volume = json!({"metadata": {"name": "pv"}, "spec": spec});
-            let volume = serde_json::from_value(volume).expect("a volume");
+            let volume = kontiki_json::from_value(volume).expect("a volume");
             claims.insert(&pod, "v", &volume);
         }
         [false, true].map(|has_labels| {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_base::SystemClock;
 use kontiki_host::mounts::{BindOptions, FakeMounts, KernelMounts};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::Client;
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::pod::view::volume::ClaimSource;
@@ -33,7 +33,7 @@ const RUNTIME_SOCKET: &str = "cri.sock";
     reason = "a json! reads better at the calls"
 )]
 fn pod(spec: Value) -> Pod {
-    serde_json::from_value(
+    kontiki_json::from_value(
         json!({"metadata": {"name": "p", "namespace": "n", "uid": POD_UID}, "spec": spec}),
     )
     .expect("a pod")

@@ -8,11 +8,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Clock, SystemClock};
+use kontiki_json::json;
 use kontiki_model::authentication_v1::TokenRequest;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
 use serde::Serialize;
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::pod::view::Pod;
@@ -191,9 +191,9 @@ mod tests {
     use async_trait::async_trait;
     use bytes::Bytes;
     use kontiki_api::Resource;
+    use kontiki_json::Value;
     use kontiki_reconcile::{Api, ListPage, ListParams, Request, WatchParams, WatchStream};
     use parking_lot::Mutex;
-    use serde_json::Value;
 
     use super::*;
 
@@ -253,7 +253,7 @@ mod tests {
             ..TokenApi::default()
         });
         let tokens = TokenCache::new(Client::new(api.clone(), "kubelet"));
-        let pod: Pod = serde_json::from_value(
+        let pod: Pod = kontiki_json::from_value(
             json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}}),
         )
         .expect("a pod");
@@ -290,7 +290,7 @@ mod tests {
         });
         let tokens = TokenCache::new(Client::new(api.clone(), "kubelet"));
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"namespace": "n"}})).expect("a pod");
+            kontiki_json::from_value(json!({"metadata": {"namespace": "n"}})).expect("a pod");
         tokens.get(&pod, None, 3600).await.expect("issued");
         tokio::time::advance(Duration::from_secs(3601)).await;
         api.is_down.store(true, Ordering::SeqCst);

@@ -9,11 +9,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
 use kontiki_base::{Metrics, Tasks, error_chain};
+use kontiki_json::json;
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use serde_json::json;
 
 use super::VolumeError;
 use crate::blocking;
@@ -71,7 +71,7 @@ impl UsedClaims {
     }
 
     /// The `VolumeStats` of the stats API for the measured claims of a pod.
-    pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<serde_json::Value> {
+    pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<kontiki_json::Value> {
         let (claims, measured) = (self.claims.lock(), self.last_measurement.lock());
         let pod_claims = claims.iter().filter(|((uid, _), _)| uid == pod_uid);
         let stats = pod_claims.filter_map(|((_, volume), UsedClaim { labels, .. })| {

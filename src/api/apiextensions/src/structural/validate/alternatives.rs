@@ -1,7 +1,7 @@
 //! Validates a custom resource's value against the `anyOf`, `oneOf`, `allOf` and `not` of its
 //! schema. No I/O.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::validate;
 use crate::structural::node::{Constraints, StructuralNode};

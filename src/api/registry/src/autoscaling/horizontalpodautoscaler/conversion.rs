@@ -5,11 +5,11 @@
 //! writes an object back. Malformed annotations are dropped, as in upstream.
 
 use kontiki_api::object::{get, map_mut};
+use kontiki_json::{Map, Value, json};
 use kontiki_model::autoscaling_v1::HorizontalPodAutoscaler as V1;
 use kontiki_model::autoscaling_v2::{HorizontalPodAutoscaler as V2, MetricSourceType, MetricSpec};
 use kontiki_model::{Field, metadata_mut};
 use kontiki_schema::{Schemas, Strictness};
-use serde_json::{Map, Value, json};
 
 /// The fields of a metric that hold its source, in both versions.
 const SOURCE_KEYS: [&str; 5] = [
@@ -249,7 +249,7 @@ fn metric_to_v2(metric: &Value, is_status: bool) -> Value {
 }
 
 /// Version 1 has no type of a target; the type follows from the values that are set.
-fn set_target_type(key: &str, target: &mut Map<String, Value>) {
+fn set_target_type(key: &str, target: &mut Map) {
     let target_type = match key {
         "object" if !target.contains_key("averageValue") => "Value",
         "external" if target.contains_key("value") => "Value",

@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::autoscaling_v2::{
     HorizontalPodAutoscaler, MetricSourceType, MetricSpec, MetricValueStatus, ObjectMetricSource,
     ObjectMetricStatus, ResourceMetricSource,
 };
-use serde_json::Value;
 
 use super::{conversion, sources};
 
@@ -91,7 +91,7 @@ fn source(metric: Field<'_, MetricSpec>) -> Field<'_, ObjectMetricSource> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -1,12 +1,12 @@
 //! Validation of new Jobs, Job templates and Job updates.
 
 use kontiki_api::names::dns1123_label_errors;
+use kontiki_json::{Value, json};
 use kontiki_model::batch_v1::{
     CompletionMode, Job, JobConditionType, JobSpec, PodReplacementPolicy as Replacement,
 };
 use kontiki_model::core_v1::{PodSpec, RestartPolicy};
 use kontiki_model::{Enum, Field, Report};
-use serde_json::{Value, json};
 
 use super::{generated_labels, is_indexed, policies, true_condition};
 use crate::pod_spec::spec::validate_pod_template;

@@ -4,10 +4,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
 use kontiki_model::{Field, Report};
 use kontiki_pki::csr;
-use serde_json::Value;
 
 use crate::validation::Errors;
 use crate::validation::checks::{Checks, Format};
@@ -131,7 +131,7 @@ fn report_first_invalid_label(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::error_paths;

@@ -5,13 +5,13 @@ use std::collections::HashMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_json::Value;
 use kontiki_model::certificates_v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition as Condition,
     RequestConditionType as Type,
 };
 use kontiki_model::core_v1::ConditionStatus;
 use kontiki_model::{Enum, Field, List, Report};
-use serde_json::Value;
 
 use crate::validation::Errors;
 use crate::validation::checks::Checks;

@@ -1,6 +1,6 @@
 //! Conversion of events between `v1` and `events.k8s.io/v1`. Part of the API server; no I/O.
 
-use serde_json::{Map, Value};
+use kontiki_json::Map;
 
 /// Names of the same field in `v1` and in `events.k8s.io/v1`.
 const FIELDS: [(&str, &str); 7] = [
@@ -13,13 +13,13 @@ const FIELDS: [(&str, &str); 7] = [
     ("count", "deprecatedCount"),
 ];
 
-pub(super) fn to_core(event: &mut Map<String, Value>) {
+pub(super) fn to_core(event: &mut Map) {
     for (core, events_group_name) in FIELDS {
         rename(event, events_group_name, core);
     }
 }
 
-pub(super) fn from_core(event: &mut Map<String, Value>) {
+pub(super) fn from_core(event: &mut Map) {
     for (core, events_group_name) in FIELDS {
         rename(event, core, events_group_name);
     }
@@ -36,7 +36,7 @@ pub(super) fn to_core_selector_field(events_group_name: &str) -> String {
     }
 }
 
-fn rename(map: &mut Map<String, Value>, from: &str, to: &str) {
+fn rename(map: &mut Map, from: &str, to: &str) {
     if let Some(v) = map.remove(from) {
         map.insert(to.into(), v);
     }

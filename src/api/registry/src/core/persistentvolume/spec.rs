@@ -2,12 +2,12 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
+use kontiki_json::json;
 use kontiki_model::core_v1::{
     CSIPersistentVolumeSource, ISCSIPersistentVolumeSource, PersistentVolumeMode,
     PersistentVolumeReclaimPolicy as Reclaim, PersistentVolumeSpec, ResourceName,
 };
 use kontiki_model::{Enum, Field, Json, Map, Quantity, Report};
-use serde_json::json;
 
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::volumes::storage;

@@ -1,6 +1,6 @@
 //! Unit tests of the API server's validation and warnings for PersistentVolumes.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::core::persistentvolumeclaim::PersistentVolumeClaim;

@@ -1,9 +1,9 @@
 //! Validation of updates of a PersistentVolume (upstream's `ValidatePersistentVolumeUpdate`).
 
 use kontiki_api::field::Error;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{NodeSelectorRequirement, PersistentVolumeSpec, VolumeNodeAffinity};
 use kontiki_model::{Field, Json, List, Report};
-use serde_json::{Value, json};
 
 use crate::validation::Errors;
 

@@ -2,10 +2,10 @@
 //! selectors.
 
 use kontiki_api::labels::REQUIREMENTS_MAX;
+use kontiki_json::json;
 use kontiki_model::core_v1::{Pod, PodAffinity, PodAffinityTerm};
 use kontiki_model::meta_v1::LabelSelectorOperator as Operator;
 use kontiki_model::{Enum, Field, FieldMut, Map};
-use serde_json::json;
 
 pub(super) fn add_to_selectors(pod: &mut FieldMut<'_, Pod>) {
     let spec = pod.read().spec();

@@ -162,12 +162,12 @@ fn is_resize(new: Resources<'_>, old: Resources<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::pod_spec::defaults::default_pod_spec;
+    use kontiki_json::Value;
     use kontiki_model::Enum;
-    use serde_json::Value;
 
     fn validate(new: &Value, old: &Value) -> Errors {
         super::validate(Pod::of(new), Pod::of(old))

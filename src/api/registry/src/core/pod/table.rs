@@ -2,12 +2,12 @@
 //! status and restarts.
 
 use jiff::Timestamp;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     ConditionStatus, ContainerRestartPolicy, ContainerStateTerminated, ContainerStatus, Pod,
     PodConditionType,
 };
 use kontiki_model::{Enum, Field};
-use serde_json::Value;
 
 use super::is_finished;
 use crate::printers::{human_duration, text_or_none_cell};
@@ -165,7 +165,7 @@ fn exit_reason(ended: Field<'_, ContainerStateTerminated>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 
 use kontiki_api::field::Error;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec};
 use kontiki_model::{Field, List, Report};
-use serde_json::{Value, json};
 
 use crate::pod_spec::annotations::validate_annotation_changes;
 use crate::pod_spec::scheduling::toleration_identity;

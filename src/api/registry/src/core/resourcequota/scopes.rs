@@ -118,12 +118,12 @@ pub(super) fn is_standard_quota_resource(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::error_paths;
     use kontiki_api::field::Path;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     #[test]
     fn scopes_fit_the_resources_and_their_operators() {

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use kontiki_api::object::name;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{IPFamilyPolicy, ServiceSpec};
 use kontiki_model::{Field, FieldMut, List, Report, networking_v1};
-use serde_json::Value;
 
 use super::{is_headless, needs_cluster_ip};
 use crate::strategy::Context;
@@ -206,8 +206,8 @@ fn fit_to_policy<T: ?Sized>(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_model::FakeObjectReader;
-    use serde_json::json;
 
     use super::super::Service;
     use super::*;

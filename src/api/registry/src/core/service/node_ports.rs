@@ -211,12 +211,12 @@ pub(super) fn release(spec: &mut FieldMut<'_, ServiceSpec>, old_spec: Field<'_, 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::super::allocation::allocation_keys;
     use super::*;
     use crate::testing::{empty_cluster_context, error_paths};
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     /// A spec with ports of the form `(port, protocol, nodePort)`.
     fn spec(ports: &[(i64, &str, i64)]) -> Value {

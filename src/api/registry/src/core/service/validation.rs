@@ -2,9 +2,9 @@
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Service, ServiceAffinity, ServicePort, ServiceSpec, ServiceType};
 use kontiki_model::{Field, List, Report};
-use serde_json::Value;
 
 use super::node_ports::needs_health_check_port;
 use super::{

@@ -145,12 +145,12 @@ pub(crate) fn validate_token_lifetime(errors: &mut Errors, seconds: Field<'_, i6
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     fn errors_of(sources: &Value) -> Errors {
         errors_at("p", &json!({"sources": sources}), validate_projected)

@@ -77,11 +77,11 @@ pub(super) fn add_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
+    use kontiki_json::Value;
     use kontiki_model::core_v1::Pod;
-    use serde_json::Value;
 
     #[test]
     fn ports_collide_across_containers() {

@@ -2,13 +2,13 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::core_v1::Namespace;
 use kontiki_model::resource_v1::{
     DeviceAllocationMode, DeviceRequest, DeviceTolerationOperator, ExactDeviceRequest,
     ResourceClaimSpec,
 };
 use kontiki_model::{Field, List, Report};
-use serde_json::Value;
 
 use crate::resource::validation::{
     ITEMS_MAX, items_within_limit, unique_items_within_limit, validate_attribute_name,

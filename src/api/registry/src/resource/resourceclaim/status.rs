@@ -4,11 +4,11 @@ use std::collections::HashSet;
 
 use kontiki_api::field::Error;
 use kontiki_api::names;
+use kontiki_json::Value;
 use kontiki_model::resource_v1::{
     AllocatedDeviceStatus, AllocationResult, ResourceClaim, ResourceClaimSpec,
 };
 use kontiki_model::{Field, Report};
-use serde_json::Value;
 
 use super::spec::{validate_admin_access, validate_request_reference, validate_request_references};
 use crate::pod_spec::affinity::validate_node_selector;

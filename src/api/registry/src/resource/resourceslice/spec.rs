@@ -2,12 +2,12 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::{Quantity, names};
+use kontiki_json::Value;
 use kontiki_model::resource_v1::{
     CapacityRequestPolicy, CapacityRequestPolicyRange, Counter, Device, DeviceAttribute,
     ResourceSliceSpec,
 };
 use kontiki_model::{Field, Map, Report};
-use serde_json::Value;
 use std::collections::HashSet;
 
 use crate::pod_spec::affinity::validate_node_selector;

@@ -84,11 +84,11 @@ pub(super) fn validate(errors: &mut Errors, spec: Field<'_, PersistentVolumeClai
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::testing::cases::errors_at;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     const DATA_SOURCE: &str = "dataSource";
     const DATA_SOURCE_REF: &str = "dataSourceRef";

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::{
     PATCH_DIRECTIVE, bad_directive, bad_type, discard_nulls, merge_map, no_merge_key,

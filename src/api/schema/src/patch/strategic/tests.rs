@@ -1,7 +1,7 @@
 //! Tests of strategic merge patches: merge keys, directives, ordering and upstream's errors.
 
+use kontiki_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 use crate::cursor::tests::workload_schema;

@@ -3,7 +3,7 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectReader, UserInfo};
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::admission::testing;

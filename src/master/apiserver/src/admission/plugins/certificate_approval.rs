@@ -32,7 +32,7 @@ impl AdmissionPlugin for CertificateApproval {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::plugins::signers::testing::validate;

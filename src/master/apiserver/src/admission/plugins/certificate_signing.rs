@@ -40,7 +40,7 @@ impl AdmissionPlugin for CertificateSigning {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::plugins::signers::testing::validate;

@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::user::MASTERS;
+use kontiki_json::Value;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
-use serde_json::Value;
 
 use super::signers;
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
@@ -54,7 +54,7 @@ impl AdmissionPlugin for CertificateSubjectRestriction {
 #[cfg(test)]
 mod tests {
     use base64::Engine;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::plugins::signers::testing::validate;

@@ -47,7 +47,7 @@ impl AdmissionPlugin for DefaultIngressClass {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue;
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
     use crate::admission::testing;

@@ -51,7 +51,7 @@ impl AdmissionPlugin for DefaultStorageClass {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

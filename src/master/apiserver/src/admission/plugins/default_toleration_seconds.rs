@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::taints::{NO_EXECUTE, NOT_READY, UNREACHABLE};
+use kontiki_json::json;
 use kontiki_model::core_v1::Pod;
-use serde_json::json;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -49,7 +49,7 @@ impl AdmissionPlugin for DefaultTolerationSeconds {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     use super::*;
     use crate::admission::testing;

@@ -57,11 +57,11 @@ impl AdmissionPlugin for HostClaims {
 mod tests {
     use kontiki_api::catalogue;
     use kontiki_api::object::text;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     #[test]
     fn a_client_cannot_backdate_or_remove_the_time_of_a_hostname() {

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Quantity};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     Container, LimitRange, LimitRangeItem, LimitType, PersistentVolumeClaim, Pod,
 };
 use kontiki_model::resource_list::{self, ResourceField, ResourceList};
 use kontiki_model::{Field, FieldMut, List, Map, metadata};
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -268,7 +268,7 @@ fn check_ratio(
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::by_name;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

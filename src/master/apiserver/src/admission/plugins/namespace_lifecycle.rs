@@ -74,7 +74,7 @@ impl AdmissionPlugin for NamespaceLifecycle {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

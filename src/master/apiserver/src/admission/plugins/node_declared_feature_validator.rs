@@ -3,9 +3,9 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Node, Pod};
 use kontiki_model::metadata;
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -91,7 +91,7 @@ fn required_features(new: &Value, old: &Value) -> Vec<&'static str> {
 mod tests {
     use kontiki_api::UserInfo;
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

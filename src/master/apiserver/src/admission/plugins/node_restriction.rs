@@ -7,13 +7,13 @@ use kontiki_api::object::{self, text};
 use kontiki_api::own_kinds;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, catalogue};
+use kontiki_json::Value;
 use kontiki_model::authentication_v1::TokenRequest;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
 use kontiki_model::core_v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kontiki_model::metadata;
 use kontiki_model::resource_v1::ResourceSlice;
 use kontiki_model::storage_v1::CSIDriver;
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_auth::authorizer::Attributes;
@@ -227,7 +227,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node:?} must not set blockOwnerDeletion on an owner reference"
         ));
     }
-    let object = cx.objects.get_metadata("", "nodes", "", node);
+    let object = cx.objects.get("", "nodes", "", node);
     let object = object.ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node))?;
     let (uid, owner_uid) = (object::uid(&object), owner.uid().get());
     if uid != owner_uid {

@@ -6,7 +6,7 @@ use kontiki_model::core_v1::{PersistentVolumeClaim, PersistentVolumeClaimPhase};
 use kontiki_model::storage_v1::StorageClass;
 
 use kontiki_api::ApiError;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -56,7 +56,7 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
 #[cfg(test)]
 mod tests {
     use kontiki_api::{UserInfo, catalogue};
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

@@ -3,10 +3,10 @@
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Cause, Quantity};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Node, Pod};
 use kontiki_model::metadata;
 use kontiki_model::resource_list::{self, ResourceField, ResourceList};
-use serde_json::{Value, json};
 
 use super::node_declared_feature_validator::bound_pod_spec_change;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};

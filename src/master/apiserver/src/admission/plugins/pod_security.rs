@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, field};
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::batch_v1::{CronJob, Job};
 use kontiki_model::core_v1::{Pod, PodTemplate, PodTemplateSpec};
-use serde_json::Value;
 
 use crate::admission::pod_security_standards::{
     LevelVersion, NamespacePolicy, PodSecurityLevel, PodSecurityVersion, evaluate,

@@ -41,7 +41,7 @@ impl AdmissionPlugin for PodTopologyLabels {
             (true, "Node") => target.name().get(),
             (true, _) => "",
         };
-        let node = (!node.is_empty()).then(|| cx.objects.get_metadata("", "nodes", "", node));
+        let node = (!node.is_empty()).then(|| cx.objects.get("", "nodes", "", node));
         let Some(node) = node.flatten() else {
             return Ok(());
         };
@@ -58,7 +58,7 @@ impl AdmissionPlugin for PodTopologyLabels {
 mod tests {
     use kontiki_api::UserInfo;
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

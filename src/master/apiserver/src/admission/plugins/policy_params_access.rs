@@ -140,12 +140,12 @@ fn check_binding(
 #[cfg(test)]
 mod tests {
     use kontiki_api::{Resource, UserInfo, catalogue};
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;
     use crate::engine::options::WriteOptions;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     /// Whether a user with only the `allowed` permission can write the object.
     fn is_admitted(plural: &str, spec: &Value, allowed: (&str, &str, &str)) -> bool {

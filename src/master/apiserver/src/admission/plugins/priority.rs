@@ -4,10 +4,10 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::object::name;
+use kontiki_json::{Value, json};
 use kontiki_model::Enum;
 use kontiki_model::core_v1::{Pod, PreemptionPolicy};
 use kontiki_model::scheduling_v1::PriorityClass;
-use serde_json::{Value, json};
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_registry::SYSTEM_PRIORITY_CLASSES;

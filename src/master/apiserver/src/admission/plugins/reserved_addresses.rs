@@ -14,9 +14,9 @@ use kontiki_api::reserved_ports::{
     self, GATEWAY_PORTS_ANNOTATION, GRANTED_PORTS_ANNOTATION, INGRESS_PORTS, NODE_PORTS_ANNOTATIONS,
 };
 use kontiki_auth::authorizer::Attributes;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Node, Service, ServiceType};
 use kontiki_model::{metadata, metadata_mut};
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 

@@ -121,12 +121,12 @@ fn allocated_node(allocation: Field<'_, AllocationResult>) -> Option<&str> {
 mod tests {
     use kontiki_api::UserInfo;
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::{AdmissionOperation, testing};
     use crate::engine::options::WriteOptions;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     /// Whether a pod on `node` may change the status with only the permission `permission` (verb,
     /// subresource and name).

@@ -4,11 +4,11 @@
 use async_trait::async_trait;
 use kontiki_api::object::name;
 use kontiki_api::{ApiError, ObjectReader, Quantity, catalogue};
+use kontiki_json::Value;
 use kontiki_model::core_v1::ResourceQuota;
 use kontiki_model::metadata;
 use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_model::resource_list::{self, ResourceList};
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use locks::QuotaLocks;
@@ -222,7 +222,7 @@ fn check_required_resources(
 mod tests {
     use kontiki_api::catalogue::known;
     use kontiki_api::{Resource, UserInfo};
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

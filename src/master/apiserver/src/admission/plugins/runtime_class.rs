@@ -3,9 +3,9 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
+use kontiki_json::Value;
 use kontiki_model::core_v1::Pod;
 use kontiki_model::node_v1::RuntimeClass;
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
@@ -74,7 +74,7 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::admission::testing;

@@ -5,10 +5,10 @@ use async_trait::async_trait;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, names};
 use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, Pod, PodSpec};
 use kontiki_model::pod_references::referenced_objects;
 use kontiki_model::{FieldMut, metadata};
-use serde_json::{Value, json};
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 

@@ -39,7 +39,7 @@ pub(in crate::admission) fn authorize(
 #[cfg(test)]
 pub(in crate::admission) mod testing {
     use kontiki_api::{UserInfo, catalogue};
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     use super::*;
     use crate::admission::{AdmissionOperation, AdmissionPlugin, testing};

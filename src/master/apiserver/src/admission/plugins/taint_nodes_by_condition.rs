@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::taints::{NO_SCHEDULE, NOT_READY};
+use kontiki_json::json;
 use kontiki_model::core_v1::{Node, TaintEffect};
-use serde_json::json;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 

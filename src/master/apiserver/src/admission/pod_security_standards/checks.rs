@@ -1,9 +1,9 @@
 //! The table of all Pod Security Standards checks, with the Kubernetes versions that introduced or
 //! changed them, and [`evaluate`], which runs them on a pod. No I/O.
 
+use kontiki_json::Value;
 use kontiki_model::core_v1::Pod;
 use kontiki_model::metadata;
-use serde_json::Value;
 
 use super::pod::PodMetadataAndSpec;
 use super::policy::{LevelVersion, PodSecurityLevel, PodSecurityVersion};

@@ -5,7 +5,7 @@ use std::fmt;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::get;
-use serde_json::Value;
+use kontiki_json::Value;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
@@ -192,12 +192,12 @@ impl NamespacePolicy {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     fn parse(labels: &[(&str, &str)]) -> (String, Vec<String>) {
-        let labels: serde_json::Map<String, Value> = labels
+        let labels: kontiki_json::Map = labels
             .iter()
             .map(|(mode, value)| (namespace_label_key(mode), Value::from(*value)))
             .collect();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_api::Resource;
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::definitions::{ParsedAdmissionPolicy, PolicyBinding, PolicyList};
 use super::params;

@@ -1,7 +1,7 @@
 //! Resolves the `paramRef` of an admission policy binding to parameter objects from the watch
 //! cache.
 
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::definitions::{ParsedAdmissionPolicy, PolicyBinding};
 use crate::admission::webhook::matches_object_labels;

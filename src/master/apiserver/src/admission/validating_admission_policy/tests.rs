@@ -5,7 +5,7 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectReader, UserInfo};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 use crate::admission::testing;

@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 
 use kontiki_api::{ApiError, ObjectReader, Reason, Resource, names};
+use kontiki_json::Value;
 use kontiki_schema::Strictness;
 use kontiki_schema::patch::json;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::KindVersions;

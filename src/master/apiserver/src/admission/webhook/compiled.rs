@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use kontiki_api::Resource;
 use kontiki_api::object::name;
+use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingWebhook, MutatingWebhookConfiguration, ReinvocationPolicyType,
     SideEffectClass,
 };
 use kontiki_registry::MatchConditions;
-use serde_json::{Value, json};
 
 use super::criteria::MatchCriteria;
 use crate::egress::webhook_client::{ReviewVersion, WebhookEndpoint};

@@ -3,12 +3,12 @@
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{ApiError, Resource, catalogue};
+use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     MatchPolicyType, MatchResources, MutatingWebhook, NamedRuleWithOperations,
 };
 use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, List, metadata};
-use serde_json::Value;
 
 use super::KindVersions;
 use super::rules::WebhookRule;

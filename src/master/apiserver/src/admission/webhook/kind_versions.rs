@@ -5,8 +5,8 @@ use std::borrow::Cow;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Resource};
+use kontiki_json::Value;
 use kontiki_schema::Strictness;
-use serde_json::Value;
 
 /// Converts objects between their storage version and the versions in which they are served.
 #[async_trait]

@@ -111,7 +111,7 @@ pub(in crate::admission) fn authorization_check_for_request(
 mod tests {
     use futures::FutureExt;
     use kontiki_api::catalogue::known;
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
     use crate::admission::{AdmissionOperation, testing};

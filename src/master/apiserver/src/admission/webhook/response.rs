@@ -8,9 +8,9 @@ use base64::prelude::BASE64_STANDARD;
 use kontiki_api::object::text;
 use kontiki_api::view;
 use kontiki_api::{ApiError, Status};
+use kontiki_json::{Value, json};
 use kontiki_model::meta_v1;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::review::{GROUP, KIND};
 use crate::admission::AdmissionPhase;

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kontiki_api::{ApiError, Resource};
+use kontiki_json::{Value, json};
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::kind_versions::{KindVersions, request_gvk, subresource_has_own_kind};
 use crate::admission::{AdmissionOperation, AdmissionRequest};
@@ -147,7 +147,7 @@ impl<'a> ReviewRequest<'a> {
             old_object: None,
             ..self.body("")
         };
-        let mut body = serde_json::to_value(body).expect("a review serializes to JSON");
+        let mut body = kontiki_json::to_value(body).expect("a review serializes to JSON");
         if let Some(fields) = body.as_object_mut() {
             fields.retain(|key, _| !matches!(key.as_str(), "object" | "oldObject"));
         }

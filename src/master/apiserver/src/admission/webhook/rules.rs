@@ -105,10 +105,10 @@ impl WebhookRule {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
-    use serde_json::Value;
+    use kontiki_json::Value;
 
     #[test]
     fn rules_match_by_operation_resource_and_scope() {

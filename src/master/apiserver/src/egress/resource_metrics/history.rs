@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::StreamExt;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 use tokio::time::Instant;
 
 use super::kubelets::{self, KubeletConnections};

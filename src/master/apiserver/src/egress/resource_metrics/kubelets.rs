@@ -12,8 +12,8 @@ use kontiki_model::core_v1::{ConditionStatus, Node, NodeConditionType};
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::egress::streams::{
     self, StreamBackend, StreamProxy, StreamUpstream, UpstreamConnection,
@@ -116,7 +116,7 @@ impl KubeletConnections {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

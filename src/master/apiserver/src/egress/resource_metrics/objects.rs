@@ -9,9 +9,9 @@ use jiff::Timestamp;
 use kontiki_api::go_duration;
 use kontiki_api::object::{list, name, text, time_text};
 use kontiki_api::{ApiError, Quantity, Reason, field_selector, labels};
+use kontiki_json::{Map, Value, json};
 use kontiki_model::core_v1::{Pod, PodPhase};
 use kontiki_registry::{Column, Strategy};
-use serde_json::{Map, Value, json};
 
 use super::usage::{ClusterUsage, UsageMeasurement};
 use super::{ResourceMetrics, watch_not_supported};
@@ -114,7 +114,7 @@ fn metrics_of(
     if !entry.labels.is_empty() {
         let labels = entry.labels.iter();
         let labels = labels.map(|(k, v)| (k.to_string(), Value::from(&**v)));
-        metadata["labels"] = labels.collect::<Map<_, _>>().into();
+        metadata["labels"] = labels.collect::<Map>().into();
     }
     let measured_at = Timestamp::from_millisecond(measurement.measured_ms).unwrap_or(now);
     let window = go_duration::format(Duration::from_millis(measurement.window_ms.unsigned_abs()));

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, catalogue, object};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Node, NodeAddressType, Pod};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 
 use super::{StreamBackend, StreamUpstream};
 use crate::egress::service_endpoints;

@@ -5,15 +5,15 @@ use std::net::Ipv4Addr;
 
 use async_trait::async_trait;
 use kontiki_base::Metrics;
+use kontiki_json::json;
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use kontiki_model::{FakeObjectReader, Field};
 use kontiki_pki::{Ca, CertificateProfile};
-use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::*;
 use crate::egress::service_endpoints::ServiceEndpoint;
-use serde_json::Value;
+use kontiki_json::Value;
 
 #[test]
 fn addresses_have_upstreams_defaults() {

@@ -4,9 +4,9 @@
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, labels, object};
 use kontiki_apiextensions::ScalePaths;
+use kontiki_json::{Map, Value, json};
 use kontiki_schema::Strictness;
 use kontiki_schema::managed::{self, WriteContext};
-use serde_json::{Map, Value, json};
 
 use crate::admission::AdmissionRequest;
 use crate::engine::create::ensure_request_namespace;
@@ -175,6 +175,8 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
         }
         Some(paths) => {
             paths.spec_replicas.parsed.set(workload, replicas.into());
+            // The objects on the path may be new.
+            kind.strategy.default(workload);
         }
     }
 }
@@ -328,11 +330,11 @@ fn selector_text(v: Option<&Value>) -> String {
     let Some(v) = v else { return String::new() };
     let is_label_map = v.get("matchLabels").is_none() && v.get("matchExpressions").is_none();
     let parsed = if is_label_map {
-        serde_json::from_value(v.clone())
+        kontiki_json::from_value(v.clone())
             .ok()
             .map(|m| labels::Selector::from_map(&m))
     } else {
-        serde_json::from_value::<labels::LabelSelector>(v.clone())
+        kontiki_json::from_value::<labels::LabelSelector>(v.clone())
             .ok()
             .and_then(|s| s.to_selector().ok())
     };

@@ -4,8 +4,8 @@
 //! no change of an immutable field. The parts of the spec that it leaves alone keep their stored
 //! form: another pod template would restart the pods of a workload that was only scaled.
 
+use kontiki_json::Value;
 use kontiki_schema::Strictness;
-use serde_json::Value;
 
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;

@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use kontiki_api::field::Error;
+use kontiki_json::Value;
 use kontiki_registry::Context;
-use serde_json::Value;
 
 use crate::engine::{WritablePart, metadata, validate_without_blocking_others};
 use crate::kinds::kind::Kind;

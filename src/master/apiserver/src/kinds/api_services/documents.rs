@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use kontiki_api::object::{is_true, list, text};
+use kontiki_json::{Value, json};
 use kontiki_schema::openapi::AggregatedApiDocument;
-use serde_json::{Value, json};
 
 /// The documents of an extension server for one group version.
 #[derive(Clone, Debug, PartialEq)]

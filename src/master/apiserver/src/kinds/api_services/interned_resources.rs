@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use kontiki_api::names::DNS_SUBDOMAIN_BYTES_MAX;
 use kontiki_api::object::{list, text};
 use kontiki_api::{Resource, interned};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// The maximum number of resources ever interned for a group version. Kontiki's controllers ignore
 /// further ones.
@@ -80,7 +80,7 @@ impl InternedResources {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::{ApiService, ApiServices, ExtensionApi, ExtensionDocuments, to_aggregated_discovery};
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use kontiki_api::{ObjectReader, PodReferences};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::storage::cache::{Cache, CacheFilter};
 

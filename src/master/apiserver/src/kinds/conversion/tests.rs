@@ -4,8 +4,8 @@
 
 use async_trait::async_trait;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_json::json;
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart};
-use serde_json::json;
 
 use super::*;
 use crate::egress::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, Informer, InformerEvent, PatchKind, Reconciler,
     Selection, WorkQueue,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::status::{BY_GROUP, DefinitionView};
 use crate::engine::SERVER_FIELD_MANAGER;

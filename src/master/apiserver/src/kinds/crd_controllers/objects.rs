@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::Method;
 use kontiki_api::{ApiError, UserInfo};
+use kontiki_json::Value;
 use kontiki_model::metadata;
-use serde_json::Value;
 
 use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest};
 use crate::engine::request::{RequestQuery, ResourcePath};

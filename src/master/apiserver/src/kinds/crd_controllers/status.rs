@@ -12,13 +12,13 @@ use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_apiextensions::names::{self, CLEANUP_FINALIZER, Cleanup};
 use kontiki_base::{Clock, SystemClock, Tasks};
+use kontiki_json::{Map, Value, json};
 use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
     WorkQueue,
 };
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use tokio::sync::Mutex;
 
 use super::objects::{CustomObjectDeleter, CustomResource, DispatcherDeleter};
@@ -57,7 +57,7 @@ struct StoredSpec {
     versions: Vec<StoredVersion>,
     /// The other fields, which are small.
     #[serde(flatten)]
-    rest: Map<String, Value>,
+    rest: Map,
 }
 
 #[derive(Deserialize)]

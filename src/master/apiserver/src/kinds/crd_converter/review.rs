@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use kontiki_api::names;
 use kontiki_api::object::{get, name, namespace, text, uid};
+use kontiki_json::{Map, Value, json};
 use kontiki_schema::json::type_name;
-use serde_json::{Map, Value, json};
 
 use crate::egress::webhook_client::ReviewVersion;
 
@@ -176,7 +176,7 @@ pub(super) fn validate_converted_object(
 /// Validates labels or annotations, except those that the original object already had.
 fn validate_labels_or_annotations(
     field: &str,
-    entries: &Map<String, Value>,
+    entries: &Map,
     before: Option<&Value>,
 ) -> Result<(), String> {
     if let Some((key, value)) = entries.iter().find(|(_, value)| !value.is_string()) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::text;
+use kontiki_json::Value;
 use kontiki_model::apiextensions_v1::WebhookConversion;
-use serde_json::Value;
 
 use super::review;
 use crate::egress::webhook_client::{ReviewVersion, WebhookClient, WebhookEndpoint, WebhookPost};

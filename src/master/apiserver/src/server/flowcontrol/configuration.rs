@@ -12,12 +12,12 @@ use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
 use kontiki_flowcontrol::defaults::{FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS};
 use kontiki_flowcontrol::maintenance::{self, FlowControlWrite};
 use kontiki_flowcontrol::{FlowSchema, PriorityLevel};
+use kontiki_json::Value;
 use kontiki_raft::Leadership;
 use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, Informer, PatchKind, Request, Selection, Verb,
 };
 use serde::Deserialize;
-use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use kontiki_api::UserInfo;
 use kontiki_base::Metrics;
 use kontiki_flowcontrol::RequestTarget;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 

@@ -19,9 +19,9 @@ use kontiki_api::{ApiError, ObjectReader, Reason, UserInfo};
 use kontiki_auth::authenticator::{ClientCertificate, bearer_token};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::impersonation;
+use kontiki_json::{Value, json};
 use kontiki_pki::CertificateSummary;
 use rustls_pki_types::CertificateDer;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::Router;

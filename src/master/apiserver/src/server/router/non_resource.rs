@@ -7,7 +7,7 @@ use http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use kontiki_api::{ApiError, Reason};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::{Router, statusz};
 use crate::dispatch::{method_not_allowed, resource_not_found};

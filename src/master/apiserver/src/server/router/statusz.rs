@@ -4,7 +4,7 @@
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
-use serde_json::json;
+use kontiki_json::json;
 
 use crate::server::body::Body;
 use crate::server::respond;

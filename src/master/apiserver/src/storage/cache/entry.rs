@@ -3,16 +3,17 @@
 
 pub(super) mod forms;
 
-use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kontiki_api::Resource;
 use kontiki_api::labels::Labels;
-use serde::Deserialize;
-use serde_json::Value;
+use kontiki_schema::protobuf::{ProtobufError, encode_message};
+
+use kontiki_json::Value;
 
 use super::conversion_budget::ConversionMemoryBudget;
-use super::skip_managed_fields;
+
 use crate::storage::keys;
 use crate::storage::stored::{self, FormatError, ServedJson};
 use forms::{FormId, Forms};
@@ -33,9 +34,10 @@ pub(crate) struct Entry {
     pub(crate) labels: Box<[(Box<str>, Box<str>)]>,
     /// The values of its selectable fields.
     fields: Box<[(&'static str, Box<str>)]>,
-    /// The objects that it refers to, such as the Secrets of a pod, one per line; see
-    /// [`Strategy::referenced_objects`].
-    pub(crate) referenced_objects: Box<str>,
+    /// See [`Entry::referenced_objects`].
+    referenced_objects: OnceLock<Box<str>>,
+    /// See [`Entry::protobuf_message`].
+    protobuf_message: OnceLock<Box<[u8]>>,
     /// The API version and CustomResourceDefinition revision of a custom resource (its *form*),
     /// with its cached conversions to other forms; `None` for built-in kinds.
     pub(super) forms: Option<Box<Forms>>,
@@ -52,13 +54,6 @@ pub(crate) enum EntryError {
     Json(#[from] serde_json::Error),
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct MetadataView<'a> {
-    #[serde(borrow)]
-    labels: std::collections::BTreeMap<Cow<'a, str>, Cow<'a, str>>,
-}
-
 impl Entry {
     /// Decodes what selectors need of a stored object. `object_key` is `NAMESPACE/NAME`, or `NAME`
     /// if the object is cluster-scoped.
@@ -70,52 +65,27 @@ impl Entry {
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
         let served = ServedJson::new(value, revision)?;
-        Entry::with_served(object_key, value, revision, served, strategy, form)
+        Entry::with_served(object_key, revision, served, strategy, form)
     }
 
     pub(super) fn with_served(
         object_key: &str,
-        value: &[u8],
         revision: u64,
         served: ServedJson,
         strategy: &dyn Strategy,
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
-        let (labels, fields, references) = match strategy.selectable_fields(&Value::Null)[..] {
-            [] => {
-                // The rest of the object, perhaps a Secret of a megabyte, need not be parsed.
-                let metadata: MetadataView<'_> = first_value(stored::metadata(value)?)?;
-                (
-                    metadata
-                        .labels
-                        .into_iter()
-                        .map(|(k, v)| (k.into(), v.into()))
-                        .collect(),
-                    Box::default(),
-                    Box::default(),
-                )
-            }
-            _ => {
-                let json = stored::json(value)?;
-                let object =
-                    skip_managed_fields::parse(json).or_else(|_| stored::try_parse(json))?;
-                let references = strategy.referenced_objects(&object).join("\n");
-                (
-                    labels_of(&object),
-                    fields_of(&object, strategy),
-                    references.into(),
-                )
-            }
-        };
+        let object = stored::try_parse(&served.bytes)?;
         let (namespace, name) = keys::split_namespaced_name(object_key);
         Ok(Entry {
             namespace: namespace.into(),
             name: name.into(),
             revision,
             served_json: served,
-            labels,
-            fields,
-            referenced_objects: references,
+            labels: labels_of(&object),
+            fields: fields_of(&object, strategy),
+            referenced_objects: OnceLock::new(),
+            protobuf_message: OnceLock::new(),
             forms: form.map(Forms::new),
         })
     }
@@ -146,7 +116,8 @@ impl Entry {
             },
             labels: labels_of(object),
             fields: fields_of(object, strategy),
-            referenced_objects: Box::default(),
+            referenced_objects: OnceLock::new(),
+            protobuf_message: OnceLock::new(),
             forms: Some(Forms::with_growth(form, growth)),
         })
     }
@@ -169,22 +140,32 @@ impl Entry {
         &self.served_json.bytes
     }
 
-    /// The object, decoded, with its resourceVersion.
+    /// The objects that it refers to, such as the Secrets of a pod, one per line; see
+    /// [`Strategy::referenced_objects`]. The first reader finds them, and not the store's applier.
+    pub(crate) fn referenced_objects(&self, strategy: &dyn Strategy) -> &str {
+        let find = || {
+            strategy
+                .referenced_objects(&self.decode())
+                .join("\n")
+                .into()
+        };
+        self.referenced_objects.get_or_init(find)
+    }
+
+    /// The object as a protobuf message without an envelope. It is kept from its first use until the
+    /// object changes, because each client in Go lists the same objects.
+    pub(crate) fn protobuf_message(&self, stored_as: &Resource) -> Result<&[u8], ProtobufError> {
+        if let Some(message) = self.protobuf_message.get() {
+            return Ok(message);
+        }
+        let message = encode_message(&stored_as.api_version(), stored_as.kind, &self.decode())?;
+        Ok(self.protobuf_message.get_or_init(|| message.into()))
+    }
+
+    /// The object with its resourceVersion. Its parts are decoded when they are read.
     pub(crate) fn decode(&self) -> Value {
         stored::parse(&self.served_json.bytes)
     }
-
-    /// An object with only the decoded `metadata`, without `managedFields`.
-    pub(crate) fn decode_metadata(&self) -> Value {
-        let metadata = skip_managed_fields::parse_metadata(self.served_json.metadata());
-        let metadata = metadata.unwrap_or_else(|_| self.decode()["metadata"].take());
-        Value::from_iter([("metadata", metadata)])
-    }
-}
-
-/// Parses the first JSON value of the bytes and ignores the rest.
-fn first_value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, serde_json::Error> {
-    T::deserialize(&mut serde_json::Deserializer::from_slice(bytes))
 }
 
 fn fields_of(object: &Value, strategy: &dyn Strategy) -> Box<[(&'static str, Box<str>)]> {

@@ -79,7 +79,7 @@ impl CacheEvent {
             FRAME_SUFFIX,
         )?;
         let new = Some(Arc::new(Entry::with_served(
-            object_key, stored, revision, served, strategy, form,
+            object_key, revision, served, strategy, form,
         )?));
         Ok(CacheEvent {
             revision,
@@ -201,6 +201,14 @@ impl WatcherEvent {
         match &self.source {
             DeliverySource::Change(event) => Some(event),
             DeliverySource::InitialState(_) | DeliverySource::Converted(..) => None,
+        }
+    }
+
+    /// The object, if it belongs to the initial state.
+    pub(crate) fn initial_entry(&self) -> Option<&Entry> {
+        match &self.source {
+            DeliverySource::InitialState(entry) => Some(entry),
+            DeliverySource::Change(_) | DeliverySource::Converted(..) => None,
         }
     }
 

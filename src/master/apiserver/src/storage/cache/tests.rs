@@ -5,8 +5,8 @@
 //! argument of `CacheFeed::new` is the set of custom resources, which is empty here.
 
 use kontiki_api::{field_selector, labels};
+use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Range, Store, Txn};
-use serde_json::{Value, json};
 
 use super::*;
 use crate::storage::cache_feed::CacheFeed;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use kontiki_json::Value;
 use kontiki_pki::EncryptionKey;
-use serde_json::Value;
 
 use super::keyring;
 use super::value::{self, DecryptError, EncryptedValue};
@@ -83,7 +83,10 @@ impl ObjectDecoder {
     pub fn decode(&self, key: &[u8], value: &[u8]) -> Option<Value> {
         let decrypted = value::is_encrypted(value).then(|| self.decrypt(key, value));
         let decrypted = decrypted.transpose().ok()?;
-        stored::try_parse(stored::json(decrypted.as_deref().unwrap_or(value)).ok()?).ok()
+        let json = stored::json(decrypted.as_deref().unwrap_or(value)).ok()?;
+        // `try_parse` does not look into nested objects.
+        serde_json::from_slice::<serde::de::IgnoredAny>(json).ok()?;
+        stored::try_parse(&bytes::Bytes::copy_from_slice(json)).ok()
     }
 
     fn decrypt(&self, storage_key: &[u8], value: &[u8]) -> Result<bytes::Bytes, DecryptError> {

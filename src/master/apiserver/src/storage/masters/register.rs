@@ -8,9 +8,9 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 

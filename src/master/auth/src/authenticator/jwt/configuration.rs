@@ -117,7 +117,7 @@ struct ConfigurationValidator {
 
 impl ConfigurationValidator {
     fn add(&mut self, kind: ErrorKind, path: &Path, value: Option<&str>, detail: &str) {
-        let value = value.map(serde_json::Value::from);
+        let value = value.map(kontiki_json::Value::from);
         let error = Error::new(kind, path, value.as_ref(), detail);
         self.errors.push(error);
     }

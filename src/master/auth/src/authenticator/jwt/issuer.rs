@@ -6,7 +6,7 @@
 
 use kontiki_api::object;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::mapping::{JwtExpression, JwtValidationRule, to_string_list};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::object::text;
 use kontiki_base::Tasks;
+use kontiki_json::Value;
 use parking_lot::RwLock;
-use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 

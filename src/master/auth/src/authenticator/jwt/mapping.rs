@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use kontiki_cel::{Declaration, Environment, Program, Type, Value as CelValue};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 /// The cost limit of one evaluation (upstream's `PerCallLimit`).
 const COST_MAX: u64 = 1_000_000;

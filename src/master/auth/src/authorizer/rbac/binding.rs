@@ -3,9 +3,9 @@
 
 use kontiki_api::object::{self};
 use kontiki_api::user::UserInfo;
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::rbac_v1::{RoleBinding, Subject};
-use serde_json::Value;
 
 use crate::serviceaccount;
 

@@ -3,7 +3,7 @@
 //!
 //! They are parsed from the embedded table `facts/rbac.txt`, which documents its own format.
 
-use serde_json::{Map, Value, json};
+use kontiki_json::{Map, Value, json};
 
 use super::reconcile::AUTOUPDATE;
 use super::{GROUP, PolicyRule};
@@ -94,7 +94,7 @@ fn parse_header_line(words: &[&'static str]) -> PolicyObject {
 }
 
 fn aggregation_selector(role: &str) -> Value {
-    let labels: Map<String, Value> = [(format!("{AGGREGATE_PREFIX}{role}"), "true".into())]
+    let labels: Map = [(format!("{AGGREGATE_PREFIX}{role}"), "true".into())]
         .into_iter()
         .collect();
     json!({"matchLabels": labels})

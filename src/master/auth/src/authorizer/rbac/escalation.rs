@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use kontiki_api::object::{get, map_mut, name};
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, catalogue};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::policy_rule::{describe_rules, go_quoted_list, uncovered_rules};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};

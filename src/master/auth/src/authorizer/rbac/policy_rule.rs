@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use kontiki_json::{Map, Value};
 use kontiki_model::rbac_v1;
-use serde_json::{Map, Value};
 
 use crate::authorizer::Attributes;
 
@@ -70,7 +70,7 @@ impl PolicyRule {
     pub fn to_value(&self) -> Value {
         let fields = self.fields();
         let fields = fields.map(|(key, list)| (key.to_owned(), Value::from(list.clone())));
-        Value::Object(fields.collect::<Map<_, _>>())
+        Value::Object(fields.collect::<Map>())
     }
 
     /// Whether the rule allows the request.

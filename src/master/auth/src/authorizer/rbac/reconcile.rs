@@ -2,9 +2,9 @@
 //! auto-reconciliation at each start: missing rules and subjects are added, additional ones are
 //! kept. Objects with the annotation `autoupdate: "false"` are not changed. No I/O.
 
+use kontiki_json::Value;
 use kontiki_model::rbac_v1::{ClusterRole, RoleBinding};
 use kontiki_model::{Field, FieldMut, List, Map, metadata, metadata_mut};
-use serde_json::Value;
 
 use super::PolicyRule;
 use super::policy_rule::{merge_verbs, uncovered_rules};
@@ -91,7 +91,7 @@ fn add_missing_items<T>(mut list: FieldMut<'_, List<T>>, expected: Field<'_, Lis
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

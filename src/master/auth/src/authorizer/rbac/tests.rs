@@ -1,6 +1,6 @@
 //! Unit tests of the RBAC index: the scope of bindings, and updates of roles and bindings. No I/O.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::testing::{insert_object, rbac_with};
 use super::*;

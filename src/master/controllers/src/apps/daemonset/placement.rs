@@ -8,9 +8,9 @@ use kontiki_api::taints::{
     NO_EXECUTE, NO_SCHEDULE, NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated,
 };
 use kontiki_api::{ObjectMeta, view};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::PodTemplateSpec;
 use kontiki_reconcile::pod::constraints::Affinity;
-use serde_json::{Value, json};
 
 use crate::views::NodeView;
 
@@ -79,7 +79,7 @@ impl Placement {
     /// Reads a template, which has the tolerations of daemon pods.
     pub(super) fn from_template(template: &Value) -> Placement {
         let spec = PodTemplateSpec::of(template).spec().to_json();
-        serde_json::from_value(spec).unwrap_or_default()
+        kontiki_json::from_value(spec).unwrap_or_default()
     }
 
     fn matches(&self, node: &ObjectMeta) -> bool {
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     fn fit(spec: &Value, node: &Value) -> NodeFit {
-        let node = serde_json::from_value(node.clone()).expect("a node");
+        let node = kontiki_json::from_value(node.clone()).expect("a node");
         Placement::from_template(&with_daemon_tolerations(json!({ "spec": spec }))).fit(&node)
     }
 

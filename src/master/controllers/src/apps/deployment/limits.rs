@@ -108,14 +108,14 @@ fn replica_set_fraction(set: &ReplicaSet, deployment: &Deployment) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
     fn deployment(replicas: i32, surge: &Value, unavailable: &Value) -> Deployment {
         let rolling = json!({"maxSurge": surge, "maxUnavailable": unavailable});
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": rolling});
-        serde_json::from_value(
+        kontiki_json::from_value(
             json!({"metadata": {}, "spec": {"replicas": replicas, "strategy": strategy}}),
         )
         .expect("a deployment")
@@ -152,7 +152,7 @@ mod tests {
         let d = deployment(20, &json!(0), &json!(5));
         let set = |replicas: i32| -> ReplicaSet {
             let annotations = json!({MAX_REPLICAS: "10"});
-            serde_json::from_value(
+            kontiki_json::from_value(
                 json!({"metadata": {"annotations": annotations}, "spec": {"replicas": replicas}}),
             )
             .expect("a set")

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_json::Value;
 use kontiki_model::metadata_mut;
-use serde_json::Value;
 
 use super::annotations::{
     DESIRED_REPLICAS, MAX_REPLICAS, REVISION, REVISION_HISTORY, int_annotation,
@@ -161,7 +161,7 @@ fn append_to_history(history: Option<&String>, revision: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -182,10 +182,10 @@ mod tests {
 
     #[test]
     fn a_replica_set_that_is_rolled_back_to_keeps_its_history() {
-        let d: Deployment = serde_json::from_value(json!({"metadata": {"annotations": {
+        let d: Deployment = kontiki_json::from_value(json!({"metadata": {"annotations": {
             "kubernetes.io/change-cause": "c", REVISION: "3", "kubectl.kubernetes.io/last-applied-configuration": "x"}}}))
         .expect("a deployment");
-        let s: ReplicaSet = serde_json::from_value(
+        let s: ReplicaSet = kontiki_json::from_value(
             json!({"metadata": {"annotations": {REVISION: "2", REVISION_HISTORY: "1"}}}),
         )
         .expect("a set");

@@ -191,12 +191,12 @@ pub(super) fn rollout_status(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
-    fn deployment(status: &serde_json::Value) -> Deployment {
-        serde_json::from_value(json!({
+    fn deployment(status: &kontiki_json::Value) -> Deployment {
+        kontiki_json::from_value(json!({
             "metadata": {"name": "d", "generation": 2},
             "spec": {"replicas": 2, "progressDeadlineSeconds": 60, "strategy": {"type": "RollingUpdate"}},
             "status": status
@@ -208,7 +208,7 @@ mod tests {
         let status = json!({"replicas": replicas, "readyReplicas": available, "availableReplicas": available});
         let v =
             json!({"metadata": {"name": "d-1"}, "spec": {"replicas": replicas}, "status": status});
-        Arc::new(serde_json::from_value(v).expect("a set"))
+        Arc::new(kontiki_json::from_value(v).expect("a set"))
     }
 
     fn at(s: i64) -> Timestamp {

@@ -163,12 +163,12 @@ pub(super) fn status(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     fn replica_set(replicas: i32) -> ReplicaSet {
-        serde_json::from_value(json!({
+        kontiki_json::from_value(json!({
             "metadata": {"namespace": "ns", "name": "rs", "uid": "rs", "generation": 3},
             "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "x"}},
                      "template": {"metadata": {"labels": {"app": "x", "v": "1"}}}}
@@ -206,7 +206,7 @@ mod tests {
             let owner = json!([{
                 "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "rs", "uid": "rs", "controller": true,
             }]);
-            pod.metadata.owner_references = serde_json::from_value(owner).expect("a reference");
+            pod.metadata.owner_references = kontiki_json::from_value(owner).expect("a reference");
             Arc::new(pod)
         };
         let owned_pods: Vec<Arc<Pod>> = owned_pods.iter().map(controlled).collect();

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::{ObjectMeta, Resource, catalogue, object};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
-use serde_json::{Value, json};
 
 use crate::controller_utils::{Owner, pod_from_template};
 use crate::views::{ControllerRevision, Pod, StatefulSet};
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn set() -> StatefulSet {
-        serde_json::from_value(json!({
+        kontiki_json::from_value(json!({
             "metadata": {"namespace": "ns", "name": "web", "uid": "u"},
             "spec": {"serviceName": "svc", "selector": {"matchLabels": {"app": "x"}},
                      "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}, "status": {}}]},

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, object};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use super::identity::{
     self, claim_names, has_identity_labels, new_claims, new_pod, ordinal, revision_of, statefulsets,

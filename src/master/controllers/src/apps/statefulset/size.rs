@@ -1,8 +1,8 @@
 //! The expanded size of a StatefulSet: each claim of a pod gets all labels of the selector.
 
 use kontiki_base::budget::Budget;
+use kontiki_json::Value;
 use kontiki_model::apps_v1;
-use serde_json::Value;
 
 use crate::views::StatefulSet;
 

@@ -273,13 +273,13 @@ impl ScalingHistory {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
     fn spec(behavior: &Value) -> HorizontalPodAutoscalerSpec {
         let spec = json!({"minReplicas": 2, "maxReplicas": 100, "behavior": behavior});
-        serde_json::from_value(spec).expect("a spec")
+        kontiki_json::from_value(spec).expect("a spec")
     }
 
     fn at(seconds: i64) -> Timestamp {

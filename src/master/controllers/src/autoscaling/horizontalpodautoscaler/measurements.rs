@@ -11,11 +11,11 @@ use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 
 use kontiki_api::{ObjectMeta, Resource, interned, view};
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::autoscaling_v2::{MetricSourceType, MetricSpec};
 use kontiki_reconcile::{Api, CallError, NO_SUBRESOURCE, Request, Verb};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 
 use super::pods::{PodMetric, PodMetrics, parse_milli_value};
 use super::proposal::MetricMeasurement;
@@ -321,7 +321,7 @@ fn custom_pod_metrics(response: &MetricList) -> Result<PodMetrics, String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -333,7 +333,7 @@ mod tests {
              "containers": [container("x", json!({"cpu": "250m"})), container("y", json!({"cpu": "1500u"}))]},
             {"metadata": {"name": "b"}, "containers": [container("x", json!({"cpu": "1"})), container("y", json!({}))]},
         ]});
-        let answer: MetricList = serde_json::from_value(answer).expect("metrics");
+        let answer: MetricList = kontiki_json::from_value(answer).expect("metrics");
         let all = pod_metrics(&answer, "cpu", "").expect("there are metrics");
         let a = PodMetric {
             milli_value: 252,
@@ -355,7 +355,7 @@ mod tests {
     fn the_window_of_an_external_metric_is_a_number() {
         let answer =
             json!({"items": [{"metricName": "q", "window": 60, "value": "5", "timestamp": null}]});
-        let answer: MetricList = serde_json::from_value(answer).expect("metrics");
+        let answer: MetricList = kontiki_json::from_value(answer).expect("metrics");
         assert_eq!(answer.items[0].value, "5");
     }
 }

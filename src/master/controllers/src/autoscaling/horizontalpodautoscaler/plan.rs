@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, int, time_text};
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::behavior::{ReplicaProposal, ScalingHistory};
 use super::pods::{MeasuredPod, Tolerances, parse_milli_value};
@@ -118,7 +118,7 @@ impl ScalingPlan {
         ScalingPlan {
             rescale: None,
             warnings: Vec::new(),
-            conditions: serde_json::from_value(status_field("conditions")).unwrap_or_default(),
+            conditions: kontiki_json::from_value(status_field("conditions")).unwrap_or_default(),
             current_replicas: number("currentReplicas").unwrap_or(0),
             desired_replicas: number("desiredReplicas").unwrap_or(0),
             metrics: status_field("currentMetrics"),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, Quantity, view};
-use serde_json::Value;
+use kontiki_json::Value;
 
 /// During this time after its start, the CPU usage of a pod only counts if the pod is ready
 /// (upstream's `--horizontal-pod-autoscaler-cpu-initialization-period`).

@@ -3,13 +3,13 @@
 
 use jiff::Timestamp;
 use kontiki_api::Quantity;
+use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::autoscaling_v2::{
     ContainerResourceMetricSource, ExternalMetricSource, MetricSourceType, MetricSpec,
     MetricTargetType, ObjectMetricSource, PodsMetricSource,
 };
 use kontiki_model::meta_v1;
-use serde_json::{Value, json};
 
 use super::pods::{self, MeasuredPod, PerPodTarget, PodMetrics, Tolerances, parse_milli_value};
 

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use kontiki_api::{Resource, catalogue};
+use kontiki_json::Value;
 use kontiki_model::autoscaling_v1;
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, Client, Informer, Request, Verb};
-use serde_json::Value;
 
 use super::plan::Replicas;
 use crate::custom_resources::CustomResourceDefinition;

@@ -233,7 +233,7 @@ fn most_recent_schedule_time(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -244,7 +244,7 @@ mod tests {
         if let (Value::Object(fields), Some(all)) = (spec, v["spec"].as_object_mut()) {
             all.extend(fields);
         }
-        serde_json::from_value(v).expect("a CronJob")
+        kontiki_json::from_value(v).expect("a CronJob")
     }
 
     fn job(name: &str, condition: Option<&str>, start: &str) -> Arc<Job> {
@@ -254,7 +254,7 @@ mod tests {
             .collect();
         let job = json!({"metadata": {"name": name, "uid": name},
             "status": {"startTime": start, "completionTime": start, "conditions": conditions}});
-        Arc::new(serde_json::from_value(job).expect("a Job"))
+        Arc::new(kontiki_json::from_value(job).expect("a Job"))
     }
 
     fn at(time: &str) -> Timestamp {

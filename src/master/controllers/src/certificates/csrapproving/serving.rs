@@ -111,8 +111,8 @@ fn is_service_dns_name(name: &str) -> bool {
 mod tests {
     use std::net::IpAddr;
 
+    use kontiki_json::json;
     use kontiki_pki::CertificateProfile;
-    use serde_json::json;
 
     use super::*;
     use crate::views::csr::tests::csr;
@@ -123,7 +123,7 @@ mod tests {
             .map(|a| json!({"type": "InternalIP", "address": a}))
             .collect();
         let object = json!({"metadata": {"name": name}, "status": {"addresses": addresses}});
-        Arc::new(serde_json::from_value(object).expect("a node"))
+        Arc::new(kontiki_json::from_value(object).expect("a node"))
     }
 
     /// The decision about a request of the node `name` with these names and addresses.
@@ -142,7 +142,7 @@ mod tests {
         let mut csr = csr("kubelet-serving", &user, &profile, &usages);
         csr.spec.groups.push(NODES_GROUP.into());
         let masters = json!({"metadata": {"name": "kubernetes"}, "endpoints": [{"addresses": ["192.0.2.1"]}]});
-        let masters: EndpointSlice = serde_json::from_value(masters).expect("a slice");
+        let masters: EndpointSlice = kontiki_json::from_value(masters).expect("a slice");
         let reserved = SubjectAltNames {
             dns_names: vec!["api.example.com".into()],
             addresses: vec!["192.0.2.9".parse().expect("an address")],

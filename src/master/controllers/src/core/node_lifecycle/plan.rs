@@ -113,13 +113,13 @@ pub fn desired_taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
     fn node(ready: &str, spec: &Value) -> NodeView {
         let conditions = json!([{"type": "Ready", "status": ready, "extra": 1}]);
-        serde_json::from_value(
+        kontiki_json::from_value(
             json!({"metadata": {"name": "n"}, "spec": spec, "status": {"conditions": conditions}}),
         )
         .expect("a node")

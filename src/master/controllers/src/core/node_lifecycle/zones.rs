@@ -113,14 +113,14 @@ impl Zones {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     fn node(zone: &str, ready: &str) -> NodeView {
         let metadata = json!({"name": "n", "labels": {"topology.kubernetes.io/zone": zone}});
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
-        serde_json::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
+        kontiki_json::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
     }
 
     /// Builds zones from their names and their numbers of ready and unready nodes.

@@ -284,7 +284,7 @@ fn choose_announcer(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -299,7 +299,7 @@ mod tests {
                 _ => s["spec"][k] = v.clone(),
             }
         }
-        Arc::new(serde_json::from_value(s).expect("a service"))
+        Arc::new(kontiki_json::from_value(s).expect("a service"))
     }
 
     fn cluster(services: &[&Arc<Service>], pool: Option<&str>) -> LoadBalancerCluster {

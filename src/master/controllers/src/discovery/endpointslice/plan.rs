@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kontiki_api::well_known::{HEADLESS_SERVICE_LABEL, SERVICE_NAME_LABEL, ZONE_LABEL};
-use serde_json::Value;
+use kontiki_json::Value;
 
 use crate::discovery::managed_endpointslices::MANAGED_BY;
 use crate::views::{
@@ -362,8 +362,8 @@ pub fn group_endpoints_by_ports(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
 
@@ -373,7 +373,7 @@ mod tests {
         spec.as_object_mut()
             .expect("an object")
             .extend(more.as_object().expect("an object").clone());
-        serde_json::from_value(json!({"metadata": {"namespace": "ns", "name": "svc", "labels": {"a": "b"}}, "spec": spec})).expect("a service")
+        kontiki_json::from_value(json!({"metadata": {"namespace": "ns", "name": "svc", "labels": {"a": "b"}}, "spec": spec})).expect("a service")
     }
 
     fn pod(n: usize, change: impl FnOnce(&mut Pod)) -> Arc<Pod> {
@@ -538,7 +538,7 @@ mod tests {
             ),
         ] {
             let service = service(&json!({"trafficDistribution": distribution}));
-            let endpoints = serde_json::to_value(&converged_slices(&service, &pods)[0].endpoints);
+            let endpoints = kontiki_json::to_value(&converged_slices(&service, &pods)[0].endpoints);
             let endpoints = endpoints.expect("endpoints are JSON");
             for (i, want) in want.iter().enumerate() {
                 assert_eq!(endpoints[i].get("hints"), want.as_ref(), "{distribution}");

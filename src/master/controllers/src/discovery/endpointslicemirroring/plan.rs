@@ -8,9 +8,9 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_base::budget::Budget;
+use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::core_v1::{self, EndpointAddress, EndpointSubset};
-use serde_json::{Value, json};
 
 use crate::controller_utils::Owner;
 use crate::discovery::managed_endpointslices::MANAGED_BY;
@@ -217,7 +217,7 @@ fn endpoint(ip: IpAddr, address: &Value, ready: bool) -> Endpoint {
         target_ref: address
             .target_ref()
             .json()
-            .and_then(|r| serde_json::from_value(r.clone()).ok()),
+            .and_then(|r| kontiki_json::from_value(r.clone()).ok()),
         zone: None,
         hints: None,
     }
@@ -309,13 +309,13 @@ mod tests {
                 "annotations": {"x": "y", "kubectl.kubernetes.io/last-applied-configuration": "{}"}},
             "subsets": subsets,
         });
-        serde_json::from_value(v).expect("endpoints")
+        kontiki_json::from_value(v).expect("endpoints")
     }
 
     fn stored_slice(e: &Endpoints, slice: &SliceContent) -> Arc<EndpointSlice> {
         let mut v = slice_object(e, slice);
         v["metadata"]["name"] = "db-x".into();
-        Arc::new(serde_json::from_value(v).expect("a slice"))
+        Arc::new(kontiki_json::from_value(v).expect("a slice"))
     }
 
     #[test]

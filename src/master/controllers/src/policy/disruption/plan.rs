@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use kontiki_json::{Value, json};
 use kontiki_model::disruption;
 use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
-use serde_json::{Value, json};
 
 use crate::controller_utils::{Rounding, scaled_value};
 use crate::views::{Pod, PodDisruptionBudget};
@@ -144,7 +144,7 @@ mod tests {
 
     fn budget(spec: &Value, status: &Value) -> PodDisruptionBudget {
         let v = json!({"metadata": {"name": "b", "generation": 1}, "spec": spec, "status": status});
-        serde_json::from_value(v).expect("a budget")
+        kontiki_json::from_value(v).expect("a budget")
     }
 
     fn pods(ready: &[bool]) -> Vec<Arc<Pod>> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::object;
+use kontiki_json::json;
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
-use serde_json::json;
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::Pod;

@@ -2,9 +2,9 @@
 //! I/O.
 
 use kontiki_api::ObjectMeta;
+use kontiki_json::{Value, json};
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::devices::{CLAIM_FINALIZER, ClaimConsumer, ResourceClaim};
-use serde_json::{Value, json};
 
 use crate::views::Pod;
 
@@ -104,7 +104,7 @@ mod tests {
             json!({"allocation": is_allocated.then(|| json!({})), "reservedFor": consumers});
         let mut claim = json!({"status": status});
         claim["metadata"] = metadata;
-        serde_json::from_value(claim).expect("a claim")
+        kontiki_json::from_value(claim).expect("a claim")
     }
 
     #[test]

@@ -158,12 +158,12 @@ fn may_detach(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
     fn view<T: serde::de::DeserializeOwned>(object: Value) -> T {
-        serde_json::from_value(object).expect("an object")
+        kontiki_json::from_value(object).expect("an object")
     }
 
     fn node(ready: &str, in_use: &[&str]) -> NodeView {

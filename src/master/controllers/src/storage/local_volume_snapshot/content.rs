@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use kontiki_api::local_volumes::{CopyResult, SNAPSHOT_DIRECTORY_PREFIX, VOLUME_NAME_PREFIX};
 use kontiki_api::object::time_text;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::{FINALIZER, add_finalizer_patch, has_finalizer, remove_finalizers_patch};
 use crate::storage::local_volume_requests::DirectoryResults;
@@ -142,7 +142,7 @@ mod tests {
         is_used: bool,
         results: Option<&DirectoryResults>,
     ) -> Vec<ContentStep> {
-        let content = serde_json::from_value(content.clone()).expect("a content");
+        let content = kontiki_json::from_value(content.clone()).expect("a content");
         plan(&content, is_used, results, |_| None, Timestamp::UNIX_EPOCH)
     }
 

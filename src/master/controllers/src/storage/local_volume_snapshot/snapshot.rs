@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{BUILT_IN_CLASS_NAME, PROVISIONER};
 use kontiki_api::object::time_text;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::{
     FINALIZER, IS_DEFAULT_CLASS, add_finalizer_patch, has_finalizer, remove_finalizers_patch,
@@ -226,11 +226,11 @@ mod tests {
     fn planned_step_text(snapshot: &Value, content: Option<&Value>) -> String {
         let class = |name: &str, driver: &str| {
             let class = json!({"metadata": {"name": name}, "driver": driver});
-            Arc::new(serde_json::from_value(class).expect("a class"))
+            Arc::new(kontiki_json::from_value(class).expect("a class"))
         };
-        let content = content.map(|c| serde_json::from_value(c.clone()).expect("a content"));
+        let content = content.map(|c| kontiki_json::from_value(c.clone()).expect("a content"));
         let input = SnapshotInput {
-            snapshot: &serde_json::from_value(snapshot.clone()).expect("a snapshot"),
+            snapshot: &kontiki_json::from_value(snapshot.clone()).expect("a snapshot"),
             content: content.as_ref(),
             claim: None,
             volume: None,

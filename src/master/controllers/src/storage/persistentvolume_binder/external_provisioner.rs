@@ -1,8 +1,8 @@
 //! Delegates the provisioning of a PersistentVolumeClaim to an external provisioner, such as a CSI
 //! driver, by annotating the claim.
 
+use kontiki_json::json;
 use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
-use serde_json::{Value, json};
 
 use super::VolumeBinder;
 use crate::views::PersistentVolumeClaim;
@@ -25,7 +25,7 @@ impl VolumeBinder {
             .iter()
             .all(|key| annotations.get(*key).is_some_and(|p| p == provisioner))
         {
-            let annotations: serde_json::Map<String, Value> = STORAGE_PROVISIONERS
+            let annotations: kontiki_json::Map = STORAGE_PROVISIONERS
                 .iter()
                 .map(|key| ((*key).to_owned(), provisioner.into()))
                 .collect();

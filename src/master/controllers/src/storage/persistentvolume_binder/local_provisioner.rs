@@ -4,11 +4,11 @@
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::HOSTNAME_LABEL;
+use kontiki_json::json;
 use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::SELECTED_NODE;
 use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
-use serde_json::json;
 
 use super::{PROVISIONED_BY, VolumeBinder};
 use crate::storage::local_volume_requests::VOLUME_NODE_ANNOTATION;

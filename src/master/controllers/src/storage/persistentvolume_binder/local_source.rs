@@ -3,9 +3,9 @@
 
 use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{DATA_SOURCE_NODE_ANNOTATION, PROVISIONER};
+use kontiki_json::json;
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
 use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
-use serde_json::json;
 
 use super::VolumeBinder;
 use crate::storage::local_volume_requests::local_volume_node;

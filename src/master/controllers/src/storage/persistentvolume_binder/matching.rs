@@ -83,7 +83,7 @@ fn mismatch_reason(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -93,7 +93,7 @@ mod tests {
         if let (Value::Object(fields), Some(all)) = (spec, v["spec"].as_object_mut()) {
             all.extend(fields);
         }
-        Arc::new(serde_json::from_value(v).expect("a volume"))
+        Arc::new(kontiki_json::from_value(v).expect("a volume"))
     }
 
     fn claim(spec: Value) -> PersistentVolumeClaim {
@@ -102,7 +102,7 @@ mod tests {
         if let (Value::Object(fields), Some(all)) = (spec, c["spec"].as_object_mut()) {
             all.extend(fields);
         }
-        serde_json::from_value(c).expect("a claim")
+        kontiki_json::from_value(c).expect("a claim")
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
     fn an_empty_class_in_the_annotation_excludes_the_default_class() {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
         let class = json!({"metadata": {"name": "standard", "annotations": annotations}});
-        let class: StorageClass = serde_json::from_value(class).expect("a class");
+        let class: StorageClass = kontiki_json::from_value(class).expect("a class");
         let classes = [Arc::new(class)];
         let mut claim = claim(json!({"storageClassName": null}));
         assert_eq!(default_class(&claim, &classes).as_deref(), Some("standard"));

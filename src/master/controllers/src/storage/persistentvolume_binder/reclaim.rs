@@ -3,8 +3,8 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
+use kontiki_json::json;
 use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef};
-use serde_json::json;
 
 use super::{PROVISIONED_BY, VolumeBinder};
 use crate::views::PersistentVolume;
@@ -75,7 +75,7 @@ mod tests {
         let plan_for = |policy: &str, provisioner: Option<&str>| {
             let annotations = provisioner.map(|p| json!({PROVISIONED_BY: p}));
             let volume = json!({"metadata": {"annotations": annotations}, "spec": {"persistentVolumeReclaimPolicy": policy}});
-            plan(&serde_json::from_value(volume).expect("a volume"))
+            plan(&kontiki_json::from_value(volume).expect("a volume"))
         };
         let local_provisioner = Some(local_volumes::PROVISIONER);
         assert_eq!(plan_for("Delete", local_provisioner), Reclaim::Delete);

@@ -1,9 +1,9 @@
 //! Unit and property tests of the device allocator, with ResourceSlices and ResourceClaims in
 //! memory.
 
+use kontiki_json::{Value, json};
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::cache_update::CacheUpdate;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::object::{list, text};
 use kontiki_apiextensions::{StructuralSchema, definition};
+use kontiki_json::{Value, json};
 use kontiki_schema::yaml;
-use serde_json::{Value, json};
 
 use super::DEFINITIONS;
 

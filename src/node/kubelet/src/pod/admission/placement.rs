@@ -5,8 +5,8 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
 use kontiki_api::taints::{NO_EXECUTE, Taint, is_tolerated};
+use kontiki_json::Value;
 use kontiki_reconcile::views::{NodeSpec, NodeStatus, NodeView};
-use serde_json::Value;
 
 use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
@@ -86,7 +86,7 @@ pub(crate) fn rejection(node: &NodeView, pod: &Pod) -> Option<StatusReason> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
 
@@ -96,8 +96,8 @@ mod tests {
             let node = json!({
                 "metadata": {"name": "n", "labels": {"zone": "a"}}, "spec": {"taints": [{"key": "k", "effect": effect}]},
             });
-            let node: NodeView = serde_json::from_value(node).expect("a node");
-            let mut pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
+            let node: NodeView = kontiki_json::from_value(node).expect("a node");
+            let mut pod: Pod = kontiki_json::from_value(json!({"spec": spec})).expect("a pod");
             pod.is_static = is_static;
             rejection(&node, &pod).map(|r| r.reason).unwrap_or_default()
         };

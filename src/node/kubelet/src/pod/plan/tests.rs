@@ -4,7 +4,7 @@
 //! The fixture is built with `with_ready_sandbox(id, attempt)` and
 //! `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 use crate::pod::crash_backoff::CrashBackoff;
@@ -29,7 +29,7 @@ fn time_at(second: i64) -> Timestamp {
     reason = "a json! reads better at the calls"
 )]
 fn pod(spec: Value) -> Pod {
-    serde_json::from_value(
+    kontiki_json::from_value(
         json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}),
     )
     .expect("a pod")
@@ -515,7 +515,7 @@ fn attempts_continue_from_the_restart_count_in_the_status() {
         0
     );
     test_pod.status.container_statuses =
-        serde_json::from_value(json!([{"name": "web", "restartCount": 4, "containerID": "x"}]))
+        kontiki_json::from_value(json!([{"name": "web", "restartCount": 4, "containerID": "x"}]))
             .expect("read");
     assert_eq!(
         next_attempt(&test_pod, &PodRuntimeStatus::default(), "web"),
@@ -537,7 +537,7 @@ fn an_ephemeral_container_is_started_once() {
         .with_ready_sandbox("s", 1)
         .with_container("web", 1, ContainerState::Running, 0);
     case.pod.status.ephemeral_container_statuses =
-        serde_json::from_value(json!([{"name": "debug", "containerID": "x"}])).expect("read");
+        kontiki_json::from_value(json!([{"name": "debug", "containerID": "x"}])).expect("read");
     assert_eq!(case.commands(), []);
 }
 

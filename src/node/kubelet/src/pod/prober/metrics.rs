@@ -123,7 +123,7 @@ impl ProbeMetrics {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -131,7 +131,7 @@ mod tests {
     fn results_are_counted_until_the_pod_is_gone() {
         let metadata = json!({"name": "p", "namespace": "n", "uid": "u"});
         let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}});
-        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let pod: Pod = kontiki_json::from_value(pod).expect("a pod");
         let metrics = ProbeMetrics::default();
         for is_success in [true, false, false] {
             metrics.record(&pod, "c", "Liveness", is_success, Duration::ZERO);

@@ -235,7 +235,7 @@ impl ProbeWorker {
 #[cfg(test)]
 mod tests {
     use kontiki_api::catalogue::known;
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn exec_probes_expand_the_literal_variables_of_the_container() {
-        let container: Container = serde_json::from_value(json!({
+        let container: Container = kontiki_json::from_value(json!({
             "env": [
                 {"name": "PORT", "value": "1"},
                 {"name": "PORT", "value": "80"},
@@ -302,8 +302,8 @@ mod tests {
         prober.containers.lock().insert("id".into(), probed);
         let worker = ProbeWorker {
             prober: prober.clone(),
-            pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
-            container: serde_json::from_value(container).expect("a container"),
+            pod: Arc::new(kontiki_json::from_value(pod).expect("a pod")),
+            container: kontiki_json::from_value(container).expect("a container"),
             id: "id".into(),
             ip: "127.0.0.1".into(),
             started_at: Timestamp::UNIX_EPOCH,

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use kontiki_api::object::{self, text};
 use kontiki_api::{ObjectReader, PodReferences, UserInfo, names};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::meta_v1;
 use kontiki_model::metadata;
 use kontiki_model::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_registry::Context;
 use kontiki_schema::{ExpectedKind, Schemas, Strictness, yaml};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::pod::view::Pod;
@@ -117,7 +117,7 @@ pub(super) fn decode(
     complete_and_validate(&mut pod, source)?;
     let view = Pod {
         is_static: true,
-        ..serde_json::from_value(pod.clone()).map_err(|e| parse(&e))?
+        ..kontiki_json::from_value(pod.clone()).map_err(|e| parse(&e))?
     };
     Ok(StaticPod {
         object: pod,

@@ -2,8 +2,8 @@
 
 use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
+use kontiki_json::Value;
 use kontiki_model::core_v1;
-use serde_json::Value;
 
 use super::StatusInput;
 

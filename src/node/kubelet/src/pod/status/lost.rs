@@ -1,8 +1,8 @@
 //! Computes the status of containers that the runtime no longer has, from the last written status.
 //! No I/O.
 
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
-use serde_json::{Value, json};
 
 use crate::pod::view::ContainerStatusView;
 use crate::runtime::runtime_status::ContainerStatus;

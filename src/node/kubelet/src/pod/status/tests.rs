@@ -11,7 +11,7 @@ use crate::runtime::runtime_status::{RestartReason, SandboxStatus};
 )]
 fn pod(spec: Value) -> Pod {
     let meta = json!({"name": "p", "namespace": "n", "uid": "u", "generation": 2});
-    serde_json::from_value(json!({"metadata": meta, "spec": spec})).expect("a pod")
+    kontiki_json::from_value(json!({"metadata": meta, "spec": spec})).expect("a pod")
 }
 
 fn container(name: &str, attempt: u32, state: ContainerState, exit_code: i32) -> ContainerStatus {
@@ -228,7 +228,7 @@ fn the_last_state_is_kept_when_the_runtime_has_lost_the_container() {
     let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let last = json!({"terminated": {"exitCode": 9}});
     test_pod.status.container_statuses =
-        serde_json::from_value(json!([{"name": "c", "restartCount": 1, "lastState": last}]))
+        kontiki_json::from_value(json!([{"name": "c", "restartCount": 1, "lastState": last}]))
             .expect("read");
     let pod_status = status(
         &test_pod,
@@ -243,7 +243,7 @@ fn a_container_that_vanished_while_it_ran_is_reported_as_container_status_unknow
     let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let running = json!({"running": {"startedAt": "1970-01-01T00:00:05Z"}});
     let written = json!([{"name": "c", "restartCount": 1, "containerID": "x", "state": running}]);
-    test_pod.status.container_statuses = serde_json::from_value(written).expect("read");
+    test_pod.status.container_statuses = kontiki_json::from_value(written).expect("read");
     // The last state is kept before the next container exists, and while it runs.
     let next = container("c", 2, ContainerState::Running, 0);
     for containers in [vec![], vec![next]] {
@@ -266,7 +266,7 @@ fn a_terminal_pod_keeps_its_status_when_its_containers_are_removed() {
     let mut test_pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
     let exited = vec![container("c", 0, ContainerState::Exited, 0)];
     let end = status(&test_pod, with_sandbox(exited), ExtraInputs::default());
-    test_pod.status = serde_json::from_value(end.clone()).expect("read");
+    test_pod.status = kontiki_json::from_value(end.clone()).expect("read");
     let pod_status = status(&test_pod, with_sandbox(vec![]), ExtraInputs::default());
     assert_eq!(pod_status["containerStatuses"], end["containerStatuses"]);
     assert_eq!(pod_status["phase"], "Succeeded");
@@ -285,7 +285,7 @@ fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
     assert_eq!(end[0]["state"]["terminated"]["exitCode"], 1);
     assert_eq!(condition_of(&pod_status, "Ready"), "True");
     test_pod.status.ephemeral_container_statuses =
-        serde_json::from_value(end.clone()).expect("read");
+        kontiki_json::from_value(end.clone()).expect("read");
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 1, ContainerState::Running, 0)]),
@@ -327,7 +327,7 @@ fn a_resize_shows_allocated_and_applied_resources() {
     assert_eq!(c["resources"], json!({"requests": {"cpu": "1"}}));
     assert_eq!(condition_of(&pod_status, "PodResizeInProgress"), "True");
     // The condition is removed when the resize is complete.
-    p.status.conditions = serde_json::from_value(pod_status["conditions"].clone()).expect("read");
+    p.status.conditions = kontiki_json::from_value(pod_status["conditions"].clone()).expect("read");
     let pod_status = status(&p, observed(), case(None));
     let conditions = pod_status["conditions"].to_string();
     assert!(!conditions.contains("Resize"), "{conditions}");
@@ -336,7 +336,7 @@ fn a_resize_shows_allocated_and_applied_resources() {
 #[test]
 fn conditions_of_other_components_and_unchanged_transition_times_are_kept() {
     let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
-    test_pod.status.conditions = serde_json::from_value(json!([
+    test_pod.status.conditions = kontiki_json::from_value(json!([
         {"type": "x/y", "status": "True"},
         {"type": "PodScheduled", "status": "True", "lastTransitionTime": "1970-01-01T00:00:05Z"},
     ]))

@@ -201,5 +201,5 @@ pub struct KeyRef {
 pub struct ResourceRequirements {
     pub requests: BTreeMap<String, JsonQuantity>,
     pub limits: BTreeMap<String, JsonQuantity>,
-    pub claims: Vec<serde_json::Value>,
+    pub claims: Vec<kontiki_json::Value>,
 }

@@ -412,7 +412,7 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -420,9 +420,9 @@ mod tests {
         clippy::needless_pass_by_value,
         reason = "a json! reads better at the calls"
     )]
-    fn pod(containers: serde_json::Value, init: serde_json::Value) -> Pod {
+    fn pod(containers: kontiki_json::Value, init: kontiki_json::Value) -> Pod {
         let v = json!({"metadata": {"uid": "u"}, "spec": {"containers": containers, "initContainers": init}});
-        serde_json::from_value(v).expect("a pod")
+        kontiki_json::from_value(v).expect("a pod")
     }
 
     #[test]
@@ -490,7 +490,7 @@ mod tests {
     fn pod_level_resources_override_those_of_the_containers() {
         let mut test_pod = pod(json!([{"name": "a"}, {"name": "b"}]), json!([]));
         let whole = json!({"requests": {"cpu": "1", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "128Mi"}});
-        test_pod.spec.resources = serde_json::from_value(whole).expect("resources");
+        test_pod.spec.resources = kontiki_json::from_value(whole).expect("resources");
         test_pod.spec.overhead = [("memory".to_owned(), JsonQuantity::Text("1Mi".into()))].into();
         let limits = pod_limits(&test_pod);
         assert_eq!(

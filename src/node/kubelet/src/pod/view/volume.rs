@@ -109,7 +109,7 @@ struct VolumeFields {
     nfs: Option<NfsSource>,
     iscsi: Option<Box<IscsiSource>>,
     #[serde(flatten)]
-    other: BTreeMap<String, serde_json::Value>,
+    other: BTreeMap<String, kontiki_json::Value>,
 }
 
 impl From<VolumeFields> for Volume {
@@ -329,14 +329,14 @@ pub struct ResourceFieldRef {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     #[test]
     fn a_volume_has_one_source_and_without_any_is_an_empty_dir() {
-        let read = |source: serde_json::Value| -> VolumeSource {
-            let v: Volume = serde_json::from_value(source).expect("a volume");
+        let read = |source: kontiki_json::Value| -> VolumeSource {
+            let v: Volume = kontiki_json::from_value(source).expect("a volume");
             v.source
         };
         let empty = read(json!({"name": "v", "secret": null}));

@@ -233,8 +233,8 @@ impl PodAdmission {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use kontiki_reconcile::fake::FakeApi;
-    use serde_json::json;
 
     use super::*;
     use crate::testing::kubelet::TestKubelet;
@@ -247,7 +247,7 @@ mod tests {
         let kubelet = TestKubelet::start_with_api(api, |_| {});
         let cache = &kubelet.workers.admission.node;
         cache.wait_for_sync().await;
-        cache.insert(serde_json::from_value(node("stale")).expect("a node"));
+        cache.insert(kontiki_json::from_value(node("stale")).expect("a node"));
         for zone in ["a", "b"] {
             // The arguments are the pod's name, its spec, and further fields of its one container.
             kubelet.put_pod(zone, json!({"nodeSelector": {"zone": zone}}), &json!({}));
@@ -256,7 +256,7 @@ mod tests {
             .wait_for_status("a", "ran", |s| s["phase"] == "Running")
             .await;
         let is_rejected =
-            |s: &serde_json::Value| s["phase"] == "Failed" && s["reason"] == "NodeAffinity";
+            |s: &kontiki_json::Value| s["phase"] == "Failed" && s["reason"] == "NodeAffinity";
         kubelet
             .wait_for_status("b", "was rejected", is_rejected)
             .await;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::PodWorkers;
 use crate::pod::static_pods::{PodKey, StaticPod};

@@ -7,10 +7,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PodPhase};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize as _;
-use serde_json::{Value, json};
 
 use super::context::WorkerContext;
 use crate::images::reference::is_pull_failure;

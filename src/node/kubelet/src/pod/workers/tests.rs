@@ -5,7 +5,7 @@
 //! code is not a number; other containers run until they are stopped.
 
 use kontiki_base::testing::Wait;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 use crate::runtime::runtime_class;
@@ -384,7 +384,7 @@ async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
     let kubelet = TestKubelet::start();
     let pod =
         json!({"metadata": {"uid": "u"}, "spec": {"volumes": [{"name": "v", "downwardAPI": {}}]}});
-    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).expect("a pod"));
+    let pod: Arc<Pod> = Arc::new(kontiki_json::from_value(pod).expect("a pod"));
     let state = Arc::new(Mutex::new(PodState::new(pod.clone())));
     // The runtime has no sandbox, so this one disappears with the next read.
     let is_observation_kept = async |refreshed_at| {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use kontiki_base::Tasks;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use self::fake_driver::{DRIVER_NAME, FakeDriver, UnhealthyDriver};
 use super::*;
@@ -89,7 +89,7 @@ impl Fixture {
         spec["containers"] = json!([{"name": "c", "resources": {"claims": [{"name": "gpu"}]}}]);
         let pod =
             json!({"metadata": {"namespace": "default", "name": uid, "uid": uid}, "spec": spec});
-        serde_json::from_value(pod).expect("a pod")
+        kontiki_json::from_value(pod).expect("a pod")
     }
 }
 
@@ -299,7 +299,7 @@ async fn the_health_of_a_device_is_unknown_when_its_report_has_expired() {
     let socket = dir.path().join("dra.sock");
     UnhealthyDriver::serve(&socket);
     let device = json!({"driver": DRIVER_NAME, "pool": "", "device": "", "requests": [], "cdiDevices": ["a.io/b=c"]});
-    let device: PreparedDevice = serde_json::from_value(device).expect("a device");
+    let device: PreparedDevice = kontiki_json::from_value(device).expect("a device");
     let health = Arc::new(health::DeviceHealth::default());
     let mut changes = health.subscribe();
     let tasks = Tasks::default();

@@ -117,7 +117,7 @@ pub fn violation(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
@@ -138,7 +138,7 @@ mod tests {
                 {"name": "ram", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}},
             ],
         });
-        let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
+        let pod: Pod = kontiki_json::from_value(json!({"spec": spec})).expect("a pod");
         assert!(has_storage_limits(&pod));
         let usage = |volume, log, layer| StorageUsage {
             volumes: [("v".to_owned(), mib(volume))].into(),
@@ -168,7 +168,7 @@ mod tests {
         let unlimited =
             json!({"spec": {"containers": [{"name": "a"}], "volumes": [{"name": "v"}]}});
         assert!(!has_storage_limits(
-            &serde_json::from_value(unlimited).expect("a pod")
+            &kontiki_json::from_value(unlimited).expect("a pod")
         ));
     }
 }

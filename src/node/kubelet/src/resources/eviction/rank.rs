@@ -34,14 +34,14 @@ pub fn rank(resource: StarvedResource, candidates: &mut [EvictionCandidate]) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 
     fn candidate(name: &str, priority: i64, usage: Option<i64>, request: i64) -> EvictionCandidate {
         let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority}});
         EvictionCandidate {
-            pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
+            pod: Arc::new(kontiki_json::from_value(pod).expect("a pod")),
             usage,
             request,
         }

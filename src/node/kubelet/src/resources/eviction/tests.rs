@@ -3,7 +3,7 @@
 //! `put_pod` takes the pod's name, fields of its spec, and fields of its only container.
 
 use kontiki_api::catalogue::known;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::node::host_stats::{FakeStats, FileSystemStats, MemoryStats};
@@ -139,7 +139,8 @@ async fn a_deleted_pod_is_evicted_during_its_grace_period() {
     kubelet.update_pod("p", |pod| {
         pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     });
-    let is_killing = |events: &[serde_json::Value]| events.iter().any(|e| e["reason"] == "Killing");
+    let is_killing =
+        |events: &[kontiki_json::Value]| events.iter().any(|e| e["reason"] == "Killing");
     kubelet
         .api
         .wait_for(known::events(), "began to stop", is_killing)

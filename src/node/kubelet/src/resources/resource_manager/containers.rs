@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
-use serde_json::{Value, json};
 
 use super::ResourceManager;
 use crate::plugin_watcher::grpc_error_text;

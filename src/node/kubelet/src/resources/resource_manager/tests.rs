@@ -7,7 +7,7 @@
 use std::fs;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 use crate::config::TopologyScope;
@@ -73,7 +73,7 @@ fn container(name: &str, cpu: &str, memory: &str, gpus: u32) -> Value {
 
 fn pod_with_init(uid: &str, init: &[Value], containers: &[Value]) -> Pod {
     let spec = json!({"initContainers": init, "containers": containers});
-    serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).expect("a pod")
+    kontiki_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).expect("a pod")
 }
 
 fn pod(uid: &str, cpu: &str, memory: &str, gpus: u32) -> Pod {
@@ -236,7 +236,7 @@ async fn a_resource_that_a_claim_satisfies_is_not_taken_from_the_plugin() {
     node.start_plugin(&manager, &[0]).await;
     let mut pod = pod("a", "1", "1Gi", 1);
     let claim = json!({"requestMappings": [{"containerName": "c", "resourceName": GPU}]});
-    pod.status.extended_resource_claim_status = serde_json::from_value(claim).expect("valid");
+    pod.status.extended_resource_claim_status = kontiki_json::from_value(claim).expect("valid");
     assert_eq!(assign_and_describe(&manager, &pod).await, "1/0/");
 }
 

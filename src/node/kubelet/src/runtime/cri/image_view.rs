@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_api::object::{text, time_text};
 use kontiki_host::DiskUsage;
-use serde_json::Value;
+use kontiki_json::Value;
 use tonic::{Code, Request, Response, Status};
 
 use super::{CALL_TIMEOUT, Runtime, RuntimeError, snapshots, v1, with_timeout};

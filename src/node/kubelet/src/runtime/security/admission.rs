@@ -46,7 +46,7 @@ pub(crate) fn rejection(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
     use crate::testing;
@@ -55,7 +55,7 @@ mod tests {
     fn a_security_context_is_enforced_or_its_pod_is_rejected() {
         let reason = |context: Value, is_capable: bool| {
             let pod = json!({"spec": {"securityContext": context}});
-            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            let pod: Pod = kontiki_json::from_value(pod).expect("a pod");
             let machine = MachineInfo {
                 has_apparmor: is_capable,
                 ..MachineInfo::default()

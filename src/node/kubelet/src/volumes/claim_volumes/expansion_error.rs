@@ -3,8 +3,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::PersistentVolumeClaimCondition;
-use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::volumes::claims::{BoundClaim, storage_quantity};

@@ -8,8 +8,8 @@ use std::path::Path;
 use kontiki_host::cgroups::{CgroupLimits, FakeCgroups, Freezer};
 use kontiki_host::project_quotas::FakeProjectQuotas;
 use kontiki_host::reflink::ReflinkError;
+use kontiki_json::Value;
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::Value;
 
 use super::directories::CopyTree;
 use super::*;
@@ -47,7 +47,7 @@ impl TestNode {
         let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": claim}});
         let pod = json!({"metadata": {"namespace": "n", "name": name},
             "spec": {"nodeName": self.config.node_name, "volumes": [volume]}});
-        let pod = serde_json::from_value(self.api.put(known::pods(), pod)).expect("a pod");
+        let pod = kontiki_json::from_value(self.api.put(known::pods(), pod)).expect("a pod");
         resources::pod_cgroup(&self.config.cgroup_root, &pod)
     }
 

@@ -92,7 +92,7 @@ async fn mount_nfs_with_options_and_without_the_helper() {
         terminating: &CancellationToken::new(),
     };
     let mounted_with = async |server: &str, path: &str, options: &str| {
-        let source = serde_json::from_value(json!({"server": server, "path": path}));
+        let source = kontiki_json::from_value(json!({"server": server, "path": path}));
         let volume = NfsVolume {
             source: source.expect("a source"),
             options: vec![options.to_owned()],

@@ -1,6 +1,6 @@
 //! Tests of the validation of Services.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::testing::error_paths;

@@ -9,9 +9,9 @@ use ipnet::IpNet;
 use kontiki_api::ApiError;
 use kontiki_api::object::{self};
 use kontiki_auth::authorizer::node::node_identity;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Node, Pod};
 use kontiki_model::networking_v1::ServiceCIDR;
-use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::node_labels::kubelet_may_set;
+use kontiki_json::Value;
 use kontiki_model::metadata;
-use serde_json::Value;
 
 /// The changed labels that a kubelet may not set, sorted.
 pub(super) fn forbidden_changes<'a>(new: &'a Value, old: &'a Value) -> Vec<&'a str> {
@@ -20,7 +20,7 @@ pub(super) fn forbidden_changes<'a>(new: &'a Value, old: &'a Value) -> Vec<&'a s
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
 

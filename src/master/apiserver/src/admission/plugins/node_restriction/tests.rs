@@ -3,7 +3,7 @@
 
 use futures::FutureExt;
 use kontiki_api::UserInfo;
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 use crate::admission::{AdmissionOperation, testing};

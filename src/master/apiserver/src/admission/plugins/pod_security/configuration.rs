@@ -3,9 +3,9 @@
 
 use kontiki_api::object::get;
 use kontiki_api::{field, names};
+use kontiki_json::Value;
 use kontiki_model::core_v1::Pod;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::admission::pod_security_standards::{
     LevelVersion, NamespacePolicy, PodSecurityLevel, PodSecurityVersion, namespace_label_key,
@@ -62,7 +62,7 @@ impl PodSecurityConfiguration {
     /// The document has another type, an unknown field or an invalid value.
     pub(crate) fn parse(document: Value) -> Result<PodSecurityConfiguration, String> {
         let document: PodSecurityDocument =
-            serde_json::from_value(document).map_err(|e| e.to_string())?;
+            kontiki_json::from_value(document).map_err(|e| e.to_string())?;
         if document.kind != "PodSecurityConfiguration"
             || !API_VERSIONS.contains(&document.api_version.as_str())
         {

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use kontiki_model::metadata;
-use serde_json::Value;
 
 use crate::admission::pod_security_standards::{LevelVersion, evaluate};
 

@@ -3,8 +3,8 @@
 
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, UserInfo};
+use kontiki_json::json;
 use kontiki_model::FakeObjectReader;
-use serde_json::json;
 
 use super::*;
 use crate::admission::testing;

@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 
 use kontiki_api::object::name;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Container, Pod, ServiceAccount};
 use kontiki_model::{Field, List, metadata};
-use serde_json::Value;
 
 const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 

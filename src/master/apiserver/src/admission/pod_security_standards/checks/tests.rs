@@ -1,6 +1,6 @@
 //! Unit tests of the Pod Security Standards checks and their messages. No I/O.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 

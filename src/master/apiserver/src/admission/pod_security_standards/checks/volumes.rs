@@ -1,9 +1,9 @@
 //! The Pod Security Standards checks for volume types: `baseline` forbids `hostPath`, and
 //! `restricted` allows only a few types. No I/O.
 
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::core_v1::Volume;
-use serde_json::Value;
 
 use super::PodSecurityViolation;
 use super::host::use_or_uses;

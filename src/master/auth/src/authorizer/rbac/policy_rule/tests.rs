@@ -1,6 +1,6 @@
 //! Unit tests of RBAC policy rules. No I/O.
 
-use serde_json::json;
+use kontiki_json::json;
 
 use super::*;
 

@@ -2,13 +2,13 @@
 //! current template has the hash `new`. No I/O.
 
 use kontiki_api::ObjectMeta;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 
 fn node(name: &str, taints: &Value) -> Arc<NodeView> {
     let node = json!({"metadata": {"name": name}, "spec": {"taints": taints}});
-    Arc::new(serde_json::from_value(node).expect("a node"))
+    Arc::new(kontiki_json::from_value(node).expect("a node"))
 }
 
 fn pod(node: &str, hash: &str) -> Pod {
@@ -30,7 +30,7 @@ fn pod(node: &str, hash: &str) -> Pod {
 fn daemonset(rolling_update: &Value) -> DaemonSet {
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": rolling_update});
     let spec = json!({"updateStrategy": strategy, "template": {"spec": {}}});
-    serde_json::from_value(json!({"metadata": {"name": "d"}, "spec": spec})).expect("a DaemonSet")
+    kontiki_json::from_value(json!({"metadata": {"name": "d"}, "spec": spec})).expect("a DaemonSet")
 }
 
 /// The plan for nodes `a`, `b` and `c`; the current hash is `new`.
@@ -72,7 +72,7 @@ fn each_node_gets_one_pod() {
     let field = json!({"key": "metadata.name", "operator": "In", "values": ["gone"]});
     let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
     pod_for_deleted_node.spec.affinity.node_affinity.required =
-        serde_json::from_value(required).expect("a selector");
+        kontiki_json::from_value(required).expect("a selector");
     let plan = plan_on_three_nodes(
         &set,
         vec![

@@ -1,6 +1,6 @@
 //! Unit tests of single steps of the Deployment plan, with outdated statuses and extreme values.
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 
@@ -11,13 +11,13 @@ fn planned_sizes(replicas: i32, old: (i32, i32), new: (i32, i32)) -> Vec<(String
     let strategy =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});
     let spec = json!({"replicas": replicas, "strategy": strategy, "template": template("new")});
-    let deployment = serde_json::from_value(json!({"spec": spec})).expect("a Deployment");
+    let deployment = kontiki_json::from_value(json!({"spec": spec})).expect("a Deployment");
     let sets = [("old", "1", old), ("new", "2", new)].map(|(name, revision, (size, available))| {
         let metadata = json!({"name": name, "uid": name, "annotations": {REVISION: revision}});
         let spec = json!({"replicas": size, "template": template(name)});
         let set: Value =
             json!({"metadata": metadata, "spec": spec, "status": {"availableReplicas": available}});
-        Arc::new(serde_json::from_value(set).expect("a ReplicaSet"))
+        Arc::new(kontiki_json::from_value(set).expect("a ReplicaSet"))
     });
     // The closure reports that the old ReplicaSet still has pods.
     let commands = plan(&deployment, &sets, |_| true, Timestamp::UNIX_EPOCH).commands;

@@ -2,8 +2,8 @@
 //! model of the ReplicaSets. In each round, one plan is executed and the ReplicaSets create and
 //! delete their pods.
 
+use kontiki_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::apps::deployment::revision::POD_TEMPLATE_HASH;
@@ -43,13 +43,13 @@ impl DeploymentModel {
     }
 
     fn deployment(&self) -> Deployment {
-        serde_json::from_value(self.deployment_json.clone()).expect("a deployment")
+        kontiki_json::from_value(self.deployment_json.clone()).expect("a deployment")
     }
 
     fn replica_sets(&self) -> Vec<Arc<ReplicaSet>> {
         self.sets
             .values()
-            .map(|(v, _)| Arc::new(serde_json::from_value(v.clone()).expect("a set")))
+            .map(|(v, _)| Arc::new(kontiki_json::from_value(v.clone()).expect("a set")))
             .collect()
     }
 

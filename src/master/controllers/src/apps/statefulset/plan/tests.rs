@@ -1,8 +1,8 @@
 //! Unit tests of the StatefulSet plan: its commands are applied to pods and claims in memory until
 //! the plan is empty. A pod's image is the name of its revision.
 
+use kontiki_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 
@@ -19,7 +19,7 @@ struct StatefulSetModel {
 fn revision(name: &str) -> ControllerRevision {
     let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": {"image": name}});
     let v = json!({"metadata": {"name": name}, "data": {"spec": {"template": template}}, "revision": 1});
-    serde_json::from_value(v).expect("a revision")
+    kontiki_json::from_value(v).expect("a revision")
 }
 
 impl StatefulSetModel {
@@ -41,15 +41,15 @@ impl StatefulSetModel {
     }
 
     fn plan(&self) -> StatefulSetPlan {
-        let set: StatefulSet = serde_json::from_value(self.set.clone()).expect("a set");
-        let view = |v: &Value| Arc::new(serde_json::from_value(v.clone()).expect("a pod"));
+        let set: StatefulSet = kontiki_json::from_value(self.set.clone()).expect("a set");
+        let view = |v: &Value| Arc::new(kontiki_json::from_value(v.clone()).expect("a pod"));
         let pods: Vec<Arc<Pod>> = self.pods.values().map(view).collect();
         let observed = ObservedStatefulSet {
             pods: &pods,
             expected_deletions: &HashSet::new(),
             get_claim: &|name| {
                 let claim = self.claims.get(name)?.clone();
-                Some(Arc::new(serde_json::from_value(claim).expect("a claim")))
+                Some(Arc::new(kontiki_json::from_value(claim).expect("a claim")))
             },
             current_revision: &revision(&self.current_revision),
             update_revision: &revision(&self.update_revision),

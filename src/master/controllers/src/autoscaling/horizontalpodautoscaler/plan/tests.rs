@@ -20,7 +20,7 @@ fn hpa(metrics: &[Value]) -> HorizontalPodAutoscaler {
         "metadata": {"namespace": "ns", "name": "web"},
         "spec": {"scaleTargetRef": target, "minReplicas": 1, "maxReplicas": 10, "metrics": metrics},
     });
-    serde_json::from_value(hpa).expect("an autoscaler")
+    kontiki_json::from_value(hpa).expect("an autoscaler")
 }
 
 fn hpa_with_utilization_target() -> HorizontalPodAutoscaler {
@@ -38,7 +38,7 @@ fn pod(name: &str, phase: &str) -> MeasuredPod {
         json!({"phase": phase, "startTime": "2026-01-01T10:00:00Z", "conditions": [ready]});
     let pod =
         json!({"metadata": {"name": name}, "spec": {"containers": [container]}, "status": status});
-    serde_json::from_value(pod).expect("a pod")
+    kontiki_json::from_value(pod).expect("a pod")
 }
 
 fn pod_usage(pods: &[(&str, i64)]) -> PodMetrics {
@@ -148,7 +148,7 @@ fn failures_have_upstreams_events_and_conditions() {
     );
 
     let mut without_request = running_pods(1);
-    without_request[0] = serde_json::from_value(json!({
+    without_request[0] = kontiki_json::from_value(json!({
         "metadata": {"name": "a"}, "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Running",
         "startTime": "2026-01-01T10:00:00Z", "conditions": [{"type": "Ready", "status": "True"}]},
     }))

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use kontiki_api::OwnerReference;
 use kontiki_api::object::time_text;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::*;
 use crate::views::JobPodFields;
@@ -20,7 +20,7 @@ fn job(spec: Value) -> Job {
     if let (Value::Object(fields), Some(all)) = (spec, job["spec"].as_object_mut()) {
         all.extend(fields);
     }
-    serde_json::from_value(job).expect("a Job")
+    kontiki_json::from_value(job).expect("a Job")
 }
 
 /// A pod in this phase. A terminated pod finished a minute ago.

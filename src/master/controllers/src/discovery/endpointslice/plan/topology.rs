@@ -183,7 +183,7 @@ fn assign_zones(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_json::json;
 
     use super::*;
     use crate::views::TargetRef;
@@ -240,7 +240,7 @@ mod tests {
         let node = |zone: &str, cpu: &str, ready: &str, label: &str| {
             let node = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone, label: ""}},
                 "status": {"allocatable": {"cpu": cpu}, "conditions": [{"type": "Ready", "status": ready}]}});
-            Arc::new(serde_json::from_value::<NodeView>(node).expect("a node"))
+            Arc::new(kontiki_json::from_value::<NodeView>(node).expect("a node"))
         };
         let shares_with_node = |other| {
             zone_shares(&[

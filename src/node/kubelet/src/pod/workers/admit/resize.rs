@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 
 use super::PodAdmission;
 use crate::pod::admission;

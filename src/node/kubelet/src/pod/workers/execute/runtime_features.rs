@@ -94,7 +94,7 @@ impl PodExecutor {
 mod tests {
     // `put_pod` takes the pod's name, fields of its spec, and fields of its only container.
     use kontiki_api::catalogue::known;
-    use serde_json::{Value, json};
+    use kontiki_json::{Value, json};
 
     use super::*;
     use crate::testing::kubelet::TestKubelet;

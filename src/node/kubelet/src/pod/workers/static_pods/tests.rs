@@ -7,9 +7,9 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_base::testing::Wait;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::fake::FakeApi;
-use serde_json::{Value, json};
 
 use crate::testing::kubelet::TestKubelet;
 

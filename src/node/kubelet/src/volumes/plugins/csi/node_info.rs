@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ApiError, ObjectMeta, Resource};
+use kontiki_json::{Value, json};
 use kontiki_model::metadata;
 use kontiki_model::storage_v1::{CSINode, CSINodeDriver};
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{CallError, DeleteOptions, PatchKind};
-use serde_json::{Value, json};
 
 use super::CsiPlugin;
 use super::v1::NodeGetInfoResponse;

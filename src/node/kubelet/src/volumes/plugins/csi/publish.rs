@@ -204,14 +204,14 @@ impl CsiPlugin {
             let info = info.map(|(k, v)| (format!("csi.storage.k8s.io/{k}"), v.to_owned()));
             volume_context.extend(info);
         }
-        let mut tokens = serde_json::Map::new();
+        let mut tokens = kontiki_json::Map::new();
         for token_request in &options.token_requests {
             let audience = Some(&*token_request.audience).filter(|a| !a.is_empty());
             let seconds = token_request
                 .expiration_seconds
                 .unwrap_or(TOKEN_SECONDS_DEFAULT);
             let token = self.tokens.get(pod, audience, seconds).await;
-            let token = serde_json::to_value(token.map_err(VolumeError::Token)?);
+            let token = kontiki_json::to_value(token.map_err(VolumeError::Token)?);
             tokens.insert(
                 token_request.audience.clone(),
                 token.expect("strings are valid JSON"),
@@ -223,7 +223,7 @@ impl CsiPlugin {
             } else {
                 &mut volume_context
             };
-            let text = serde_json::Value::from(tokens).to_string();
+            let text = kontiki_json::Value::from(tokens).to_string();
             target.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), text);
         }
         let fs_group = pod.spec.security_context.as_ref();

@@ -13,9 +13,9 @@ use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ObjectMeta, Resource, view};
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::{Backoff, error_chain};
+use kontiki_json::{Value, json};
 use kontiki_model::core_v1::Node;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::Code;
 

@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 
 use kontiki_api::catalogue::known;
-use serde_json::{Value, json};
+use kontiki_json::{Value, json};
 use tonic::Status;
 
 use crate::grpc_server::KUBELET_SOCKET_NAME;
