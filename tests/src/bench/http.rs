@@ -70,7 +70,10 @@ impl ApiClientConfig {
             address,
             ca_pem: ca_pem.to_owned(),
             tls: Arc::new(kontiki_pki::tls::client(ca_pem, Some(identity), &["h2"])?),
-            headers: HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]),
+            headers: HeaderMap::from_iter(
+                [ACCEPT, CONTENT_TYPE]
+                    .map(|name| (name, HeaderValue::from_static("application/json"))),
+            ),
         })
     }
 
@@ -102,6 +105,14 @@ impl ApiClientConfig {
         let mut copy = self.clone();
         copy.headers
             .insert(ACCEPT, HeaderValue::from_static(accept));
+        copy
+    }
+
+    /// A copy whose bodies are merge patches.
+    pub fn with_merge_patches(&self) -> ApiClientConfig {
+        let mut copy = self.clone();
+        let media_type = HeaderValue::from_static("application/merge-patch+json");
+        copy.headers.insert(CONTENT_TYPE, media_type);
         copy
     }
 
@@ -164,14 +175,9 @@ impl Connection {
         path: &str,
         body: Bytes,
     ) -> Result<Response<Incoming>> {
-        let content_type = match method {
-            "PATCH" => "application/merge-patch+json",
-            _ => "application/json",
-        };
         let mut request = Request::builder()
             .method(method)
             .uri(format!("https://server{path}"))
-            .header(CONTENT_TYPE, content_type)
             .body(Full::new(body))?;
         request.headers_mut().extend(self.headers.clone());
         let response = self.sender.send_request(request).await?;

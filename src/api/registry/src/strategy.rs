@@ -259,6 +259,11 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Like [`Strategy::warnings`], for a write to the status.
+    fn status_warnings(&self, _new: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The grace period of a deletion in seconds; `requested` is the client's. `None` deletes at
     /// once. Only pods are deleted gracefully.
     fn deletion_grace_seconds(&self, _object: &Value, _requested: Option<i64>) -> Option<i64> {

@@ -142,12 +142,12 @@ impl Value {
             Value::Null => out.extend_from_slice(b"null"),
             Value::Bool(value) => write_scalar(value, out),
             Value::Number(number) => write_scalar(number, out),
-            Value::String(text) => write_scalar(text, out),
+            Value::String(text) => write_string(text, out),
             Value::Array(items) => write_all(*b"[]", items, out, Value::write_to),
             Value::Object(fields) => match fields.text() {
                 Some(text) => out.extend_from_slice(text),
                 None => write_all(*b"{}", fields, out, |(name, value), out| {
-                    write_scalar(name, out);
+                    write_string(name, out);
                     out.push(b':');
                     value.write_to(out);
                 }),
@@ -165,6 +165,21 @@ impl Value {
 
 fn write_scalar(scalar: &impl serde::Serialize, out: &mut Vec<u8>) {
     serde_json::to_writer(out, scalar).expect("a scalar is written to memory");
+}
+
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    // Without an early exit, the compiler tests many bytes at once.
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if text
+        .bytes()
+        .fold(false, |found, byte| found | is_special(byte))
+    {
+        return write_scalar(&text, out);
+    }
+    out.reserve(text.len() + 2);
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
 }
 
 fn write_all<T>(

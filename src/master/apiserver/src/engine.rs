@@ -218,8 +218,10 @@ impl<'a> RequestContext<'a> {
             subresource,
             new,
         ));
-        if subresource.is_empty() {
-            self.warn(kind.strategy.warnings(new, old));
+        match subresource {
+            "" => self.warn(kind.strategy.warnings(new, old)),
+            "status" => self.warn(kind.strategy.status_warnings(new)),
+            _ => {}
         }
     }
 

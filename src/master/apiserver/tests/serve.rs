@@ -26,6 +26,8 @@ mod custom_resources;
 // The controller of CustomResourceDefinitions.
 #[path = "serve/definitions.rs"]
 mod definitions;
+#[path = "serve/encodings.rs"]
+mod encodings;
 #[path = "serve/encryption.rs"]
 mod encryption;
 // API aggregation.

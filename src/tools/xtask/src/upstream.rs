@@ -121,7 +121,7 @@ fn changes(old: &str, new: &str, (separator, columns): (char, usize)) -> Vec<Str
 
 /// The rows of `resources.tsv`.
 fn resources(source: &Source) -> Vec<String> {
-    let text = |value: &kontiki_json::Value| value.as_str().unwrap_or_default().to_owned();
+    let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let mut rows = Vec::new();
     for document in &source.discovery {
         let group_version = text(&document["groupVersion"]);

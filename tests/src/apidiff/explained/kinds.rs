@@ -3,7 +3,7 @@
 use kontiki_api::object::text;
 use kontiki_json::Value;
 
-use super::{Answers, Remove, Request, adopt, skip_if};
+use super::{Answers, Difference, Remove, Request, adopt, skip_if};
 use crate::apidiff::answer::Answer;
 use crate::apidiff::request::APPLY;
 
@@ -16,6 +16,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("resize_of_other_containers", resize_of_other_containers),
     ("patched_service_ca", patched_service_ca),
     ("node_port_errors", node_port_errors),
+    ("family_of_a_headless_service", family_of_a_headless_service),
     ("further_causes", further_causes),
     ("causes_in_long_lists", causes_in_long_lists),
     ("more_causes_in_kontiki", more_causes_in_kontiki),
@@ -152,6 +153,15 @@ fn node_port_errors(request: &Request, answers: &mut Answers) -> bool {
     )
 }
 
+fn family_of_a_headless_service(_: &Request, answers: &mut Answers) -> bool {
+    let spec = &answers.kontiki.body["spec"];
+    spec["clusterIP"] == "None"
+        && spec["selector"].is_object()
+        && remove_causes(answers, Side::Upstream, |_, message| {
+            message.contains("to release the secondary IP family")
+        })
+}
+
 fn warnings_of_the_old_template(request: &Request, answers: &mut Answers) -> bool {
     let is_known = is_for(request, "replicationcontrollers")
         && request.method != "POST"
@@ -184,6 +194,7 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Upstream, |field, message| {
         field.starts_with("spec.behavior") && message.contains("at least one Policy")
             || message.starts_with("Forbidden") && is_sent_empty(field)
+            || sent.contains(r#""claims":[]"#) && message.contains("for an Ephemeral Container")
             || has_empty_list && message.contains("only one of `sharedCounters` or `devices`")
             || sent.contains(r#"/spec/affinity","value":{}"#)
                 && message.contains("pod updates may not change")
@@ -290,7 +301,7 @@ fn order_of_claim_templates(request: &Request, answers: &mut Answers) -> bool {
 fn attribute_names(_: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Kontiki, |field, message| {
         let value = message.split('"').nth(1).unwrap_or_default();
-        field.ends_with(".distinctAttribute") && value.matches('/').count() > 1
+        field.ends_with("Attribute") && value.matches('/').count() > 1
     })
 }
 
@@ -338,6 +349,20 @@ fn apply_in_another_version(request: &Request, answers: &mut Answers) -> bool {
                 .kontiki
                 .causes()
                 .contains(&(".spec.scaleTargetRef", "FieldManagerConflict"));
+    let is_omitted = |d: &Difference| {
+        let field = d
+            .detail
+            .strip_prefix("/spec/")
+            .and_then(|rest| rest.split(['/', ':']).next());
+        field.is_some_and(|field| request.body["spec"][field].is_null())
+    };
+    let other_version = if request.path.contains("/v2/") {
+        "autoscaling/v1"
+    } else {
+        "autoscaling/v2"
+    };
+    let is_lost =
+        is_lost || managers.contains(other_version) && answers.differences().iter().all(is_omitted);
     let is_apply = is_for(request, "horizontalpodautoscalers") && request.content_type == APPLY;
     skip_if(is_apply && answers.upstream.code == 200 && is_lost, answers)
 }

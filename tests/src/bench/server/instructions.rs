@@ -189,6 +189,7 @@ fn lease(second: usize) -> Bytes {
 async fn count_pods(counter: &mut Counter, admin: &ApiClientConfig) -> Result<()> {
     let controller = &mut admin.connect().await?;
     let node = admin.impersonating(&format!("system:node:{NODE}"), "system:nodes")?;
+    let patcher = &mut node.with_merge_patches().connect().await?;
     let node = &mut node.connect().await?;
     let namespace = format!("/api/v1/namespaces/{WRITE_NAMESPACE}");
     let path = |n: usize, subresource: &str| format!("{namespace}/pods/web-{n}{subresource}");
@@ -212,7 +213,7 @@ async fn count_pods(counter: &mut Counter, admin: &ApiClientConfig) -> Result<()
     counter.count("issue its token", node, token).await?;
     for (name, is_running) in [("patch its first status", false), ("patch its next", true)] {
         let patch = |n| ("PATCH", path(n, "/status"), encode(&status(n, is_running)));
-        counter.count(name, node, patch).await?;
+        counter.count(name, patcher, patch).await?;
     }
     let event = |n| {
         let mut about = reference(n);
@@ -234,7 +235,10 @@ async fn count_pods(counter: &mut Counter, admin: &ApiClientConfig) -> Result<()
     let delete = |n| without_body("DELETE", path(n, "?gracePeriodSeconds=0"));
     counter.count("delete a pod", node, delete).await?;
     let renew = |n| ("PATCH", format!("{LEASES}/{NODE}"), lease(n + 1));
-    counter.count("renew a Lease", node, renew).await.map(drop)
+    counter
+        .count("renew a Lease", patcher, renew)
+        .await
+        .map(drop)
 }
 
 const TIME: &str = "2026-01-01T00:00:00Z";

@@ -174,7 +174,6 @@ fn unsupported_fields_are_refused() {
         list
     };
     for (schema, expected) in [
-        (json!({"$ref": ""}), ".type: Required value"),
         (
             json!({"$ref": "#/x"}),
             ".$ref: Forbidden: $ref is not supported",
@@ -386,4 +385,11 @@ fn the_default_of_the_whole_object_is_a_resource() {
         ["apiVersion", "kind"].map(|field| format!("{path}.{field}: Required value"))
     );
     assert_eq!(with(json!({"apiVersion": "v1", "kind": "X"})), [""; 0]);
+}
+
+#[test]
+fn an_empty_reference_hides_no_other_error() {
+    let errors = errors(&definition(&[with_schema(json!({"$ref": ""}))]));
+    assert!(errors[0].contains(".type: Required value"), "{errors:?}");
+    assert!(errors[1].contains(".$ref: Forbidden"), "{errors:?}");
 }

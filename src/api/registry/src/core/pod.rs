@@ -21,6 +21,7 @@ use crate::pod_spec::{annotations, defaults};
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy, WritableMetadata};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
+use crate::validation::network::ip_warning;
 
 pub(crate) struct Pod;
 
@@ -161,6 +162,13 @@ impl Strategy for Pod {
         };
         let reason = phase.get();
         vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
+    }
+
+    fn status_warnings(&self, new: &Value) -> Vec<String> {
+        let status = core_v1::Pod::of(new).status();
+        let pod_ips = status.pod_ips().iter().map(|address| address.ip());
+        let host_ips = status.host_ips().iter().map(|address| address.ip());
+        pod_ips.chain(host_ips).filter_map(ip_warning).collect()
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {

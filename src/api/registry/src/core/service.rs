@@ -20,6 +20,7 @@ use crate::printers::cells::{joined, labels_cell};
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
+use crate::validation::network::ip_warning;
 
 pub(crate) use allocation::ipaddress_reserves_its_address;
 
@@ -153,6 +154,17 @@ impl Strategy for Service {
             ("spec.clusterIP", spec.cluster_ip().get().into()),
             ("spec.type", spec.type_().get().into()),
         ]
+    }
+
+    fn status_warnings(&self, new: &Value) -> Vec<String> {
+        let ingress = core_v1::Service::of(new)
+            .status()
+            .load_balancer()
+            .ingress()
+            .iter();
+        ingress
+            .filter_map(|point| ip_warning(point.ip().reported_as(point)))
+            .collect()
     }
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

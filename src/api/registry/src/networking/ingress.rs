@@ -15,6 +15,7 @@ use crate::printers::cells::joined;
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
+use crate::validation::network::ip_warning;
 use crate::validation::network::{parse_legacy_ip, validate_hostname, validate_ip, validate_port};
 use crate::validation::{Errors, port_name_errors};
 
@@ -85,6 +86,17 @@ impl Strategy for Ingress {
         vec![format!(
             "annotation {INGRESS_CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead"
         )]
+    }
+
+    fn status_warnings(&self, new: &Value) -> Vec<String> {
+        let ingress = networking_v1::Ingress::of(new)
+            .status()
+            .load_balancer()
+            .ingress()
+            .iter();
+        ingress
+            .filter_map(|point| ip_warning(point.ip().reported_as(point)))
+            .collect()
     }
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

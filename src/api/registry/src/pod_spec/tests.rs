@@ -268,7 +268,9 @@ fn overlapping_files_and_malformed_preferences_have_warnings() {
     let term = json!({"preference": {"matchExpressions": [{"values": ["-"]}]}});
     let pod = created(json!({"spec": {
         "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [term]}},
-        "volumes": [{"name": "v", "secret": {"secretName": "s", "items": items}}]}}));
+        "volumes": [{"name": "v", "secret": {"secretName": "s", "items": items}},
+            {"name": "two-kinds", "projected": {"sources": [
+                {"secret": {"items": [items[0]]}, "serviceAccountToken": {"path": "a"}}]}}]}}));
     let warnings = Pod.warnings(&pod, None);
     assert!(warnings[0].contains("values[0]: - is invalid"));
     assert_eq!(

@@ -140,8 +140,7 @@ fn resets_managed_fields(bytes: &[u8]) -> bool {
     struct Metadata {
         managed_fields: Option<Vec<serde::de::IgnoredAny>>,
     }
-    let name = b"managedFields";
-    let is_present = bytes.windows(name.len()).any(|w| w == name);
+    let is_present = memchr::memmem::find(bytes, b"managedFields").is_some();
     let view = || {
         serde_json::from_slice::<View>(bytes)
             .ok()?

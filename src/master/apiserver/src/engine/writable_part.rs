@@ -130,8 +130,8 @@ fn item_name(item: &Value) -> &str {
     object::text(item, &["name"])
 }
 
-/// Resets the fields of an object in place. It then shares them with `old`, so that they are neither
-/// compared nor encoded again.
+/// Resets the fields of an object in place. It then shares them with `old`, so that they are
+/// neither compared nor encoded again.
 fn reset_fields(new: &mut Value, old: &Value, writable: &dyn Fn(&str) -> Option<Writable>) {
     let fields = object::map_mut(new, &[]);
     fields.retain(|name, value| match writable(name) {

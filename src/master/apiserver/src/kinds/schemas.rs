@@ -1,6 +1,9 @@
 //! Looks up the schemas of built-in kinds, and encodes objects as protobuf with them. No I/O.
 
-use kontiki_api::{ApiError, Reason, Resource};
+use std::collections::HashMap;
+use std::sync::{LazyLock, OnceLock};
+
+use kontiki_api::{ApiError, Reason, Resource, catalogue};
 use kontiki_json::Value;
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
 
@@ -8,7 +11,17 @@ use crate::engine::options::FieldValidation;
 
 /// The schema of a resource's kind.
 pub(crate) fn for_resource(resource: &Resource) -> &'static Schema {
-    for_kind(resource.group, resource.version, resource.kind)
+    // A write asks several times, and [`for_kind`] has to build the name of the definition.
+    type Found = HashMap<[&'static str; 3], OnceLock<&'static Schema>>;
+    static FOUND: LazyLock<Found> = LazyLock::new(|| {
+        let kinds = catalogue::all().iter();
+        kinds
+            .map(|r| ([r.group, r.version, r.kind], OnceLock::new()))
+            .collect()
+    });
+    let find = || for_kind(resource.group, resource.version, resource.kind);
+    let found = FOUND.get(&[resource.group, resource.version, resource.kind]);
+    found.map_or_else(find, |schema| schema.get_or_init(find))
 }
 
 /// The schema of a built-in kind.

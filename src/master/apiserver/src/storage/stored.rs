@@ -26,8 +26,6 @@ const HEADER_BYTES: usize = 3;
 const METADATA: &[u8] = b"\"metadata\":{";
 const REVISION: &[u8] = b"\"resourceVersion\":\"";
 
-static RESERVED_KEY_FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(RESERVED_KEY));
-
 /// A stored value in an unknown format.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormatError {
@@ -176,9 +174,9 @@ pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
     parse_header(stored).map(|(_, json)| json)
 }
 
-/// Reads the JSON of a stored object, whose parts are decoded on demand. Earlier versions could store
-/// objects that nest too deeply for parsers, or have the key that `serde_json` reserves. Those parts
-/// are left out, so that such an object can still be written and deleted.
+/// Reads the JSON of a stored object, whose parts are decoded on demand. Earlier versions could
+/// store objects that nest too deeply for parsers, or have the key that `serde_json` reserves.
+/// Those parts are left out, so that such an object can still be written and deleted.
 ///
 /// # Errors
 /// The bytes are not JSON.
@@ -200,9 +198,18 @@ pub(crate) fn try_parse(json: &Bytes) -> serde_json::Result<Value> {
         }
     }
     match Value::from_encoded(json.clone()) {
-        Ok(object) if RESERVED_KEY_FINDER.find(json).is_none() => Ok(object),
+        Ok(object) if !has_reserved_key(json) => Ok(object),
         _ => readable_part(serde_json::from_slice(json)?, kontiki_schema::DEPTH_MAX),
     }
+}
+
+fn has_reserved_key(json: &[u8]) -> bool {
+    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(RESERVED_KEY));
+    // Inside a string, a quote follows a backslash.
+    FINDER.find_iter(json).any(|at| {
+        matches!(json[..at], [.., b'{' | b',', b'"'])
+            && json[at + RESERVED_KEY.len()..].starts_with(b"\":")
+    })
 }
 
 /// As [`try_parse`], for bytes from the cache or the engine.
@@ -351,5 +358,14 @@ mod tests {
         assert!(matches!(json(b""), Err(FormatError::Damaged)));
         assert!(matches!(json(b"\x09\0\0{}"), Err(FormatError::Unknown(9))));
         assert!(matches!(json(b"\x01\x01\0{}"), Err(FormatError::Damaged)));
+    }
+
+    #[test]
+    fn the_reserved_key_is_harmless_inside_a_string() {
+        let quoted = format!("{{\"{RESERVED_KEY}");
+        let object = json!({"a": ["", RESERVED_KEY], "b": RESERVED_KEY, quoted: 1});
+        let parsed = parse(&object.to_vec().into());
+        assert!(parsed.as_object().and_then(Map::encoded_depth).is_some());
+        assert_eq!(parsed, object);
     }
 }

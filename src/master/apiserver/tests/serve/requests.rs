@@ -33,7 +33,7 @@ pub(super) async fn send(
 }
 
 /// Returns the path of its collection.
-async fn create_pod_a(c: &TestApiServer) -> &'static str {
+pub(super) async fn create_pod_a(c: &TestApiServer) -> &'static str {
     let pods = "/api/v1/namespaces/default/pods";
     send(
         c,
@@ -729,4 +729,39 @@ async fn a_spec_that_a_scale_creates_has_its_defaults() {
         send(&c, &format!("GET {WIDGETS}/a"), JSON, "").await.json()["spec"],
         expected
     );
+}
+
+#[tokio::test]
+async fn an_address_in_a_status_gets_a_warning_unless_it_is_canonical() {
+    let c = start_apiserver().await;
+    let pods = create_pod_a(&c).await;
+    let services = "/api/v1/namespaces/default/services";
+    let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+    for (collection, spec) in [
+        (
+            services,
+            json!({"type": "LoadBalancer", "ports": [{"port": 8080}]}),
+        ),
+        (ingresses, json!({"rules": [{}]})),
+    ] {
+        let object = json!({"metadata": {"name": "a"}, "spec": spec});
+        send(&c, &format!("POST {collection}"), JSON, object).await;
+    }
+    for (ip, warnings) in [("FD00:0::1", 1), ("fd00::1", 0)] {
+        let of_balancer = json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+        let of_pod = json!({"podIP": ip, "podIPs": [{"ip": ip}]});
+        for (collection, status) in [
+            (pods, &of_pod),
+            (services, &of_balancer),
+            (ingresses, &of_balancer),
+        ] {
+            let line = format!("PATCH {collection}/a/status");
+            let answer = send(&c, &line, MERGE, json!({"status": status})).await;
+            assert_eq!(
+                (answer.status, warning_count(&answer)),
+                (200, warnings),
+                "{line}"
+            );
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use kontiki_json::{Value, json};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::cache_dir;

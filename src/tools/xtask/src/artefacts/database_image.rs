@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::Result;
-use kontiki_json::json;
+use serde_json::json;
 
 use super::archive::{cached, write_image};
 use super::debian::{dependency, find, find_one, unpack, with_libraries};

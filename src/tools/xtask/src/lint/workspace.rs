@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use kontiki_json::Value;
+use serde_json::Value;
 use xtask::process::{Run, command};
 
 /// All files by their path from the root of the repository. Only Rust and Markdown have their text.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_json::{Value, json};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use xtask::process::{Run, command};
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use kontiki_json::{Value, json};
+use serde_json::{Value, json};
 use xtask::artefacts::web_image;
 use xtask::process::Run;
 

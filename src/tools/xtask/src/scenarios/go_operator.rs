@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use kontiki_json::json;
+use serde_json::json;
 use xtask::process::{Run, command};
 
 use super::cluster::{Background, Lab, expect, retry};

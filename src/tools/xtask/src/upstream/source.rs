@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use kontiki_json::Value;
+use serde_json::Value;
 
 use super::go::{Declaration, Package};
 

@@ -100,6 +100,15 @@ pub(super) fn set_policy_and_families(
         .read()
         .ip_family_policy()
         .is(IPFamilyPolicy::SingleStack);
+    let is_dual_stack = cluster_families.secondary().is_some();
+    // A headless Service that gets a selector loses the family that the cluster does not have.
+    let loses_family =
+        is_headless(old) && !is_headless_without_selector && !is_dual_stack && !is_single;
+    let old_families = if loses_family {
+        Field::unset()
+    } else {
+        old.ip_families()
+    };
     let refusals = [
         fit_to_policy(
             spec.cluster_ips(),
@@ -109,7 +118,7 @@ pub(super) fn set_policy_and_families(
         ),
         fit_to_policy(
             spec.ip_families(),
-            old.ip_families(),
+            old_families,
             is_single,
             ["IP family", "IP families"],
         ),
@@ -128,7 +137,6 @@ pub(super) fn set_policy_and_families(
             Err(_) => {}
         }
     }
-    let is_dual_stack = cluster_families.secondary().is_some();
     if errors.is_empty() && !is_headless_without_selector {
         if policy.is(IPFamilyPolicy::RequireDualStack) && !is_dual_stack {
             errors.invalid(

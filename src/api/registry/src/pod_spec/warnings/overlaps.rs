@@ -58,13 +58,18 @@ pub(super) fn add_warnings(out: &mut Vec<String>, volume: Field<'_, Volume>) {
         let config_map = Source("ConfigMap", Some(source.config_map().name().get()));
         let secret = Source("Secret", Some(source.secret().name().get()));
         let token = source.service_account_token().path().opt();
-        files(source.config_map().items(), Some(config_map))
-            .chain(files(source.secret().items(), Some(secret)))
-            .chain(files(
-                source.downward_api().items().cast(),
-                Some(Source("DownwardAPI", None)),
-            ))
-            .chain(token.map(|path| (path, Some(Source("ServiceAccountToken", None)))))
+        let downward_api = Source("DownwardAPI", None);
+        let by_kind: [Vec<File<'_>>; 4] = [
+            files(source.config_map().items(), Some(config_map)).collect(),
+            files(source.secret().items(), Some(secret)).collect(),
+            files(source.downward_api().items().cast(), Some(downward_api)).collect(),
+            Vec::from_iter(token.map(|path| (path, Some(Source("ServiceAccountToken", None))))),
+        ];
+        // A source of several kinds is invalid, and only its first kind counts.
+        by_kind
+            .into_iter()
+            .find(|files| !files.is_empty())
+            .unwrap_or_default()
     });
     add_overlaps(out, name, Source("Projected", None), projected);
 }

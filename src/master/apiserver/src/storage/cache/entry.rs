@@ -152,8 +152,8 @@ impl Entry {
         self.referenced_objects.get_or_init(find)
     }
 
-    /// The object as a protobuf message without an envelope. It is kept from its first use until the
-    /// object changes, because each client in Go lists the same objects.
+    /// The object as a protobuf message without an envelope. It is kept from its first use until
+    /// the object changes, because each client in Go lists the same objects.
     pub(crate) fn protobuf_message(&self, stored_as: &Resource) -> Result<&[u8], ProtobufError> {
         if let Some(message) = self.protobuf_message.get() {
             return Ok(message);
