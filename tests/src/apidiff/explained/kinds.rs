@@ -298,10 +298,13 @@ fn order_of_claim_templates(request: &Request, answers: &mut Answers) -> bool {
             | remove_causes(answers, Side::Kontiki, is_volume)
 }
 
-fn attribute_names(_: &Request, answers: &mut Answers) -> bool {
+fn attribute_names(request: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Kontiki, |field, message| {
         let value = message.split('"').nth(1).unwrap_or_default();
-        field.ends_with("Attribute") && value.matches('/').count() > 1
+        // The message has only the part after the domain.
+        let is_after_domain = request.body.to_string().contains(&format!("/{value}\""));
+        field.ends_with("Attribute")
+            && value.matches('/').count() + usize::from(is_after_domain) > 1
     })
 }
 

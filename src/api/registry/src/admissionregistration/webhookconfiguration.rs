@@ -184,7 +184,15 @@ fn validate_url(errors: &mut Errors, field: Field<'_, str>) {
     let host = authority.rsplit('@').next().unwrap_or_default();
     let port = host.rsplit_once(':').map_or("", |(_, port)| port);
     let has_bad_port = !port.ends_with(']') && !port.bytes().all(|c| c.is_ascii_digit());
+    let is_escape = |rest: &str| {
+        rest.get(..2)
+            .is_some_and(|hex| hex.bytes().all(|c| c.is_ascii_hexdigit()))
+    };
+    let has_bad_escape = [url, fragment]
+        .iter()
+        .any(|part| !part.split('%').skip(1).all(is_escape));
     if has_bad_port
+        || has_bad_escape
         || host.contains(' ')
         || url.starts_with(':')
         || url.contains(|c: char| c.is_ascii_control())
@@ -255,6 +263,8 @@ mod tests {
         for (url, expected) in [
             ("https://[::1]:8443/a@b", 0),
             ("https://h/a?", 0),
+            ("https://h/a%2Fb", 0),
+            ("https://h/a%zz", 1),
             ("https://u:p@h/a?q#f", 3),
         ] {
             assert_eq!(count(json!({"url": url})), expected, "{url}");

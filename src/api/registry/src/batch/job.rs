@@ -63,8 +63,16 @@ impl Strategy for Job {
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         workload::prepare_workload_for_create(object, json!({}));
         if !batch_v1::Job::of(object).spec().manual_selector().get() {
+            let job = batch_v1::Job::of(object);
+            let labels = [job.metadata(), job.spec().template().metadata()]
+                .map(|m| m.labels().json().and_then(Value::as_object));
+            let has_defaulted_labels =
+                matches!(labels, [Some(own), Some(template)] if own.is_same_as(template));
             generate_selector(batch_v1::Job::of_mut(object));
-            // A Job without labels gets the labels of its pod template.
+            // A Job without labels gets those of its pod template, also the generated ones.
+            if has_defaulted_labels {
+                batch_v1::Job::of_mut(object).metadata().labels().remove();
+            }
             self.default(object);
         }
     }

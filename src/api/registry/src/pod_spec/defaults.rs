@@ -210,7 +210,9 @@ fn is_image_name(name: &str) -> bool {
         .split_once('/')
         .filter(|(host, _)| is_registry(host))
         .map_or(name, |(_, path)| path);
-    path.len() <= IMAGE_NAME_BYTES_MAX && path.split('/').all(is_component)
+    // A name of one component is short for one in `library/`.
+    let implied = if name.contains('/') { "" } else { "library/" };
+    implied.len() + path.len() <= IMAGE_NAME_BYTES_MAX && path.split('/').all(is_component)
 }
 
 /// Sets the defaults of the source of a variable, or of a file of the downward API.
@@ -326,6 +328,8 @@ mod tests {
     fn images_without_a_fixed_tag_are_always_pulled() {
         for (image, policy) in [
             ("nginx", "Always"),
+            (&"a".repeat(247), "Always"),
+            (&"a".repeat(248), "IfNotPresent"),
             ("", "IfNotPresent"),
             ("Nginx", "IfNotPresent"),
             ("a..b/c", "IfNotPresent"),

@@ -212,3 +212,18 @@ fn a_status_is_consistent_and_only_advances() {
     "#;
     assert_status_errors(&Job, &old, cases);
 }
+
+#[test]
+fn only_a_job_without_labels_gets_the_generated_ones() {
+    let template_labels = json!({"app": "x"});
+    let o = job(json!({}));
+    assert_eq!(
+        o["metadata"]["labels"],
+        o["spec"]["template"]["metadata"]["labels"]
+    );
+    let mut labelled = json!({"metadata": {"name": "j", "labels": {"app": "x"}}});
+    labelled["spec"] = json!({"template": {"metadata": {"labels": template_labels}}});
+    let mut labelled = defaulted(&Job, labelled);
+    Job.prepare_for_create(&empty_cluster_context(), &mut labelled);
+    assert_eq!(labelled["metadata"]["labels"], template_labels);
+}

@@ -58,8 +58,12 @@ impl AdmissionPlugin for Priority {
                 "the integer value of priority ({requested}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name"
             )));
         }
-        let requested = Pod::of(pod).spec().preemption_policy().get();
-        if !requested.is_empty() && requested != policy {
+        let requested = Pod::of(pod).spec().preemption_policy();
+        if let Some(requested) = requested
+            .is_set()
+            .then(|| requested.get())
+            .filter(|r| *r != policy)
+        {
             let reason = format!(
                 "the string value of PreemptionPolicy ({requested}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
             );
@@ -145,6 +149,10 @@ mod tests {
             (
                 json!({"priorityClassName": "nope"}),
                 "no PriorityClass with name nope was found",
+            ),
+            (
+                json!({"preemptionPolicy": ""}),
+                "PreemptionPolicy () must not be provided",
             ),
             (
                 json!({"priority": 7}),
