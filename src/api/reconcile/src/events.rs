@@ -1,9 +1,10 @@
 //! [`EventRecorder`]: writes Events about objects, with upstream's reasons and messages.
 //!
 //! As in client-go's event correlator, a repeated Event raises the count of the existing one, and
-//! the Events about one object are limited by a token bucket.
+//! the Events about one object are limited by a token bucket. Events that follow each other closely
+//! are written at the same time, so that they share a TLS record and an entry of the Raft log.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,28 +12,36 @@ use std::time::Duration;
 use futures::future::join_all;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, Resource, object};
-use kontiki_base::{Clock, Tasks, error_chain};
+use kontiki_api::{ObjectMeta, Reason, Resource, object};
+use kontiki_base::{Backoff, CancellationToken, Clock, Tasks, error_chain};
 use kontiki_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::api::{CallError, PatchKind};
 use crate::client::{Client, NO_SUBRESOURCE};
 
-/// The maximum number of Events that wait to be written. Further Events are dropped and counted in
-/// the log.
-const WAITING_EVENTS_MAX: usize = 1000;
-/// The maximum number of concurrent writes of a component's Events.
-const WRITES_MAX: usize = 32;
+/// The maximum number of Events that wait to be written: a new leader records one for each node.
+/// Further Events are dropped and counted in the log.
+const WAITING_EVENTS_MAX: usize = 16_384;
+/// The maximum number of concurrent writes of a node's component, which flow control has to queue.
+const NODE_WRITES_MAX: usize = 32;
+/// The same on a master. It is more than the scheduler's concurrent bindings, which each have an
+/// Event.
+const MASTER_WRITES_MAX: usize = 512;
+/// How long an Event waits for further ones.
+const BATCH_DELAY: Duration = Duration::from_millis(100);
+/// How long the remaining Events may delay the end of their component.
+const FLUSH_TIME_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of entries in each cache of the writer. At the limit the cache is cleared.
 const CACHE_ENTRIES_MAX: usize = 2048;
 /// The size of the token bucket: Events that a component may write about one object in a burst.
 const BURST_EVENTS_MAX: f64 = 25.0;
 /// The time after which the bucket gets one more token.
 const REFILL_INTERVAL: Duration = Duration::from_secs(300);
-/// Attempts to write an Event while the API cannot be reached.
-const WRITE_ATTEMPTS_MAX: u32 = 3;
-const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Attempts to write an Event while the API is unreachable or overloaded, as in client-go.
+const WRITE_ATTEMPTS_MAX: u32 = 12;
+const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// The namespace of Events about cluster-scoped objects.
 const NAMESPACE_DEFAULT: &str = "default";
 
@@ -110,8 +119,17 @@ struct RecordedEvent {
 }
 
 /// Records the Events of a component. Clones share the same queue; recording never blocks.
-#[derive(Clone, Debug)]
-pub struct EventRecorder(mpsc::Sender<RecordedEvent>);
+#[derive(Clone)]
+pub struct EventRecorder {
+    queue: mpsc::Sender<(RecordedEvent, Timestamp)>,
+    clock: Arc<dyn Clock>,
+}
+
+impl std::fmt::Debug for EventRecorder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("EventRecorder")
+    }
+}
 
 impl EventRecorder {
     /// Starts a recorder for a component, such as `kubelet`. `host` is the node that it runs on, or
@@ -123,26 +141,28 @@ impl EventRecorder {
         host: impl Into<String>,
         clock: Arc<dyn Clock>,
     ) -> EventRecorder {
-        let (sender, mut waiting) = mpsc::channel::<RecordedEvent>(WAITING_EVENTS_MAX);
-        let mut writer = EventWriter {
+        let (queue, waiting) = mpsc::channel(WAITING_EVENTS_MAX);
+        let writer = EventWriter {
             client,
             component,
             host: host.into(),
-            clock,
             written: HashMap::new(),
             tokens: HashMap::new(),
             serial: 0,
         };
-        tasks.spawn_until_cancelled(format!("events-{component}"), async move {
-            let mut events = Vec::new();
-            while waiting.recv_many(&mut events, WRITES_MAX).await > 0 {
-                writer.write(std::mem::take(&mut events)).await;
+        let stop = tasks.token().clone();
+        tasks.spawn(format!("events-{component}"), async move {
+            let flush_deadline = async {
+                stop.cancelled().await;
+                tokio::time::sleep(FLUSH_TIME_MAX).await;
+            };
+            tokio::select! {
+                // The group fails if a task ends before it, also when all recorders are dropped.
+                () = writer.run(waiting, &stop) => stop.cancelled().await,
+                () = flush_deadline => {}
             }
-            // All recorders have been dropped. The task waits for the end of its group, because
-            // the group fails if a supervised task exits earlier.
-            std::future::pending::<()>().await;
         });
-        EventRecorder(sender)
+        EventRecorder { queue, clock }
     }
 
     /// Records an Event of type `Normal`.
@@ -182,21 +202,63 @@ impl EventRecorder {
             message: message.into(),
             action: action.to_owned(),
         };
-        if let Err(e) = self.0.try_send(event) {
-            // Events are dropped under overload. Logging each of them would add to the load.
-            let dropped = DROPPED.fetch_add(1, Ordering::Relaxed) + 1;
-            if dropped.is_power_of_two() {
-                tracing::warn!(error = error_chain(&e), dropped, "events were dropped");
-            }
+        // A closed queue belongs to a component that has stopped.
+        if let Err(e @ mpsc::error::TrySendError::Full(_)) =
+            self.queue.try_send((event, self.clock.now()))
+        {
+            count_dropped_event(&e);
         }
     }
+}
+
+/// Events are dropped under overload. Logging each of them would add to the load.
+fn count_dropped_event(cause: &(dyn std::error::Error + 'static)) {
+    let dropped = DROPPED.fetch_add(1, Ordering::Relaxed) + 1;
+    if dropped.is_power_of_two() {
+        tracing::warn!(error = error_chain(cause), dropped, "events were dropped");
+    }
+}
+
+/// Whether a later attempt may succeed.
+fn is_transient(error: &CallError) -> bool {
+    match error {
+        CallError::Unavailable { .. } => true,
+        CallError::Refused(e) => matches!(
+            e.reason(),
+            Reason::TooManyRequests | Reason::ServiceUnavailable
+        ),
+        CallError::Malformed(_) => false,
+    }
+}
+
+/// Splits a batch into rounds of concurrent writes. A warning keeps its place among the Events
+/// about its object, because readers take the newest of them for the cause of a failure.
+fn split_into_rounds(
+    batch: impl Iterator<Item = (RecordedEvent, Timestamp)>,
+) -> Vec<Vec<(RecordedEvent, Timestamp)>> {
+    let mut rounds: Vec<Vec<(RecordedEvent, Timestamp)>> = Vec::new();
+    // By the object's uid: the round of its last Event, and the position there.
+    let mut last: HashMap<String, (usize, usize)> = HashMap::new();
+    for (event, at) in batch {
+        let uid = event.involved_object.uid.clone();
+        let round = last.get(&uid).map_or(0, |&(round, position)| {
+            let previous = &rounds[round][position].0;
+            let has_warning = [previous, &event]
+                .iter()
+                .any(|e| e.event_type == EventType::Warning);
+            round + usize::from(has_warning && *previous != event)
+        });
+        rounds.resize_with(rounds.len().max(round + 1), Vec::new);
+        last.insert(uid, (round, rounds[round].len()));
+        rounds[round].push((event, at));
+    }
+    rounds
 }
 
 struct EventWriter {
     client: Client,
     component: &'static str,
     host: String,
-    clock: Arc<dyn Clock>,
     /// The name and count of the Event with this content.
     written: HashMap<RecordedEvent, (String, u32)>,
     /// By object: the tokens left, and when they were last refilled.
@@ -207,34 +269,67 @@ struct EventWriter {
 }
 
 impl EventWriter {
-    /// Writes Events about different objects concurrently, and Events about the same object in
-    /// order.
-    async fn write(&mut self, mut waiting: Vec<RecordedEvent>) {
-        let now = self.clock.now();
-        waiting.retain(|event| self.try_acquire_token(&event.involved_object, now));
-        while !waiting.is_empty() {
-            let mut objects = HashSet::new();
-            let (events, later): (Vec<_>, Vec<_>) = waiting
-                .into_iter()
-                .partition(|event| objects.insert(event.involved_object.clone()));
-            let writes: Vec<EventWrite> = events.iter().map(|e| self.plan(e, now)).collect();
-            let results = join_all(writes.iter().map(|w| w.execute(&self.client))).await;
-            if self.written.len() + events.len() > CACHE_ENTRIES_MAX {
-                self.written.clear();
+    /// Writes batches until the queue is empty and either `stop` is cancelled or no recorder is
+    /// left.
+    async fn run(
+        mut self,
+        mut waiting: mpsc::Receiver<(RecordedEvent, Timestamp)>,
+        stop: &CancellationToken,
+    ) {
+        let writes_max = if self.host.is_empty() {
+            MASTER_WRITES_MAX
+        } else {
+            NODE_WRITES_MAX
+        };
+        loop {
+            let first = tokio::select! {
+                biased;
+                first = waiting.recv() => first,
+                () = stop.cancelled() => None,
+            };
+            let Some(first) = first else { return };
+            if waiting.len() < NODE_WRITES_MAX {
+                stop.run_until_cancelled(tokio::time::sleep(BATCH_DELAY))
+                    .await;
             }
-            for (event, result) in events.into_iter().zip(results) {
-                match result {
-                    Ok(written) => drop(self.written.insert(event, written)),
-                    // Events in a namespace that is being deleted are refused, for example. They
-                    // are not worth a warning.
-                    Err(e) => tracing::debug!(
-                        error = error_chain(&e),
-                        reason = event.reason,
-                        "an event was not written"
-                    ),
-                }
+            let more = std::iter::from_fn(|| waiting.try_recv().ok());
+            let batch = std::iter::once(first).chain(more).take(writes_max);
+            for round in split_into_rounds(batch) {
+                self.write(round).await;
             }
-            waiting = later;
+        }
+    }
+
+    /// Writes Events concurrently. Their names keep their order, and equal ones share a write.
+    async fn write(&mut self, batch: Vec<(RecordedEvent, Timestamp)>) {
+        let mut writes: Vec<(RecordedEvent, EventWrite)> = Vec::new();
+        let mut positions: HashMap<&RecordedEvent, usize> = HashMap::new();
+        for (event, at) in &batch {
+            if !self.try_acquire_token(&event.involved_object, *at) {
+                continue;
+            }
+            let position = *positions.entry(event).or_insert(writes.len());
+            match writes.get_mut(position) {
+                Some((_, write)) => write.repeat(*at),
+                None => writes.push((event.clone(), self.plan(event, *at))),
+            }
+        }
+        let results = join_all(writes.iter().map(|(_, w)| w.execute(&self.client))).await;
+        if self.written.len() + writes.len() > CACHE_ENTRIES_MAX {
+            self.written.clear();
+        }
+        for ((event, _), result) in writes.into_iter().zip(results) {
+            match result {
+                Ok(written) => drop(self.written.insert(event, written)),
+                Err(e) if is_transient(&e) => count_dropped_event(&e),
+                // Events in a namespace that is being deleted are refused, for example. They are
+                // not worth a warning.
+                Err(e) => tracing::debug!(
+                    error = error_chain(&e),
+                    reason = event.reason,
+                    "an event was not written"
+                ),
+            }
         }
     }
 
@@ -274,6 +369,7 @@ impl EventWriter {
             existing: self.written.get(event).cloned(),
             namespace: namespace.to_owned(),
             name,
+            occurrences: 1,
             object,
         }
     }
@@ -285,17 +381,30 @@ struct EventWrite {
     existing: Option<(String, u32)>,
     namespace: String,
     name: String,
+    /// How often the Event has occurred since its last write.
+    occurrences: u32,
     object: Value,
 }
 
 impl EventWrite {
+    fn repeat(&mut self, at: Timestamp) {
+        self.occurrences += 1;
+        self.object["count"] = self.occurrences.into();
+        self.object["lastTimestamp"] = object::time_text(at).into();
+    }
+
     /// Returns the name and count of the written Event.
     async fn execute(&self, client: &Client) -> Result<(String, u32), CallError> {
+        let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         let mut attempt = 1;
         loop {
             match self.try_execute(client).await {
-                Err(CallError::Unavailable { .. }) if attempt < WRITE_ATTEMPTS_MAX => {
-                    tokio::time::sleep(WRITE_RETRY_DELAY).await;
+                // The response to an earlier attempt was lost.
+                Err(e) if e.is_already_exists() && attempt > 1 => {
+                    return Ok((self.name.clone(), self.occurrences));
+                }
+                Err(e) if is_transient(&e) && attempt < WRITE_ATTEMPTS_MAX => {
+                    tokio::time::sleep(backoff.next_delay()).await;
                     attempt += 1;
                 }
                 result => return result,
@@ -306,7 +415,8 @@ impl EventWrite {
     async fn try_execute(&self, client: &Client) -> Result<(String, u32), CallError> {
         let resource = known::events();
         if let Some((name, count)) = &self.existing {
-            let patch = json!({"count": count + 1, "lastTimestamp": self.object["lastTimestamp"]});
+            let count = count + self.occurrences;
+            let patch = json!({"count": count, "lastTimestamp": self.object["lastTimestamp"]});
             let key = (self.namespace.as_str(), name.as_str());
             match client
                 .patch(resource, key, NO_SUBRESOURCE, PatchKind::Merge, &patch)
@@ -314,13 +424,13 @@ impl EventWrite {
             {
                 // The Event has expired.
                 Err(e) if e.is_not_found() => {}
-                result => return result.map(|_| (name.clone(), count + 1)),
+                result => return result.map(|_| (name.clone(), count)),
             }
         }
         client
             .create(resource, &self.namespace, &self.object)
             .await?;
-        Ok((self.name.clone(), 1))
+        Ok((self.name.clone(), self.occurrences))
     }
 }
 
@@ -386,6 +496,10 @@ mod tests {
         let r = known::events();
         fake.wait_for(r, "counted", |e| e.len() == 1 && e[0]["count"] == 2)
             .await;
+        assert_eq!(fake.requests().len(), 1, "both share a write");
+        recorder.warning(pod_ref("a"), "Failed", "no");
+        fake.wait_for(r, "counted again", |e| e.len() == 1 && e[0]["count"] == 3)
+            .await;
         clock.advance(Duration::from_millis(1));
         recorder.normal(pod_ref("a"), "Pulled", "yes");
         fake.wait_for(r, "written", |e| e.len() == 2).await;
@@ -411,5 +525,68 @@ mod tests {
         .await;
         assert_eq!(fake.objects(known::events()).len(), 26);
         tasks.stop().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_for_each_of_5000_nodes_outlasts_an_overloaded_master() {
+        let (fake, tasks, recorder, clock) = start_recorder();
+        let recorded_at = object::time_text(clock.now());
+        let overloaded = kontiki_api::ApiError::too_many_requests("later", 1);
+        fake.fail_when(move |_| Some(CallError::Refused(overloaded.clone())));
+        for i in 0..5000 {
+            recorder.normal(ObjectRef::node(&format!("n{i}")), "RegisteredNode", "");
+        }
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        clock.advance(Duration::from_secs(15));
+        fake.fail_when(|_| None);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let events = fake.objects(known::events());
+        assert_eq!(events.len(), 5000);
+        assert!(events.iter().all(|e| e["firstTimestamp"] == recorded_at));
+        tasks.stop().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_component_that_stops_writes_its_last_events_together() {
+        let (fake, tasks, recorder, _) = start_recorder();
+        fake.set_latency(FLUSH_TIME_MAX * 2 / 3);
+        for reason in ["Pulled", "Created", "Started"] {
+            recorder.normal(pod_ref("a"), reason, "");
+        }
+        tasks.stop().await;
+        let events = fake.objects(known::events());
+        let reasons = Vec::from_iter(events.iter().map(|e| e["reason"].clone()));
+        assert_eq!(reasons, ["Pulled", "Created", "Started"]);
+    }
+
+    #[test]
+    fn a_warning_is_written_after_earlier_events_about_its_object_and_before_later_ones() {
+        let event = |text: &str| {
+            let (node, reason) = text.split_at(1);
+            let event_type = if reason == "Failed" {
+                EventType::Warning
+            } else {
+                EventType::Normal
+            };
+            let event = RecordedEvent {
+                involved_object: ObjectRef::node(node),
+                event_type,
+                reason: reason.into(),
+                message: text.into(),
+                action: String::new(),
+            };
+            (event, Timestamp::UNIX_EPOCH)
+        };
+        let batch = [
+            "aPulled", "aCreated", "aFailed", "aFailed", "bFailed", "aPulled",
+        ];
+        let rounds = split_into_rounds(batch.into_iter().map(event));
+        let rounds = rounds
+            .iter()
+            .map(|round| Vec::from_iter(round.iter().map(|(e, _)| &*e.message)).join(" "));
+        assert_eq!(
+            Vec::from_iter(rounds),
+            ["aPulled aCreated bFailed", "aFailed aFailed", "aPulled"]
+        );
     }
 }

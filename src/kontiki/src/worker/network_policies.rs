@@ -30,6 +30,10 @@ impl NetworkAdmission for PolicyAdmission {
         let (admitted, filtered) = tokio::join!(admitted, self.sources.admit(addresses));
         admitted.map_err(|e| e.to_string()).and(filtered)
     }
+
+    fn needs_addresses_early(&self) -> bool {
+        self.policies.may_have_policies()
+    }
 }
 
 /// Starts to enforce policies. If enforcement is turned off, removes the rules of an earlier run

@@ -142,6 +142,11 @@ impl NetworkPolicies {
         }
     }
 
+    /// False if the cluster is known to have no NetworkPolicy.
+    pub fn may_have_policies(&self) -> bool {
+        !matches!(*self.0.phase.borrow(), EnforcerPhase::Idle)
+    }
+
     /// Waits until the policies that were known at the time of the call are enforced.
     pub async fn wait_until_enforced(&self) {
         let mut phase = self.0.phase.subscribe();

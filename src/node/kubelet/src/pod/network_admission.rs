@@ -16,4 +16,8 @@ pub trait NetworkAdmission: Debug + Send + Sync {
     /// # Errors
     /// The network is not ready yet, and the start is retried later. The text is the reason.
     async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String>;
+
+    /// Whether other nodes need the address of a pod before its containers run, to accept its
+    /// connections.
+    fn needs_addresses_early(&self) -> bool;
 }

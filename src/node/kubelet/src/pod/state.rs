@@ -205,6 +205,8 @@ pub struct RuntimeState {
 /// The progress of writing the pod's status to the API server.
 #[derive(Debug, Default)]
 pub struct ReportedStatus {
+    /// When the status was first computed, by the wall clock and by the monotonic clock.
+    pub first_computed: Option<(Timestamp, Instant)>,
     /// The last written status.
     pub written: Option<Value>,
     /// Whether a status patch is in flight.

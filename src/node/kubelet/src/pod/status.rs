@@ -94,12 +94,13 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         "observedGeneration".into(),
         input.pod.metadata.generation.into(),
     );
+    let first_computed = input.state.status.first_computed;
     let start = input
         .pod
         .status
         .start_time
         .clone()
-        .unwrap_or_else(|| time_text(input.now));
+        .unwrap_or_else(|| time_text(first_computed.map_or(input.now, |(at, _)| at)));
     pod_status.insert("startTime".into(), start.into());
     pod_status.insert("hostIP".into(), json!(input.host_ips.first()));
     pod_status.insert(

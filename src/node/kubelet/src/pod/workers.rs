@@ -470,6 +470,7 @@ impl PodWorkers {
             && !self
                 .admission
                 .awaits_resource_assignment(&locked_state, &pod)
+            && !self.status.holds_first_status(&mut locked_state, &pod, now)
         {
             let mut status = status::compute(&StatusInput {
                 pod: &pod,

@@ -24,6 +24,8 @@ use crate::runtime::runtime_status::ContainerState;
 
 /// How long a container shows `ErrImagePull` before it shows `ImagePullBackOff`.
 pub(super) const ERR_IMAGE_PULL_SHOWN_FOR: Duration = Duration::from_secs(2);
+/// How long the first status of a pod waits for a container to start.
+pub(super) const FIRST_STATUS_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The delay after the first failed write of a status. It is short, as most failures are conflicts.
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(10);
 /// The longest delay between writes of a status while the API cannot be reached.
@@ -179,6 +181,39 @@ impl StatusWriter {
             out.insert(c.name.clone(), restart_at);
         }
         out
+    }
+
+    /// Whether the first status of a starting pod is not due yet. Most pods start quickly, and then
+    /// need one write instead of three. Queues a sync for the end of the delay.
+    pub(super) fn holds_first_status(
+        &self,
+        state: &mut PodState,
+        pod: &Pod,
+        now: Timestamp,
+    ) -> bool {
+        let (_, since) = *state
+            .status
+            .first_computed
+            .get_or_insert_with(|| (now, tokio::time::Instant::now()));
+        let (delay, observed) = (
+            FIRST_STATUS_DELAY_MAX.saturating_sub(since.elapsed()),
+            &state.runtime.observed,
+        );
+        let network = self.context.config.network_admission.as_ref();
+        let is_held = !delay.is_zero()
+            && pod.status.start_time.is_none()
+            && state.worker_state == PodWorkerState::Sync
+            && observed
+                .containers
+                .iter()
+                .all(|c| c.state == ContainerState::Created)
+            && (observed.ips().is_empty() || network.is_none_or(|n| !n.needs_addresses_early()));
+        if is_held {
+            self.context
+                .queue
+                .add_after(pod.metadata.uid.clone(), delay);
+        }
+        is_held
     }
 
     /// Writes a changed status without blocking the worker. `is_final` means that no container of a

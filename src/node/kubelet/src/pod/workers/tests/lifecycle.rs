@@ -260,3 +260,55 @@ async fn the_status_has_the_sum_of_the_allocated_requests() {
     let has_sum = |s: &Value| s["allocatedResources"] == json!({"cpu": "40m", "memory": "2Mi"});
     kubelet.wait_for_status("p", "had the sum", has_sum).await;
 }
+
+/// A network that admits no container.
+#[derive(Debug)]
+struct ClosedNetwork {
+    has_policies: bool,
+}
+
+#[async_trait]
+impl crate::NetworkAdmission for ClosedNetwork {
+    async fn admit(&self, _: &ObjectMeta, _: &[std::net::IpAddr]) -> Result<(), String> {
+        std::future::pending().await
+    }
+
+    fn needs_addresses_early(&self) -> bool {
+        self.has_policies
+    }
+}
+
+#[tokio::test]
+async fn the_first_status_waits_for_a_container_but_not_long_and_not_with_an_address_for_policies()
+{
+    for has_policies in [false, true] {
+        let kubelet = TestKubelet::start_with(|config| {
+            config.network_admission = Some(Arc::new(ClosedNetwork { has_policies }));
+        });
+        let created_at = tokio::time::Instant::now();
+        let uid = kubelet.put_pod("p", json!({}), &json!({}));
+        kubelet
+            .wait_for_status("p", "got a status", |s| s["startTime"].is_string())
+            .await;
+        assert!(has_policies || created_at.elapsed() >= status_writer::FIRST_STATUS_DELAY_MAX);
+        kubelet
+            .wait_for_status("p", "got an address", |s| s["podIP"].is_string())
+            .await;
+
+        // The same state of a pod that has just arrived.
+        let state = kubelet
+            .workers
+            .context
+            .pod_states
+            .get(&uid)
+            .expect("the pod is known");
+        let mut state = state.lock();
+        let mut pod = Pod::clone(&state.pod);
+        (pod.status.start_time, state.status.first_computed) = (None, None);
+        let is_held = kubelet
+            .workers
+            .status
+            .holds_first_status(&mut state, &pod, Timestamp::now());
+        assert_eq!(is_held, !has_policies);
+    }
+}
