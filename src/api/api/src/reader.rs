@@ -1,8 +1,10 @@
 //! [`ObjectReader`]: the trait through which authorization, admission and validation read other API
 //! objects, and a fake for tests.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use ipnet::IpNet;
 use kontiki_json::Value;
 
 use crate::object;
@@ -50,14 +52,18 @@ pub trait ObjectReader: Send + Sync {
         node: &str,
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
     ) -> bool;
-    /// Calls `visit` with the name of each Node and each of its `podCIDRs`. It is much cheaper than
-    /// decoding all Nodes.
-    fn for_each_pod_range(&self, visit: &mut dyn FnMut(&str, &str)) {
+    /// The name of a Node that has this address in its `podCIDRs`. The API server has an index for
+    /// it.
+    fn node_with_pod_address(&self, address: IpAddr) -> Option<String> {
+        let mut found = None;
         self.for_each("", "nodes", &mut |node| {
-            for range in object::list(node, &["spec", "podCIDRs"]) {
-                visit(object::name(node), object::text(range, &[]));
+            let ranges = object::list(node, &["spec", "podCIDRs"]).iter();
+            let mut ranges = ranges.filter_map(|range| range.as_str()?.parse::<IpNet>().ok());
+            if ranges.any(|range| range.contains(&address)) {
+                found = Some(object::name(node).to_owned());
             }
         });
+        found
     }
     /// The range of node ports for Services.
     fn node_port_range(&self) -> RangeInclusive<i64> {

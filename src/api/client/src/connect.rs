@@ -4,6 +4,8 @@
 use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -49,16 +51,32 @@ type BoxError = Box<dyn Error + Send + Sync>;
 type Connecting =
     dyn Future<Output = Result<MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>> + Send;
 
-/// A connector for HTTPS with a time limit.
+/// How often the time limit is doubled.
+const DOUBLINGS_MAX: u32 = 3;
+/// Lets the time limit of TCP, which is not doubled, end first.
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(10);
+
+/// A connector for HTTPS with a time limit. The limit doubles with each TLS handshake that exceeds
+/// it, because a master that thousands of nodes connect to lets them wait for their turn. The owner
+/// resets `doublings` when a master responds.
 #[derive(Clone)]
 pub(crate) struct TimeoutConnector {
     inner: HttpsConnector<HttpConnector>,
     timeout: Duration,
+    doublings: Arc<AtomicU32>,
 }
 
 impl TimeoutConnector {
-    pub(crate) fn new(inner: HttpsConnector<HttpConnector>, timeout: Duration) -> TimeoutConnector {
-        TimeoutConnector { inner, timeout }
+    pub(crate) fn new(
+        inner: HttpsConnector<HttpConnector>,
+        timeout: Duration,
+        doublings: Arc<AtomicU32>,
+    ) -> TimeoutConnector {
+        TimeoutConnector {
+            inner,
+            timeout,
+            doublings,
+        }
     }
 }
 
@@ -72,7 +90,14 @@ impl Service<http::Uri> for TimeoutConnector {
     }
 
     fn call(&mut self, to: http::Uri) -> Self::Future {
-        let connecting = tokio::time::timeout(self.timeout, self.inner.call(to));
-        Box::pin(async move { connecting.await? })
+        let doublings = self.doublings.clone();
+        let before = doublings.load(Ordering::Relaxed);
+        let timeout = self.timeout * (1 << before) + TIMEOUT_MARGIN;
+        let connecting = tokio::time::timeout(timeout, self.inner.call(to));
+        Box::pin(async move {
+            connecting.await.inspect_err(|_| {
+                doublings.store(DOUBLINGS_MAX.min(before + 1), Ordering::Relaxed);
+            })?
+        })
     }
 }

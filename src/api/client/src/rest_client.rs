@@ -1,7 +1,9 @@
 //! [`RestClient`]: API requests over HTTP/2, with failover among the masters.
 
 use std::error::Error;
+use std::net::IpAddr;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -78,6 +80,8 @@ pub struct RestClientConfig {
     pub cluster_id: Option<String>,
     /// How long a silent master is waited for.
     pub timeouts: ConnectionTimeouts,
+    /// The source address of connections; without it the kernel chooses one.
+    pub local_address: Option<IpAddr>,
 }
 
 impl From<Kubeconfig> for RestClientConfig {
@@ -90,6 +94,7 @@ impl From<Kubeconfig> for RestClientConfig {
             token: k.token,
             cluster_id: None,
             timeouts: ConnectionTimeouts::default(),
+            local_address: None,
         }
     }
 }
@@ -119,6 +124,9 @@ struct ClientState {
     masters: MasterList,
     http: RwLock<HttpClient>,
     timeouts: ConnectionTimeouts,
+    local_address: Option<IpAddr>,
+    /// How often the time limit for connecting has been doubled since the last response.
+    timeout_doublings: Arc<AtomicU32>,
     /// The TLS configuration for the tunnels to masters, which start as HTTP upgrades and so need
     /// HTTP/1.1.
     http1_tls: RwLock<Arc<rustls::ClientConfig>>,
@@ -145,7 +153,7 @@ impl RestClient {
         let masters = MasterList::new(parse_addresses(&config.masters)?);
         masters.move_to_front(parse_addresses(&config.known_masters)?);
         let tls = RestClient::tls(&config.ca_pem, config.identity.as_ref())?;
-        let client = RestClient::with_tls(masters, tls, config.token.as_deref(), config.timeouts)?;
+        let client = RestClient::with_tls(masters, tls, config)?;
         if let Some(id) = &config.cluster_id {
             let id = header(id, "cluster id")?;
             client.state.cluster_id.get_or_init(|| id);
@@ -178,7 +186,13 @@ impl RestClient {
     pub fn replace_identity(&self, ca_pem: &str, identity: &Identity) -> Result<(), SetupError> {
         let tls = RestClient::tls(ca_pem, Some(identity))?;
         *self.state.http1_tls.write() = http1_tls(&tls);
-        *self.state.http.write() = http_client(tls, self.state.timeouts);
+        let state = &self.state;
+        *state.http.write() = http_client(
+            tls,
+            state.timeouts,
+            state.local_address,
+            &state.timeout_doublings,
+        );
         Ok(())
     }
 
@@ -205,19 +219,18 @@ impl RestClient {
         let tls =
             kontiki_pki::tls::client_without_verification(&[]).map_err(SetupError::Credentials)?;
         let masters = MasterList::new(parse_addresses(masters)?);
-        RestClient::with_tls(masters, tls, None, ConnectionTimeouts::default())
+        RestClient::with_tls(masters, tls, &RestClientConfig::default())
     }
 
     fn with_tls(
         masters: MasterList,
         tls: rustls::ClientConfig,
-        token: Option<&str>,
-        timeouts: ConnectionTimeouts,
+        config: &RestClientConfig,
     ) -> Result<RestClient, SetupError> {
         if masters.ordered().is_empty() {
             return Err(SetupError::NoMasters);
         }
-        let authorization = match token {
+        let authorization = match &config.token {
             Some(token) => {
                 let mut value = header(&format!("Bearer {token}"), "token")?;
                 value.set_sensitive(true);
@@ -225,11 +238,19 @@ impl RestClient {
             }
             None => None,
         };
+        let timeout_doublings = Arc::default();
         let state = Arc::new(ClientState {
             masters,
             http1_tls: RwLock::new(http1_tls(&tls)),
-            http: RwLock::new(http_client(tls, timeouts)),
-            timeouts,
+            http: RwLock::new(http_client(
+                tls,
+                config.timeouts,
+                config.local_address,
+                &timeout_doublings,
+            )),
+            timeout_doublings,
+            timeouts: config.timeouts,
+            local_address: config.local_address,
             authorization,
             cluster_id: OnceLock::new(),
         });
@@ -413,6 +434,9 @@ impl RestClient {
             let result = tokio::time::timeout(timeout, http.request(request)).await;
             let response = result.as_ref().ok().and_then(|r| r.as_ref().ok());
             let code = response.map(http::Response::status);
+            if code.is_some() {
+                state.timeout_doublings.store(0, Ordering::Relaxed);
+            }
             metrics::observe(master, method, code, started.elapsed());
             let (reason, certainly_not_done) = match result {
                 Ok(Ok(response)) if retry_after(method, &response).is_some() => {
@@ -566,10 +590,16 @@ fn http1_tls(tls: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     Arc::new(tls)
 }
 
-fn http_client(tls: rustls::ClientConfig, timeouts: ConnectionTimeouts) -> HttpClient {
+fn http_client(
+    tls: rustls::ClientConfig,
+    timeouts: ConnectionTimeouts,
+    local_address: Option<IpAddr>,
+    timeout_doublings: &Arc<AtomicU32>,
+) -> HttpClient {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
+    tcp.set_local_address(local_address);
     tcp.set_connect_timeout(Some(timeouts.connect));
     let https = hyper_rustls::HttpsConnectorBuilder::new()
         .with_tls_config(tls)
@@ -585,7 +615,11 @@ fn http_client(tls: rustls::ClientConfig, timeouts: ConnectionTimeouts) -> HttpC
         .http2_keep_alive_interval(timeouts.ping_interval)
         .http2_keep_alive_timeout(timeouts.ping_timeout)
         .http2_keep_alive_while_idle(true)
-        .build(TimeoutConnector::new(https, timeouts.connect))
+        .build(TimeoutConnector::new(
+            https,
+            timeouts.connect,
+            timeout_doublings.clone(),
+        ))
 }
 
 /// The address of a master in the form that configuration files use.

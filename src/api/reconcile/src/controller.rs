@@ -66,6 +66,9 @@ pub fn run<K>(
                         result = reconciling => result,
                     };
                     queue.done(&key);
+                    // A long queue of keys that need no call would keep the thread from other
+                    // controllers.
+                    tokio::task::consume_budget().await;
                     let Ok(result) = result else {
                         tracing::error!(
                             controller = reconciler.name(),

@@ -207,8 +207,18 @@ impl<V: View> Informer<V> {
     /// resource and must not block; most handlers add a key to a work queue. For existing objects
     /// it is called with `Added` before this function returns.
     pub fn add_event_handler(&self, handler: impl Fn(&InformerEvent<V>) + Send + Sync + 'static) {
+        self.register(Box::new(handler), || self.list());
+    }
+
+    /// As [`Informer::add_event_handler`], but only for later changes. It spares a new leader a
+    /// pass over all objects.
+    pub fn add_change_handler(&self, handler: impl Fn(&InformerEvent<V>) + Send + Sync + 'static) {
+        self.register(Box::new(handler), Vec::new);
+    }
+
+    fn register(&self, handler: Handler<V>, existing: impl FnOnce() -> Vec<Arc<V>>) {
         let new = RegisteredHandler {
-            handler: Arc::new(Box::new(handler) as Handler<V>),
+            handler: Arc::new(handler),
             handlers_until: self.1.clone(),
         };
         let _delivery = self.0.delivery_lock.lock();
@@ -216,7 +226,7 @@ impl<V: View> Informer<V> {
         if new.is_cancelled() {
             return;
         }
-        for v in self.list() {
+        for v in existing() {
             (new.handler)(&InformerEvent::Added(v));
         }
         self.0.handlers.lock().push(new);

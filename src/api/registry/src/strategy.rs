@@ -276,8 +276,8 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The objects of its namespace that an object refers to, as `plural/name`, or the pod ranges
-    /// of a Node. The cache keeps them beside the objects of kinds with selectable fields.
+    /// The objects of its namespace that an object refers to, as `plural/name`. The cache keeps
+    /// them beside the object.
     fn referenced_objects(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }

@@ -19,6 +19,7 @@ use kontiki_base::connections::client_key;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use rustix::process::{Resource, getrlimit};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The interval between checks for unused connections.
@@ -26,6 +27,10 @@ pub(crate) const CLOSE_UNUSED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the headers of a request may take (upstream's `ReadHeaderTimeout`).
 pub(crate) const HEADER_TIME_MAX: Duration = Duration::from_secs(32);
+
+/// How many connections of one address wait for a TLS handshake in the queue of all addresses. Its
+/// further ones wait before that queue, so that they delay no other client.
+const HANDSHAKE_PLACES_PER_ADDRESS: usize = 2;
 
 /// The limits of connections.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +105,8 @@ pub(crate) struct ServedConnection {
     address: IpAddr,
     /// Closes the connection.
     close_token: CancellationToken,
+    /// The places of its address in the queue for TLS handshakes.
+    pub(crate) handshake_places: Arc<Semaphore>,
     is_authenticated: AtomicBool,
     open_requests: AtomicU32,
     /// When the last request began or ended, in milliseconds since the start of the server.
@@ -146,8 +153,11 @@ impl ServedConnections {
             evicted.close_token.cancel();
             remove(&mut by_address, &evicted);
         }
+        let sibling = by_address.get(&address).and_then(|all| all.first());
+        let new_places = || Arc::new(Semaphore::new(HANDSHAKE_PLACES_PER_ADDRESS));
         let connection = Arc::new(ServedConnection {
             address,
+            handshake_places: sibling.map_or_else(new_places, |c| c.handshake_places.clone()),
             close_token: server.child_token(),
             is_authenticated: AtomicBool::new(false),
             open_requests: AtomicU32::new(0),

@@ -22,7 +22,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -41,6 +41,12 @@ const HEADER_BYTES_MAX: u32 = 1 << 20;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long to wait before accepting again after an error such as too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// How many TLS handshakes begin within one [`HANDSHAKE_TURN`].
+const HANDSHAKE_TURNS: usize = 4;
+/// A timer of this length ends a turn. On a busy runtime it fires late, so that new clients are
+/// admitted more slowly, and those that are connected stay served.
+const HANDSHAKE_TURN: Duration = Duration::from_millis(1);
 
 /// What clients speak on a socket.
 #[derive(Clone, Debug)]
@@ -172,7 +178,7 @@ impl HttpListener {
         on_connection: impl Fn(Arc<HttpPeer>) -> H + Send + Sync + 'static,
     ) {
         let connections = ServedConnections::new(self.limits, self.over_limit.clone());
-        let server = Arc::new((self, on_connection));
+        let server = Arc::new((self, on_connection, Semaphore::new(HANDSHAKE_TURNS)));
         let (mut tasks, mut next_check) = (JoinSet::new(), Instant::now());
         loop {
             let accepted = tokio::select! {
@@ -202,10 +208,10 @@ impl HttpListener {
             };
             let server = server.clone();
             tasks.spawn(async move {
-                let (listener, on_connection) = &*server;
+                let (listener, on_connection, turns) = &*server;
                 let _counted = CountedConnection::new(&listener.open_connections);
                 tokio::select! {
-                    () = listener.serve_connection(stream, address, &open, on_connection) => {}
+                    () = listener.serve_connection(stream, address, &open, on_connection, turns) => {}
                     () = listener.close_if_unauthenticated(&open) => {}
                 }
             });
@@ -233,6 +239,7 @@ impl HttpListener {
         address: IpAddr,
         open: &ConnectionGuard,
         on_connection: &(impl Fn(Arc<HttpPeer>) -> H + Sync),
+        turns: &Semaphore,
     ) {
         let mut peer = HttpPeer {
             address,
@@ -242,16 +249,24 @@ impl HttpListener {
         };
         let mut is_http2 = matches!(self.transport, HttpTransport::Http2);
         let stream: Box<dyn Transport> = if let HttpTransport::Tls(config) = &self.transport {
-            let handshake = TlsAcceptor::from(config.clone()).accept(stream);
-            let handshake = Box::pin(timeout(HANDSHAKE_TIME_MAX, handshake));
-            let handshake = open
-                .close_token()
-                .clone()
-                .run_until_cancelled_owned(handshake);
-            let ended = match &self.handshake_runtime {
-                Some(runtime) => runtime.spawn(handshake).await.ok().flatten(),
-                None => handshake.await,
+            let close = open.close_token();
+            let handshake = async {
+                let handshake = TlsAcceptor::from(config.clone()).accept(stream);
+                let handshake = Box::pin(timeout(HANDSHAKE_TIME_MAX, handshake));
+                match &self.handshake_runtime {
+                    Some(runtime) => runtime
+                        .spawn(close.clone().run_until_cancelled_owned(handshake))
+                        .await
+                        .ok()
+                        .flatten(),
+                    None => Some(handshake.await),
+                }
             };
+            let queues = [&*open.connection().handshake_places, turns];
+            let ended = close
+                .run_until_cancelled(in_turn(queues, handshake))
+                .await
+                .flatten();
             let Some(result) = ended else {
                 return;
             };
@@ -348,6 +363,18 @@ impl HttpListener {
     }
 }
 
+/// Begins a handshake after those that have waited longer in the queue of its address, and then in
+/// that of all addresses. A slow client does not keep its turn.
+async fn in_turn<T>([own, all]: [&Semaphore; 2], handshake: impl Future<Output = T>) -> T {
+    let turn = (own.acquire().await, all.acquire().await);
+    let mut handshake = pin!(handshake);
+    if let Ok(ended) = timeout(HANDSHAKE_TURN, &mut handshake).await {
+        return ended;
+    }
+    drop(turn);
+    handshake.await
+}
+
 /// Runs a connection until it ends, or until `close` is cancelled and its requests have ended.
 async fn run<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
@@ -408,5 +435,59 @@ where
             log_panic(done);
         }
         set.spawn(future);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn handshakes_begin_in_order_and_silent_clients_lose_their_turn() {
+        let (turns, begun, start) = (
+            Semaphore::new(HANDSHAKE_TURNS),
+            Mutex::new(Vec::new()),
+            Instant::now(),
+        );
+        let unlimited = Semaphore::new(Semaphore::MAX_PERMITS);
+        let handshakes = (0..3 * HANDSHAKE_TURNS).map(|client| {
+            let begun = &begun;
+            in_turn([&unlimited, &turns], async move {
+                begun.lock().push((client, start.elapsed()));
+                sleep(HANDSHAKE_TIME_MAX).await;
+            })
+        });
+        futures::future::join_all(handshakes).await;
+        for (position, (client, waited)) in begun.into_inner().into_iter().enumerate() {
+            let round = u32::try_from(client / HANDSHAKE_TURNS).expect("few rounds");
+            assert_eq!((client, waited), (position, HANDSHAKE_TURN * round));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_from_one_address_does_not_delay_the_handshake_of_another() {
+        let connections = ServedConnections::new(ConnectionLimits::default(), Counter::default());
+        let (turns, stop, start) = (
+            Semaphore::new(HANDSHAKE_TURNS),
+            CancellationToken::new(),
+            Instant::now(),
+        );
+        let hosts = std::iter::repeat_n(1, 200).chain([2]);
+        let handshakes = hosts.map(async |host| {
+            let open = connections
+                .open([192, 0, 2, host].into(), &stop)
+                .expect("below the limits");
+            let handshake = async {
+                let waited = start.elapsed();
+                sleep(HANDSHAKE_TIME_MAX).await;
+                waited
+            };
+            in_turn([&open.connection().handshake_places, &turns], handshake).await
+        });
+        let waited = futures::future::join_all(handshakes).await;
+        assert!(
+            waited[199] > HANDSHAKE_TURN && waited[200].is_zero(),
+            "{waited:?}"
+        );
     }
 }

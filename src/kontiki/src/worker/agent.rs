@@ -130,6 +130,7 @@ impl JoinedWorker {
             token: None,
             timeouts,
             cluster_id: self.cluster_id.clone(),
+            local_address: None,
         })?)
     }
 }

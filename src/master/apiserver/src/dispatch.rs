@@ -59,6 +59,7 @@ pub(crate) struct Dispatcher {
     pub(crate) authenticator: Arc<RequestAuthenticator>,
     pub(crate) resource_metrics: ResourceMetrics,
     pub(crate) streams: Arc<streams::StreamProxy>,
+    pub(crate) flow_control: Arc<crate::server::flowcontrol::FlowControl>,
 }
 
 /// A request for a resource by an authenticated user.

@@ -510,17 +510,8 @@ impl ObjectReader for Engine {
         })
     }
 
-    fn for_each_pod_range(&self, visit: &mut dyn FnMut(&str, &str)) {
-        let nodes = self
-            .kinds
-            .kind_in_storage_version("", "nodes")
-            .expect("nodes are served");
-        let all = crate::storage::cache::CacheFilter::namespaced("");
-        for node in nodes.cache.snapshot(&all).entries {
-            node.referenced_objects(&*nodes.strategy)
-                .lines()
-                .for_each(|range| visit(&node.name, range));
-        }
+    fn node_with_pod_address(&self, address: std::net::IpAddr) -> Option<String> {
+        self.kinds.pod_ranges.node_with(address)
     }
 
     fn node_port_range(&self) -> std::ops::RangeInclusive<i64> {

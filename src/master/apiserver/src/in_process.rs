@@ -251,6 +251,15 @@ impl Api for InProcessApi {
             Verb::Patch(kind) => (Method::PATCH, kind.content_type()),
             Verb::Delete => (Method::DELETE, ""),
         };
+        if self.fence.is_some()
+            && std::ptr::eq(request.resource, known::pods())
+            && matches!(request.verb, Verb::Create | Verb::Delete)
+        {
+            self.dispatcher
+                .flow_control
+                .pace_pod_write(request.subresource == "binding")
+                .await;
+        }
         let mut query = request.query;
         // No component reads warnings.
         query.push(("fieldValidation", "Ignore".into()));

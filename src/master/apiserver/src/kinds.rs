@@ -7,6 +7,7 @@ pub(crate) mod crd_controllers;
 pub(crate) mod crd_converter;
 pub(crate) mod custom_kinds;
 pub(crate) mod kind;
+pub(crate) mod pod_range_index;
 pub(crate) mod rbac_follower;
 pub(crate) mod schemas;
 pub(crate) mod served_kinds;

@@ -273,7 +273,10 @@ impl ApiServer {
                 address: *address,
                 source,
             };
-            listeners.push(TcpListener::bind(address).await.map_err(refuse)?);
+            let listener = TcpListener::bind(address).await.map_err(refuse)?;
+            // After a restart all nodes connect at once. The kernel lowers this to `somaxconn`.
+            rustix::net::listen(&listener, i32::MAX).map_err(|e| refuse(e.into()))?;
+            listeners.push(listener);
         }
         let local_addresses: Vec<SocketAddr> = listeners
             .iter()
@@ -307,7 +310,9 @@ impl ApiServer {
             tasks: tasks.clone(),
         });
         let resource_metrics = ResourceMetrics::new(engine.clone(), streams.clone(), tasks);
+        let flow_control = FlowControl::new(metrics);
         let dispatcher = Arc::new(Dispatcher {
+            flow_control: flow_control.clone(),
             resource_metrics,
             streams,
             engine,
@@ -317,7 +322,7 @@ impl ApiServer {
             authenticator: authenticator.clone(),
         });
         let health = Arc::new(Health::default());
-        let flow_control = FlowControl::new(metrics);
+
         let in_process = InProcessApi::new(dispatcher.clone(), None, observation.clone());
         let router = Arc::new(Router {
             authenticator,

@@ -167,10 +167,6 @@ impl Strategy for Node {
         }
     }
 
-    fn referenced_objects(&self, object: &Value) -> Vec<String> {
-        core_v1::Node::of(object).spec().pod_cidrs().to_strings()
-    }
-
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let node = core_v1::Node::of(object);
         let info = node.status().node_info();

@@ -188,18 +188,24 @@ struct ContinueToken {
     revision: i64,
     #[serde(default)]
     start: String,
+    /// The number of objects from `start` on, if there are too many to count them for each page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    remaining: Option<u64>,
 }
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
+/// The most objects after a page that the store counts again for the next one.
+const RECOUNTED_OBJECTS_MAX: u64 = 1000;
 /// The revision of a token that continues with the newest state.
 const INCONSISTENT_REVISION: i64 = -1;
 
 impl ContinueToken {
-    fn encode(start: &str, revision: i64) -> String {
+    fn encode(start: &str, revision: i64, remaining: Option<u64>) -> String {
         let t = ContinueToken {
             version: TOKEN_VERSION.into(),
             revision,
             start: format!("{start}\0"),
+            remaining: remaining.filter(|count| *count > RECOUNTED_OBJECTS_MAX),
         };
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&t).expect("a token is written to memory"))
     }
@@ -271,6 +277,7 @@ impl Engine {
                     kind,
                     namespace,
                     start: String::new(),
+                    remaining: None,
                 };
                 let page = self
                     .read_page_from_store(&page_start, &filter, options.limit, Some(r))
@@ -302,11 +309,12 @@ impl Engine {
             });
         };
         let start = relative_key(last, namespace);
+        let remaining = (!filter.has_selectors()).then_some(rest as u64);
         let token = ContinueToken::encode(
             &start,
             i64::try_from(revision).unwrap_or(INCONSISTENT_REVISION),
+            remaining,
         );
-        let remaining = (!filter.has_selectors()).then_some(rest as u64);
         Ok(List {
             entries,
             revision,
@@ -328,6 +336,7 @@ impl Engine {
             kind,
             namespace,
             start: token.start.clone(),
+            remaining: token.remaining,
         };
         let Ok(revision) = u64::try_from(token.revision) else {
             self.wait_for_read_index().await?;
@@ -350,7 +359,7 @@ impl Engine {
                      now may show up in the list.",
                 );
                 let token = ContinueToken { revision: INCONSISTENT_REVISION, ..token };
-                e.0.continue_token = ContinueToken::encode(token.start.trim_end_matches('\0'), INCONSISTENT_REVISION);
+                e.0.continue_token = ContinueToken::encode(token.start.trim_end_matches('\0'), INCONSISTENT_REVISION, None);
                 e
             }
             e => e.into(),
@@ -410,7 +419,26 @@ impl Engine {
             } else {
                 SCAN_OBJECTS.max(limit)
             };
-            let page = self.store.range(range.clone(), at_revision, chunk)?;
+            // The store counts the rest of a range. Unless that is needed, the range ends soon
+            // after the chunk, or the cost of a list would grow with the square of its pages.
+            let needs_count = reads_one_page && page_start.remaining.is_none();
+            let early_end = (limit > 0 && !needs_count)
+                .then(|| {
+                    page_start
+                        .kind
+                        .cache
+                        .nth_key(&range, chunk.saturating_mul(2))
+                })
+                .flatten();
+            let end = early_end.clone().or_else(|| range.end.clone());
+            let page = self.store.range(
+                Range {
+                    end,
+                    ..range.clone()
+                },
+                at_revision,
+                chunk,
+            )?;
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
                 let (_, object_key) = keys::split(&kv.key)?;
@@ -428,18 +456,22 @@ impl Engine {
                 if filter.matches(&entry) {
                     entries.push(entry);
                 }
-                let more = page.more || i + 1 < total;
+                let more = page.more || early_end.is_some() || i + 1 < total;
                 if limit > 0 && entries.len() == limit && more {
                     let last = entries.last().expect("the page is full");
                     let token_revision = match revision {
                         Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT_REVISION),
                         None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT_REVISION),
                     };
+                    let counted = page_start
+                        .remaining
+                        .map(|count| count.saturating_sub(limit as u64));
+                    let remaining = reads_one_page.then_some(counted.unwrap_or(page.remaining));
                     let token = ContinueToken::encode(
                         &relative_key(last, page_start.namespace),
                         token_revision,
+                        remaining,
                     );
-                    let remaining = reads_one_page.then_some(page.remaining);
                     return Ok(List {
                         entries,
                         revision: page.revision.0,
@@ -448,15 +480,18 @@ impl Engine {
                     });
                 }
             }
-            if !page.more {
-                return Ok(List {
-                    entries,
-                    revision: page.revision.0,
-                    continue_token: String::new(),
-                    remaining_item_count: None,
-                });
+            match (page.kvs.last().filter(|_| page.more), early_end) {
+                (Some(last), _) => range = range.after(&last.key),
+                (None, Some(end)) => range.start = end,
+                (None, None) => {
+                    return Ok(List {
+                        entries,
+                        revision: page.revision.0,
+                        continue_token: String::new(),
+                        remaining_item_count: None,
+                    });
+                }
             }
-            range = range.after(&page.kvs.last().expect("there is more").key);
             // A selector that matches few objects scans the whole resource, which must not delay
             // other requests.
             tokio::task::yield_now().await;
@@ -500,6 +535,8 @@ struct PageStart<'a> {
     kind: &'a Kind,
     namespace: &'a str,
     start: String,
+    /// The number of objects from `start` on, if an earlier page has counted them.
+    remaining: Option<u64>,
 }
 
 impl PageStart<'_> {
@@ -524,7 +561,7 @@ mod tests {
 
     #[test]
     fn malformed_continue_tokens_are_refused() {
-        let t = ContinueToken::decode(&ContinueToken::encode("ns/a", 7)).expect("own token");
+        let t = ContinueToken::decode(&ContinueToken::encode("ns/a", 7, None)).expect("own token");
         assert_eq!((t.start.as_str(), t.revision), ("ns/a\0", 7));
         for bad in ["garbage", "eyJ2IjoieCJ9", "e30", "!"] {
             assert_eq!(ContinueToken::decode(bad).expect_err(bad).code(), 400);

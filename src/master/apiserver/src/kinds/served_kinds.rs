@@ -14,6 +14,7 @@ use crate::admission::webhook::WebhookConfigurations;
 use crate::kinds::api_services::ApiServices;
 use crate::kinds::custom_kinds::{CustomKinds, DefinitionFollower};
 use crate::kinds::kind::{Kind, built_in_resources};
+use crate::kinds::pod_range_index::PodRangeIndex;
 use crate::kinds::rbac_follower;
 use crate::storage::cache::{Cache, CacheFilter, CacheFollower};
 use crate::storage::keys;
@@ -25,6 +26,7 @@ pub(crate) struct ServedKinds {
     by_plural: HashMap<&'static str, Vec<Arc<Kind>>>,
     custom_kinds: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
+    pub(crate) pod_ranges: PodRangeIndex,
 }
 
 impl ServedKinds {
@@ -37,11 +39,15 @@ impl ServedKinds {
     ) -> ServedKinds {
         let custom = Arc::new(CustomKinds::default());
         let api_services = Arc::new(ApiServices::default());
+        let pod_ranges = PodRangeIndex::default();
         // A follower receives every change of a watch cache, and keeps state that is derived from
         // its objects up to date.
         let follower = |r: &Resource| -> Option<Box<dyn CacheFollower>> {
             if (r.group, r.plural) == ("apiextensions.k8s.io", "customresourcedefinitions") {
                 return Some(Box::new(DefinitionFollower(custom.clone())));
+            }
+            if (r.group, r.plural) == ("", "nodes") {
+                return Some(Box::new(pod_ranges.clone()));
             }
             rbac_follower::follower(rbac, r.group, r.plural)
                 .or_else(|| webhooks.cache_follower(r.group, r.plural))
@@ -72,6 +78,7 @@ impl ServedKinds {
             built_in.push(kind);
         }
         ServedKinds {
+            pod_ranges,
             built_in,
             by_plural,
             custom_kinds: custom,

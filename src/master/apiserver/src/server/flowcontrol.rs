@@ -11,6 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use self::backpressure::PodPacer;
 use http::header::{HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use kontiki_api::ApiError;
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 use crate::server::body::Body;
 use crate::server::respond::{self, TerminatedByServer};
 
+mod backpressure;
 mod body_budget;
 mod configuration;
 // The tables under `/debug/api_priority_and_fairness/`.
@@ -46,6 +48,9 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
 /// that do not read the response.
 const SEAT_TIME_MAX: Duration = Duration::from_secs(120);
 
+/// The priority levels of the requests of nodes.
+const NODE_LEVELS: [&str; 2] = ["node-high", "system"];
+
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
@@ -54,6 +59,9 @@ pub(crate) struct FlowControl {
     flows: RwLock<Arc<Flows>>,
     scheduler: Mutex<SeatScheduler<Arc<PendingRequest>>>,
     body_budget: Arc<BodyBudget>,
+    /// Bindings have a queue of their own, so that they do not wait for thousands of creations.
+    bindings: PodPacer,
+    other_pod_writes: PodPacer,
     metrics: FlowControlMetrics,
     started: Instant,
 }
@@ -99,11 +107,33 @@ impl FlowControl {
             flows: RwLock::new(Arc::new(flows)),
             scheduler: Mutex::new(SeatScheduler::new(SEATS, levels)),
             body_budget: Arc::default(),
+            bindings: PodPacer::default(),
+            other_pod_writes: PodPacer::default(),
             metrics,
             started: Instant::now(),
         };
         control.publish_limits();
         Arc::new(control)
+    }
+
+    /// Delays the creation, binding or deletion of a pod by the leader while nodes wait for this
+    /// server.
+    pub(crate) async fn pace_pod_write(&self, is_binding: bool) {
+        let node_seats = || {
+            let scheduler = self.scheduler.lock();
+            let levels = scheduler
+                .levels()
+                .filter(|l| NODE_LEVELS.contains(&&*l.config().name));
+            levels
+                .map(|l| l.counts().seats_in_use + l.counts().seats_waiting)
+                .sum()
+        };
+        let pacer = if is_binding {
+            &self.bindings
+        } else {
+            &self.other_pod_writes
+        };
+        pacer.wait(node_seats).await;
     }
 
     /// Replaces FlowSchemas and priority levels.

@@ -7,7 +7,7 @@
 //! Custom resources are cached in a *form*: one version at one revision of their
 //! CustomResourceDefinition (see [`FormId`]).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -48,8 +48,13 @@ pub(crate) const RECENT_EVENTS_MAX: usize = 4096;
 /// Bytes of objects that the kept events may hold; beyond it the oldest are dropped first.
 pub(crate) const RECENT_EVENT_BYTES_MAX: usize = 16 << 20;
 /// Events that are queued for one watcher. The watch ends when its queue is full, and the client
-/// starts a new one.
-pub(crate) const WATCHER_QUEUE_EVENTS_MAX: usize = 1024;
+/// starts a new one, or lists again. The more objects such a list would have, the longer the queue.
+pub(crate) const WATCHER_QUEUE_EVENTS_MIN: usize = 1024;
+const WATCHER_QUEUE_EVENTS_MAX: usize = 32_768;
+/// A queue grows beyond its least length only while its events would fit into this size.
+const WATCHER_QUEUE_BYTES_MAX: usize = 128 << 20;
+/// The nodes whose last dropped event is remembered. At the limit all are forgotten.
+const NODES_WITH_DROPPED_EVENTS_MAX: usize = 32_768;
 
 /// A snapshot of a resource.
 pub(crate) struct Snapshot {
@@ -109,6 +114,10 @@ struct CacheContents {
     /// The cache has all events after this revision: that of the newest dropped event, or of the
     /// last reload.
     history_starts_after: u64,
+    /// The revision of the newest dropped event about each node's objects.
+    last_dropped_by_node: HashMap<Box<str>, u64>,
+    /// Nothing is known about the events up to this revision, such as that of the last reload.
+    unknown_until: u64,
     watchers: Watchers,
 }
 
@@ -122,6 +131,8 @@ impl Cache {
             recent_events: VecDeque::new(),
             recent_event_bytes: 0,
             history_starts_after: 0,
+            last_dropped_by_node: HashMap::new(),
+            unknown_until: 0,
             watchers: Watchers::default(),
         };
         Cache {
@@ -144,7 +155,8 @@ impl Cache {
         let mut cache = Cache::new(prefix, strategy);
         cache.entry_format.get_mut().form = Some(FormId::STORED_AT_UNKNOWN_REVISION);
         let inner = cache.inner.get_mut();
-        (inner.revision, inner.history_starts_after) = (revision, revision);
+        inner.revision = revision;
+        inner.forget_history_until(revision);
         cache
     }
 
@@ -207,7 +219,7 @@ impl Cache {
         let mut inner = self.inner.write();
         let is_first_load = !std::mem::replace(&mut inner.loaded, true);
         inner.revision = if is_first_load { newest } else { revision };
-        inner.history_starts_after = revision;
+        inner.forget_history_until(revision);
         inner.recent_event_bytes = 0;
         let old_state = (
             std::mem::replace(&mut inner.entries, entries),
@@ -239,7 +251,8 @@ impl Cache {
         let mut inner = self.inner.write();
         inner.recent_events.clear();
         inner.recent_event_bytes = 0;
-        inner.history_starts_after = inner.history_starts_after.max(inner.revision);
+        let newest = inner.history_starts_after.max(inner.revision);
+        inner.forget_history_until(newest);
         inner.watchers.end_all();
     }
 
@@ -329,7 +342,13 @@ impl Cache {
             None => drop(inner.entries.remove(object_key)),
         }
         inner.revision = revision;
-        inner.watchers.dispatch(&event);
+        let fitting = WATCHER_QUEUE_BYTES_MAX / event.estimated_bytes();
+        let queued_max = inner
+            .entries
+            .len()
+            .min(fitting)
+            .max(WATCHER_QUEUE_EVENTS_MIN);
+        inner.watchers.dispatch(&event, queued_max);
         inner.push_event(event);
     }
 
@@ -344,6 +363,22 @@ impl Cache {
                 .get(keys::namespaced_name(namespace, name).as_str())
                 .cloned()
         }
+    }
+
+    /// The store key of the object that comes after `n` others in a range of this resource's keys.
+    pub(crate) fn nth_key(&self, range: &kontiki_raft::Range, n: usize) -> Option<bytes::Bytes> {
+        let start = std::str::from_utf8(range.start.strip_prefix(self.prefix.as_bytes())?).ok()?;
+        let inner = self.inner.read();
+        let (key, _) = inner
+            .entries
+            .range::<str, _>((Bound::Included(start), Bound::Unbounded))
+            .nth(n)?;
+        let key = bytes::Bytes::from(format!("{}{key}", self.prefix));
+        range
+            .end
+            .as_ref()
+            .is_none_or(|end| key < *end)
+            .then_some(key)
     }
 
     /// The objects that are bound to a node, in no order.
@@ -388,7 +423,7 @@ impl Cache {
                 .into_iter()
                 .map(WatcherEvent::for_initial_state)
                 .collect(),
-            WatchStart::After(after) if after < inner.history_starts_after => {
+            WatchStart::After(after) if inner.may_lack_events(&filter, after) => {
                 let oldest = inner.history_starts_after;
                 return Err(ApiError::expired(format!(
                     "too old resource version: {after} ({oldest})"
@@ -420,6 +455,31 @@ impl Cache {
 }
 
 impl CacheContents {
+    fn forget_history_until(&mut self, revision: u64) {
+        (self.history_starts_after, self.unknown_until) = (revision, revision);
+        self.last_dropped_by_node.clear();
+    }
+
+    /// Whether a watch may need an event after a revision that is no longer kept. Kubelets watch
+    /// single objects and the pods of one node. These rarely change, so after the loss of a master
+    /// they resume without a list, however busy the rest of the cluster was.
+    fn may_lack_events(&self, filter: &CacheFilter, after: u64) -> bool {
+        if after >= self.history_starts_after {
+            return false;
+        }
+        after < self.unknown_until
+            || match filter.index_scope() {
+                WatchScope::Object(key) => {
+                    self.entries.get(&key).is_none_or(|e| e.revision > after)
+                }
+                WatchScope::Node(node) => self
+                    .last_dropped_by_node
+                    .get(&node)
+                    .is_some_and(|r| *r > after),
+                WatchScope::All | WatchScope::Namespace(_) => true,
+            }
+    }
+
     fn matching_entries(&self, filter: &CacheFilter) -> Vec<Arc<Entry>> {
         let matches = |e: &Arc<Entry>| filter.matches(e);
         if let Some(object_key) = filter.single_object_key() {
@@ -468,6 +528,14 @@ impl CacheContents {
         if let Some(oldest) = self.recent_events.pop_front() {
             self.recent_event_bytes -= oldest.estimated_bytes();
             self.history_starts_after = oldest.revision;
+            let objects = oldest.old.iter().chain(&oldest.new);
+            for node in objects.filter_map(|e| e.field("spec.nodeName")) {
+                self.last_dropped_by_node
+                    .insert(node.into(), oldest.revision);
+            }
+            if self.last_dropped_by_node.len() > NODES_WITH_DROPPED_EVENTS_MAX {
+                self.forget_history_until(oldest.revision);
+            }
         }
     }
 }

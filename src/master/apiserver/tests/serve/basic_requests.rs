@@ -621,3 +621,57 @@ async fn finalizers_delay_the_deletion_of_objects_and_namespaces() {
     );
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn the_pages_of_a_long_list_keep_their_objects_and_counts_while_others_come_and_go() {
+    use kontiki_api::catalogue::known;
+    let c = start_apiserver().await;
+    let client = Client::new(c.server.in_process.clone(), "test");
+    let create = async |name: String| {
+        let object = json!({"metadata": {"name": name, "labels": {"a": "b"}}});
+        client
+            .create(known::configmaps(), "default", &object)
+            .await
+            .expect("created");
+    };
+    let names = Vec::from_iter((0..1200).map(|n| format!("o-{n:04}")));
+    futures::future::join_all(names.iter().cloned().map(create)).await;
+    let page = async |selector: &str, token: &Value| {
+        let token = token.as_str().unwrap_or_default();
+        let path = format!("{CONFIGMAPS}?limit=50&labelSelector={selector}&continue={token}");
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json()
+    };
+    let firsts = [
+        ("", page("", &Value::Null).await),
+        ("a", page("a", &Value::Null).await),
+    ];
+    // More new objects in a row than a page reads ahead, and a gap.
+    futures::future::join_all((0..1100).map(|n| create(format!("o-0060-{n}")))).await;
+    for name in &names[100..160] {
+        let options = kontiki_reconcile::DeleteOptions::default();
+        client
+            .delete(known::configmaps(), "default", name, &options)
+            .await
+            .expect("deleted");
+    }
+    for (selector, mut current) in firsts {
+        let mut listed = Vec::new();
+        loop {
+            let items = current["items"].as_array().expect("a list").iter();
+            listed.extend(items.map(|o| kontiki_api::object::name(o).to_owned()));
+            let metadata = &current["metadata"];
+            if metadata["continue"].as_str().is_none_or(str::is_empty) {
+                break;
+            }
+            let remaining = selector
+                .is_empty()
+                .then_some((names.len() - listed.len()) as u64);
+            assert_eq!(metadata["remainingItemCount"].as_u64(), remaining);
+            current = page(selector, &metadata["continue"]).await;
+        }
+        assert_eq!(listed, names, "{selector}");
+    }
+    c.tasks.stop().await;
+}

@@ -24,7 +24,7 @@ impl DeletionExpectations {
     pub(crate) fn new(pods: &Informer<Pod>) -> DeletionExpectations {
         let pending: Arc<Mutex<HashSet<String>>> = Arc::default();
         let p = pending.clone();
-        pods.add_event_handler(move |event| {
+        pods.add_change_handler(move |event| {
             let m = &event.object().metadata;
             if m.is_deleting() || matches!(event, InformerEvent::Deleted(_)) {
                 p.lock().remove(&m.uid);

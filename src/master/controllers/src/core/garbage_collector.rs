@@ -63,7 +63,12 @@ type ServedVersions = BTreeMap<(&'static str, &'static str), Vec<&'static Resour
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let (graph, queue): (Arc<Mutex<OwnerGraph>>, WorkQueue<String>) = Default::default();
-    let informers = monitored_resources().map(|r| (r, monitor(context, r, &graph, &queue)));
+    // A pod that is added before its owner has to be checked.
+    let mut resources = Vec::from_iter(monitored_resources());
+    resources.sort_by_key(|r| r.plural == "pods");
+    let informers = resources
+        .into_iter()
+        .map(|r| (r, monitor(context, r, &graph, &queue)));
     let informers: Informers = Arc::new(Mutex::new(informers.collect()));
     let (monitored, g, q, cx) = (
         informers.clone(),

@@ -28,6 +28,10 @@ const CONCURRENT_PATCHES_MAX: usize = 256;
 /// When to try again if all ranges are allocated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
+/// A reconciliation waits this long for each node that it reads, so that nodes that register
+/// together share it.
+const DELAY_PER_NODE: Duration = Duration::from_micros(50);
+
 struct NodeIpamController {
     nodes: Informer<NodeView>,
     client: Client,
@@ -48,10 +52,13 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
     let nodes = context.informer::<NodeView>(known::nodes());
     // One reconciliation handles all nodes, because it has to read the ranges of all nodes anyway.
     let queue: WorkQueue<()> = WorkQueue::default();
-    let q = queue.clone();
+    let (q, all) = (queue.clone(), nodes.clone());
     nodes.add_event_handler(move |e| {
         if needs_reconcile(e, cluster_cidr) {
-            q.add(());
+            q.add_after(
+                (),
+                DELAY_PER_NODE * u32::try_from(all.len()).unwrap_or(u32::MAX),
+            );
         }
     });
     let controller = NodeIpamController {

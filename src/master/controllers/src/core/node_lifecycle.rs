@@ -2,13 +2,14 @@
 //! taints nodes according to their conditions, and marks the pods of unready nodes as not ready.
 //! Watches Nodes and their Leases.
 
+mod heartbeats;
 mod plan;
 mod zones;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::heartbeats::Heartbeats;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
@@ -40,9 +41,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The heartbeats and zone states derived from the events of Nodes and Leases.
 #[derive(Default)]
 struct NodeHealth {
-    /// When the last heartbeat of each node was observed, by the local clock. The timestamps that
-    /// nodes write are not used.
-    heartbeats: HashMap<String, Instant>,
+    heartbeats: Heartbeats,
     zones: Zones,
 }
 
@@ -57,9 +56,10 @@ impl NodeHealth {
         let heartbeat = |n: &NodeView| n.condition("Ready")?.last_heartbeat_time.clone();
         let name = &event.object().metadata.name;
         match (old, new) {
-            (_, None) => drop(self.heartbeats.remove(name)),
+            (_, None) => self.heartbeats.remove(name),
             (Some(old), Some(new)) if heartbeat(old) == heartbeat(new) => {}
-            _ => drop(self.heartbeats.insert(name.clone(), Instant::now())),
+            (None, _) => self.heartbeats.add(name, Instant::now()),
+            _ => self.heartbeats.observe(name, Instant::now()),
         }
     }
 
@@ -69,15 +69,10 @@ impl NodeHealth {
             InformerEvent::Updated { old, new } => old.spec.renew_time != new.spec.renew_time,
             InformerEvent::Deleted(_) => false,
         };
-        if is_renewed && let Some(last) = self.heartbeats.get_mut(&event.object().metadata.name) {
-            *last = Instant::now();
+        if is_renewed {
+            self.heartbeats
+                .observe(&event.object().metadata.name, Instant::now());
         }
-    }
-
-    /// The time until a node without a further heartbeat counts as lost.
-    fn remaining_grace_period(&self, node: &str) -> Duration {
-        let since_heartbeat = self.heartbeats.get(node).map(Instant::elapsed);
-        NODE_MONITOR_GRACE_PERIOD.saturating_sub(since_heartbeat.unwrap_or_default())
     }
 
     /// Whether a node gets or keeps the taint that evicts its pods.
@@ -121,6 +116,15 @@ pub fn start(context: &ControllerContext) {
     });
     let h = health.clone();
     leases.add_event_handler(move |e| h.lock().observe_lease(e));
+    let h = health.clone();
+    context
+        .tasks
+        .spawn_until_cancelled("node-lifecycle-ticks", async move {
+            loop {
+                h.lock().heartbeats.tick(Instant::now());
+                tokio::time::sleep(NODE_MONITOR_PERIOD).await;
+            }
+        });
     let controller = NodeLifecycleController {
         nodes,
         leases,
@@ -167,10 +171,17 @@ impl Reconciler<String> for NodeLifecycleController {
             return Ok(Action::AwaitChange);
         };
         let now = self.context.clock.now();
-        let grace_left = self.health.lock().remaining_grace_period(key);
+        let grace_left = self
+            .health
+            .lock()
+            .heartbeats
+            .remaining_grace_period(key, Instant::now());
         if grace_left.is_zero()
             && let Some(conditions) = conditions_without_heartbeat(&node, now)
         {
+            if self.has_unobserved_renewal(key).await? {
+                return Ok(Action::RequeueAfter(NODE_MONITOR_PERIOD));
+            }
             let patch = json!({"status": {"conditions": conditions}});
             self.patch_node(&node, "status", patch).await?;
             self.recorder.normal(
@@ -202,6 +213,20 @@ impl Reconciler<String> for NodeLifecycleController {
 }
 
 impl NodeLifecycleController {
+    /// Whether the store has a newer Lease than the informer, which lags on a busy master.
+    async fn has_unobserved_renewal(&self, node: &str) -> Result<bool, CallError> {
+        let observed = self.leases.get(LEASE_NAMESPACE, node);
+        match self
+            .client
+            .get::<Lease>(known::leases(), LEASE_NAMESPACE, node)
+            .await
+        {
+            Ok(stored) => Ok(observed.is_none_or(|l| l.spec.renew_time != stored.spec.renew_time)),
+            Err(e) if e.is_not_found() => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
     async fn patch_node(
         &self,
         node: &NodeView,

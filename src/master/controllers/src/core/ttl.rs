@@ -84,6 +84,10 @@ pub fn start(context: &ControllerContext) {
         let mut size = s.lock();
         let count = size.nodes;
         match e {
+            // A new leader does not patch all nodes at once.
+            InformerEvent::Added(node) if node.metadata.annotations.contains_key(ANNOTATION) => {
+                return size.set_nodes(count + 1);
+            }
             InformerEvent::Added(_) => size.set_nodes(count + 1),
             InformerEvent::Deleted(_) => return size.set_nodes(count.saturating_sub(1)),
             // Each node gets a new TTL with its next heartbeat.

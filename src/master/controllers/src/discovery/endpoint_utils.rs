@@ -13,7 +13,7 @@ pub(crate) fn enqueue_services_of_pods(
     pods: &Informer<Pod>,
 ) {
     let (q, s) = (queue.clone(), services.clone());
-    pods.add_event_handler(move |e| {
+    pods.add_change_handler(move |e| {
         if let InformerEvent::Updated { old, new } = e {
             if !endpoint_differs(old, new) {
                 return;

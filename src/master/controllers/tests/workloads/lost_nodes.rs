@@ -144,3 +144,67 @@ async fn only_a_cancelled_eviction_is_reported_as_cancelled() {
     assert!(spared["metadata"]["deletionTimestamp"].is_null());
     tasks.stop().await;
 }
+
+/// Starts the node lifecycle controller with ready nodes, and returns their names.
+fn start_with_ready_nodes(fake: &FakeApi, count: usize) -> (Vec<String>, Tasks) {
+    let names = Vec::from_iter((0..count).map(|n| format!("n{n}")));
+    for name in &names {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        fake.put(
+            known::nodes(),
+            json!({"metadata": {"name": name}, "spec": {}, "status": status}),
+        );
+    }
+    (names, start_with_runtime_clock(fake, "node-lifecycle"))
+}
+
+fn count_lost(fake: &FakeApi) -> usize {
+    let nodes = fake.objects(known::nodes());
+    nodes
+        .iter()
+        .filter(|n| n["status"]["conditions"][0]["status"] == "Unknown")
+        .count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_nodes_are_not_lost_while_many_others_are_still_coming_back() {
+    let fake = FakeApi::default();
+    let (names, tasks) = start_with_ready_nodes(&fake, 141);
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    // Two nodes come back each second, and the last one never.
+    for second in 1..=70 {
+        renew_leases_for(&fake, &names[..2 * second], 1).await;
+    }
+    assert_eq!(count_lost(&fake), 0);
+    renew_leases_for(&fake, &names[..140], 10).await;
+    assert_eq!(count_lost(&fake), 1);
+    tasks.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_the_master_does_not_count_as_silence_of_its_nodes() {
+    let fake = FakeApi::default();
+    let (_, tasks) = start_with_ready_nodes(&fake, 2);
+    renew_leases_for(&fake, &["n0", "n1"], 5).await;
+    tokio::time::advance(Duration::from_secs(120)).await;
+    renew_leases_for(&fake, &[], 10).await;
+    assert_eq!(count_lost(&fake), 0);
+    renew_leases_for(&fake, &["n0"], 50).await;
+    assert_eq!(count_lost(&fake), 1);
+    tasks.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_is_not_lost_because_the_informer_of_leases_lags() {
+    let fake = FakeApi::default();
+    fake.fail_watch_when(|watch| {
+        (watch.namespace == "kube-node-lease").then(|| kontiki_reconcile::CallError::Unavailable {
+            reason: "busy".into(),
+            maybe_executed: false,
+        })
+    });
+    let (_, tasks) = start_with_ready_nodes(&fake, 2);
+    renew_leases_for(&fake, &["n0"], 60).await;
+    assert_eq!(count_lost(&fake), 1);
+    tasks.stop().await;
+}

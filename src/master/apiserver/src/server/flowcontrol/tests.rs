@@ -116,3 +116,26 @@ async fn a_cancelled_request_is_removed_from_its_queue() {
         (0, 0, 1)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_requests_of_nodes_delay_the_binding_of_pods() {
+    for (group, is_delayed) in [("system:authenticated", false), ("system:nodes", true)] {
+        let control = FlowControl::new(&Metrics::default());
+        let user = UserInfo {
+            name: "system:node:a".into(),
+            groups: vec![group.into()],
+            ..UserInfo::default()
+        };
+        let attributes = RequestAttributes {
+            user: &user,
+            verb: "get",
+            target: RequestTarget::Path("/version"),
+        };
+        let running = Vec::from_iter((0..40).map(|_| control.classify(&attributes, "/version", 1)));
+        for request in &running {
+            request.wait_for_seats().await.expect("a seat is free");
+        }
+        let binding = Box::pin(control.pace_pod_write(true));
+        assert_eq!(futures::poll!(binding).is_pending(), is_delayed, "{group}");
+    }
+}

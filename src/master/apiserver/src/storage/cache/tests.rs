@@ -179,7 +179,7 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
     for _ in 0..=RECENT_EVENTS_MAX {
         put_or_delete_pod(&store, "a", Some(encoded_pod("a", "x", ""))).await;
     }
-    assert_eq!(drain(&mut slow).len(), WATCHER_QUEUE_EVENTS_MAX);
+    assert_eq!(drain(&mut slow).len(), WATCHER_QUEUE_EVENTS_MIN);
     assert!(slow.queue.recv().await.is_none(), "the queue was closed");
     assert_eq!(cache.inner.read().recent_events.len(), RECENT_EVENTS_MAX);
     assert!(
@@ -297,4 +297,65 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
         [(EventKind::Added, "gone".to_owned(), 51)],
         "the reload removed the pod, so its next write is an ADDED event"
     );
+}
+
+#[tokio::test]
+async fn a_busy_cluster_does_not_end_the_watches_of_quiet_nodes_and_objects() {
+    let store = kontiki_raft::memory();
+    let cache = Arc::new(Cache::new(
+        "/registry/core/pods/".into(),
+        SharedStrategy::BuiltIn(&NodeNameStrategy),
+    ));
+    let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
+    let _observation = store
+        .observe(Range::prefix("/registry/"), feed)
+        .expect("observed");
+    let put = async |name: &str, node: &str| {
+        put_or_delete_pod(&store, name, Some(encoded_pod(name, "x", node))).await;
+    };
+    for name in ["quiet", "changed", "deleted"] {
+        put(name, name).await;
+    }
+    let seen = store.applied_revision().0;
+    put("changed", "changed").await;
+    put_or_delete_pod(&store, "deleted", None).await;
+    for n in 0..RECENT_EVENTS_MAX {
+        put(&format!("p{n}"), "busy").await;
+    }
+    let resume = |fields: &str| cache.subscribe(filter("", fields), WatchStart::After(seen), 0);
+    for field in ["spec.nodeName", "metadata.name"] {
+        let missed = ["quiet", "changed", "deleted"].map(|name| {
+            resume(&format!("{field}={name}"))
+                .ok()
+                .map(|s| s.backlog.len())
+        });
+        assert_eq!(missed, [Some(0), None, None], "{field}");
+    }
+
+    let all = cache
+        .subscribe(filter("", ""), WatchStart::InitialState, 0)
+        .expect("watch");
+    for _ in 0..2 * WATCHER_QUEUE_EVENTS_MIN {
+        put("p0", "busy").await;
+    }
+    assert!(
+        !all.queue.is_closed(),
+        "a list would cost more than the queued events"
+    );
+
+    put_or_delete_pod(
+        &store,
+        "p0",
+        Some(encoded_pod("p0", &"x".repeat(1 << 17), "busy")),
+    )
+    .await;
+    assert!(
+        all.queue.is_closed(),
+        "so many large events would fill the memory"
+    );
+
+    // A restore may have undone what the client has seen.
+    let entries = cache.inner.read().entries.clone();
+    cache.load(entries, store.applied_revision().0);
+    assert!(resume("spec.nodeName=quiet").is_err() && resume("metadata.name=quiet").is_err());
 }

@@ -1,18 +1,19 @@
 //! The watchers of a resource, indexed by namespace, name or node, so that an event is not matched
 //! against all of them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
 
 use super::event::{CacheEvent, WatcherEvent};
 use super::filter::{CacheFilter, WatchScope};
 use crate::storage::keys;
 
+/// Watchers by their ids. Thousands of nodes watch the same resource, and can leave at once.
+type WatcherSet = BTreeMap<u64, Watcher>;
+
 struct Watcher {
-    id: u64,
     filter: CacheFilter,
     queue: mpsc::Sender<WatcherEvent>,
 }
@@ -21,11 +22,11 @@ struct Watcher {
 pub(super) struct Watchers {
     next_id: u64,
     scopes: HashMap<u64, WatchScope>,
-    unindexed: Vec<Watcher>,
-    by_namespace: HashMap<Box<str>, Vec<Watcher>>,
+    unindexed: WatcherSet,
+    by_namespace: HashMap<Box<str>, WatcherSet>,
     /// Watchers of a single object, by `NAMESPACE/NAME` or, if it is cluster-scoped, `NAME`.
-    by_object_key: HashMap<Box<str>, Vec<Watcher>>,
-    by_node: HashMap<Box<str>, Vec<Watcher>>,
+    by_object_key: HashMap<Box<str>, WatcherSet>,
+    by_node: HashMap<Box<str>, WatcherSet>,
 }
 
 impl Watchers {
@@ -38,36 +39,28 @@ impl Watchers {
         self.next_id += 1;
         let id = self.next_id;
         let scope = filter.index_scope();
-        let watcher = Watcher { id, filter, queue };
-        match &scope {
-            WatchScope::All => self.unindexed.push(watcher),
-            WatchScope::Namespace(k) => self
-                .by_namespace
-                .entry(k.clone())
-                .or_default()
-                .push(watcher),
-            WatchScope::Object(k) => self
-                .by_object_key
-                .entry(k.clone())
-                .or_default()
-                .push(watcher),
-            WatchScope::Node(k) => self.by_node.entry(k.clone()).or_default().push(watcher),
-        }
+        let set = match &scope {
+            WatchScope::All => &mut self.unindexed,
+            WatchScope::Namespace(k) => self.by_namespace.entry(k.clone()).or_default(),
+            WatchScope::Object(k) => self.by_object_key.entry(k.clone()).or_default(),
+            WatchScope::Node(k) => self.by_node.entry(k.clone()).or_default(),
+        };
+        set.insert(id, Watcher { filter, queue });
         self.scopes.insert(id, scope);
         id
     }
 
     pub(super) fn remove(&mut self, id: u64) {
-        let drop_from = |map: &mut HashMap<Box<str>, Vec<Watcher>>, key: Box<str>| {
+        let drop_from = |map: &mut HashMap<Box<str>, WatcherSet>, key: Box<str>| {
             if let Some(list) = map.get_mut(&key) {
-                list.retain(|w| w.id != id);
+                list.remove(&id);
                 if list.is_empty() {
                     map.remove(&key);
                 }
             }
         };
         match self.scopes.remove(&id) {
-            Some(WatchScope::All) => self.unindexed.retain(|w| w.id != id),
+            Some(WatchScope::All) => drop(self.unindexed.remove(&id)),
             Some(WatchScope::Namespace(k)) => drop_from(&mut self.by_namespace, k),
             Some(WatchScope::Object(k)) => drop_from(&mut self.by_object_key, k),
             Some(WatchScope::Node(k)) => drop_from(&mut self.by_node, k),
@@ -86,21 +79,21 @@ impl Watchers {
         ended
     }
 
-    /// Queues the event for each watcher that selects it.
-    pub(super) fn dispatch(&mut self, event: &Arc<CacheEvent>) {
+    /// Queues the event for each watcher that selects it, unless `queued_max` events wait there.
+    pub(super) fn dispatch(&mut self, event: &Arc<CacheEvent>, queued_max: usize) {
         let Some(object) = event.new.as_ref().or(event.old.as_ref()) else {
             return;
         };
-        send_to_matching_watchers(&mut self.unindexed, event);
+        send_to_matching_watchers(&mut self.unindexed, event, queued_max);
         if let Some(list) = self.by_namespace.get_mut(&object.namespace) {
-            send_to_matching_watchers(list, event);
+            send_to_matching_watchers(list, event, queued_max);
         }
         if !self.by_object_key.is_empty()
             && let Some(list) = self
                 .by_object_key
                 .get_mut(keys::namespaced_name(&object.namespace, &object.name).as_str())
         {
-            send_to_matching_watchers(list, event);
+            send_to_matching_watchers(list, event, queued_max);
         }
         if !self.by_node.is_empty() {
             let node = |e: &Option<Arc<super::Entry>>| {
@@ -114,7 +107,7 @@ impl Watchers {
                 .chain(old.iter().filter(|o| Some(*o) != new.as_ref()))
             {
                 if let Some(list) = self.by_node.get_mut(name.as_str()) {
-                    send_to_matching_watchers(list, event);
+                    send_to_matching_watchers(list, event, queued_max);
                 }
             }
         }
@@ -123,18 +116,16 @@ impl Watchers {
 
 /// Watchers with a full queue are removed: their streams end, and the clients resume from their
 /// last resourceVersion.
-fn send_to_matching_watchers(list: &mut Vec<Watcher>, event: &Arc<CacheEvent>) {
-    list.retain(|w| {
+fn send_to_matching_watchers(list: &mut WatcherSet, event: &Arc<CacheEvent>, queued_max: usize) {
+    list.retain(|id, w| {
         let Some(delivery) = w.filter.event_for_watcher(event) else {
             return true;
         };
-        match w.queue.try_send(delivery) {
-            Ok(()) => true,
-            Err(TrySendError::Full(_)) => {
-                tracing::debug!(watcher = w.id, "closing a watch that has fallen behind");
-                false
-            }
-            Err(TrySendError::Closed(_)) => false,
+        let queued = w.queue.max_capacity() - w.queue.capacity();
+        let is_kept = queued < queued_max && w.queue.try_send(delivery).is_ok();
+        if !is_kept {
+            tracing::debug!(watcher = id, queued, "closing a watch");
         }
+        is_kept
     });
 }

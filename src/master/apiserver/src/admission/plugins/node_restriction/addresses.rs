@@ -72,25 +72,26 @@ impl AdmissionPlugin for NodeAddressRestriction {
             return Ok(());
         }
         let mut refusal = None;
-        let mut check = |plural: &str, name: &str, range: &str| {
-            let Ok(range) = range.parse::<IpNet>() else {
-                return;
-            };
-            if let Some(ip) = added.iter().find(|ip| range.contains(*ip)) {
-                refusal = Some(format!(
-                    "node {node:?} cannot claim {ip}, which is in a range of {plural}/{name}"
-                ));
-            }
+        let mut refuse = |ip: IpAddr, plural: &str, name: &str| {
+            refusal = Some(format!(
+                "node {node:?} cannot claim {ip}, which is in a range of {plural}/{name}"
+            ));
         };
-        cx.objects
-            .for_each("networking.k8s.io", "servicecidrs", &mut |cidr| {
-                for range in ServiceCIDR::of(cidr).spec().cidrs().texts() {
-                    check("servicecidrs", object::name(cidr), range);
-                }
-            });
-        if self.are_pod_ranges_binding {
+        for ip in added {
             cx.objects
-                .for_each_pod_range(&mut |name, range| check("nodes", name, range));
+                .for_each("networking.k8s.io", "servicecidrs", &mut |cidr| {
+                    let mut ranges = ServiceCIDR::of(cidr).spec().cidrs().texts();
+                    if ranges
+                        .any(|range| range.parse().is_ok_and(|range: IpNet| range.contains(&ip)))
+                    {
+                        refuse(ip, "servicecidrs", object::name(cidr));
+                    }
+                });
+            if self.are_pod_ranges_binding
+                && let Some(owner) = cx.objects.node_with_pod_address(ip)
+            {
+                refuse(ip, "nodes", &owner);
+            }
         }
         refusal.map_or(Ok(()), |reason| Err(request.forbidden(reason)))
     }
