@@ -1,6 +1,5 @@
-//! A lab (a local cluster of `kontiki lab`) with fake nodes, which are kubelets with an in-memory
-//! container runtime: they run the pods of a Deployment and a Job, and the master treats them like
-//! real kubelets.
+//! A lab (a local cluster of `kontiki lab`) with fake nodes: they run the pods of a Deployment and
+//! a Job, and the master treats them like real kubelets.
 
 use std::time::Duration;
 
@@ -40,6 +39,36 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
         );
         Ok(())
     })?;
+
+    let fields = "{range .items[*]}{.status.podIP}{\"\\n\"}{end}";
+    let addresses = lab.kubectl(&[
+        "get",
+        "pods",
+        "-l",
+        "app=web",
+        "-o",
+        &format!("jsonpath={fields}"),
+    ])?;
+    ensure!(
+        std::collections::BTreeSet::from_iter(addresses.lines()).len() == 20,
+        "{addresses}"
+    );
+    kubectl("delete deployment web")?;
+    wait::until(
+        "the pods are gone, and their Events are written",
+        DEADLINE,
+        || {
+            let (pods, events) = (
+                kubectl("get pods -l app=web -o name")?,
+                kubectl("get events --field-selector=reason=Killing -o name")?,
+            );
+            ensure!(
+                pods.is_empty() && events.lines().count() == 20,
+                "{pods}{events}"
+            );
+            Ok(())
+        },
+    )?;
 
     // Only requests of nodes get this priority level, which keeps Lease renewals from waiting
     // behind other requests.

@@ -90,7 +90,7 @@ pub(crate) struct UpArgs {
     /// The number of workers
     #[arg(long, value_name = "N", default_value_t = 0)]
     workers: u32,
-    /// The number of additional nodes whose kubelets use an in-memory container runtime, to test
+    /// The number of additional nodes that report their pods as running but run nothing, to test
     /// the masters at scale
     #[arg(long, value_name = "N", default_value_t = 0)]
     fake_nodes: u32,
@@ -279,7 +279,7 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
             Ok(kontiki_lab::supervise(&d.dir).await?)
         }
         LabCommand::Node => Ok(kontiki_lab::run_node()?),
-        LabCommand::FakeNodes(f) => crate::commands::fake_nodes::run(&f).await,
+        LabCommand::FakeNodes(f) => crate::commands::fake_nodes::run(f).await,
     }
 }
 

@@ -6,7 +6,8 @@ pub mod cri;
 pub mod dns;
 pub mod downward_api;
 pub mod env;
-pub mod fake;
+#[cfg(test)]
+pub(crate) mod fake;
 pub mod hosts_file;
 pub mod labels;
 pub mod logs;

@@ -10,7 +10,9 @@ use kontiki_base::{DualStack, IpFamily};
 use crate::Error;
 use crate::programs::{IP, NFT};
 use crate::protocol::TrafficDirection;
-use crate::topology::{NodeConfig, SUPERVISOR_HOST_NUMBER, address_with_prefix, mac_address};
+use crate::topology::{
+    FAKE_NODE_HOST_NUMBERS, NodeConfig, SUPERVISOR_HOST_NUMBER, address_with_prefix, mac_address,
+};
 
 const BRIDGE: &str = "lab";
 const TABLE: &str = "bridge kontiki_lab";
@@ -56,7 +58,10 @@ fn rules(dropped: &DroppedFrames) -> String {
 }
 
 /// Creates the bridge and the nftables rules.
-pub(crate) async fn create(families: DualStack<IpFamily>) -> Result<(), Error> {
+pub(crate) async fn create(
+    families: DualStack<IpFamily>,
+    has_fake_nodes: bool,
+) -> Result<(), Error> {
     let mac = mac_address(SUPERVISOR_HOST_NUMBER);
     let mut links = format!("link set lo up\nlink add {BRIDGE} address {mac} type bridge\n");
     if families.has_family(IpFamily::V6) {
@@ -67,6 +72,10 @@ pub(crate) async fn create(families: DualStack<IpFamily>) -> Result<(), Error> {
             "addr add {} dev {BRIDGE}\n",
             address_with_prefix(family, SUPERVISOR_HOST_NUMBER)
         );
+    }
+    for host in FAKE_NODE_HOST_NUMBERS.filter(|_| has_fake_nodes) {
+        let address = address_with_prefix(families.primary(), host);
+        links += &format!("addr add {address} dev {BRIDGE}\n");
     }
     links += &format!("link set {BRIDGE} up\n");
     IP.run(&["-batch", "-"], links.as_bytes()).await?;

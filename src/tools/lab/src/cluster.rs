@@ -19,6 +19,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The kubeconfig in the root file system of a master to which flow control does not apply, so that
 /// the lab sees its nodes under any load.
 const ADMIN_KUBECONFIG: &str = "etc/kontiki/super-admin.kubeconfig";
+const PKI_DIR: &str = "etc/kontiki/pki";
 
 /// The credentials for the cluster, which its first master creates.
 #[derive(Clone, Debug)]
@@ -53,6 +54,17 @@ impl ClusterCredentials {
         kontiki_pki::ca::public_key_pin(&self.admin.ca_pem)
             .map_err(|e| pki_error("read the cluster's CA", e))
     }
+}
+
+/// Reads the certificate and the key of the cluster's CA from a master.
+pub(crate) fn read_ca(root: &Path) -> Result<kontiki_pki::Identity, Error> {
+    let keys = kontiki_pki::ClusterKeys::load(&root.join(PKI_DIR));
+    let keys = keys.map_err(|e| pki_error("read the cluster's CA", e))?;
+    let keys = keys.ok_or_else(|| Error::Refused("the master has no CA yet".into()))?;
+    Ok(kontiki_pki::Identity {
+        cert_pem: keys.ca_cert_pem,
+        key_pem: keys.ca_key_pem,
+    })
 }
 
 /// Wraps an error of an operation on the keys or certificates of the cluster.

@@ -1,6 +1,5 @@
 //! Executes the requests to the supervisor of a lab (a local test cluster), one at a time: starts
 //! and kills nodes, injects and removes faults, and writes the lab's configuration and kubeconfig.
-//! Fake nodes are real kubelets with an in-memory container runtime.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -30,7 +29,7 @@ pub(crate) struct LabController {
     credentials: Option<ClusterCredentials>,
     /// API clients by the name of their master.
     clients: HashMap<String, RestClient>,
-    fake_node_processes: Vec<Child>,
+    fake_node_process: Option<Child>,
 }
 
 impl LabController {
@@ -42,7 +41,7 @@ impl LabController {
             dropped_frames: DroppedFrames::new(),
             credentials: None,
             clients: HashMap::new(),
-            fake_node_processes: Vec::new(),
+            fake_node_process: None,
         }
     }
 
@@ -53,20 +52,26 @@ impl LabController {
             return Ok(None);
         }
         self.load_credentials()?;
-        let master = self.joined_master().map(|n| n.config.clone());
-        let Some(client) = master.map(|m| self.client(&m)).transpose()?.flatten() else {
+        let master = self.joined_master().map(|n| &*n);
+        let (root, master) = (
+            master.and_then(LabNode::root_dir),
+            master.map(|n| n.config.clone()),
+        );
+        let client = master.map(|m| self.client(&m)).transpose()?.flatten();
+        let (Some(client), Some(root)) = (client, root) else {
             return Err(Error::Refused(
                 "there is no master for the fake nodes".into(),
             ));
         };
-        self.fake_node_processes = fake_nodes::start(&self.dir, &self.config)?;
+        let ca = cluster::read_ca(&root)?;
+        self.fake_node_process = Some(fake_nodes::start(&self.dir, &self.config, &ca)?);
         Ok(Some((client, self.dir.clone(), self.config.fake_nodes)))
     }
 
-    /// Whether a process of the fake nodes has exited.
+    /// Whether the process of the fake nodes has exited.
     pub(crate) fn has_fake_node_process_exited(&mut self) -> bool {
-        let mut processes = self.fake_node_processes.iter_mut();
-        processes.any(|process| matches!(process.try_wait(), Ok(Some(_))))
+        let process = self.fake_node_process.as_mut();
+        process.is_some_and(|process| matches!(process.try_wait(), Ok(Some(_))))
     }
 
     /// Executes a request that does not wait for readiness.
@@ -385,7 +390,7 @@ impl LabController {
     }
 
     async fn down(&mut self) -> Result<(), Error> {
-        for mut process in self.fake_node_processes.drain(..) {
+        if let Some(mut process) = self.fake_node_process.take() {
             let killed = process.kill().await;
             killed.map_err(Error::system("stop the fake nodes"))?;
         }

@@ -90,7 +90,7 @@ fn remove_files(dir: &LabDir, config: &LabConfig) -> Result<(), Error> {
         remove_file(&dir.node_disk(&node.name).with_extension("new"))?;
         remove_dir(&dir.node_dir(&node.name))?;
     }
-    // All fake nodes (kubelets with an in-memory container runtime) share one directory.
+    // All fake nodes share one directory.
     let fake_nodes = dir.node_dir(fake_nodes::NAME);
     ignore_not_found(std::fs::remove_dir_all(&fake_nodes))
         .map_err(Error::file("remove", &fake_nodes))?;

@@ -1,66 +1,134 @@
-//! Starts the fake nodes of a lab (a local test cluster) and waits for them. They test a control
-//! plane at scale: real kubelets with an in-memory container runtime, in child processes of up to
-//! 1,000 nodes.
+//! Fake nodes, which test a control plane at scale. Each has its own certificate and connection,
+//! and sends the requests of a kubelet, but runs nothing. One process has all fake nodes of a lab.
+
+mod node;
+mod pods;
 
 use std::fs::File;
-use std::ops::RangeInclusive;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use kontiki_client::RestClient;
+use kontiki_api::catalogue;
+use kontiki_base::{SystemClock, Tasks};
+use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
+use kontiki_pki::files::ReadableBy;
+use kontiki_pki::{Ca, CertificateProfile, Identity};
+use kontiki_reconcile::{
+    Api, Client, EventRecorder, OwnershipView, Selection, SharedInformerFactory,
+};
 use serde::Deserialize;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use self::node::{FAKE_NODE_LABEL, FakeNode};
 use crate::Error;
-use crate::cluster::NodeView;
-
+use crate::cluster::{NodeView, pki_error};
 use crate::lab_dir::{LabConfig, LabDir};
 use crate::programs::current_exe;
-use crate::topology::NodeRole;
+use crate::topology::{FAKE_NODE_HOST_NUMBERS, NodeRole, address_with_prefix};
 
-/// The label of fake nodes.
-pub const FAKE_NODE_LABEL: &str = "kontiki.dev/fake-node";
-/// The maximum number of fake nodes. More would exceed the memory of a typical test machine.
+/// The maximum number of fake nodes, which is the largest cluster that Kubernetes supports.
 pub(crate) const FAKE_NODES_MAX: u32 = 5000;
-/// The number of nodes in one process. Each node has six sockets, and the hard limit of open files
-/// can be low.
-const NODES_PER_PROCESS: u32 = 1000;
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time limit of the start, and the interval of polls, count once for this many nodes.
+const NODES_PER_INTERVAL: u32 = 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// What every kubelet watches beside its own Node and pods, by group and resource.
+const WATCHED: [(&str, &str); 3] = [
+    ("", "services"),
+    ("node.k8s.io", "runtimeclasses"),
+    ("storage.k8s.io", "csidrivers"),
+];
 
-/// The directory of the processes, and the prefix of the names of its nodes.
+/// The directory of the process, and the prefix of the names of its nodes.
 pub(crate) const NAME: &str = "fake";
+
+/// The settings of a process with fake nodes.
+#[derive(Debug)]
+pub struct FakeNodesConfig {
+    /// The number of nodes.
+    pub count: u32,
+    /// The masters, as in `https://192.0.2.11:6443`.
+    pub masters: Vec<String>,
+    /// A file with the certificate and the key of the cluster's CA, as PEM.
+    pub ca_file: PathBuf,
+    /// The local addresses that the nodes connect from, in turn. There has to be one for every 250
+    /// nodes, because masters limit the connections from one address.
+    pub addresses: Vec<IpAddr>,
+}
+
+/// Starts fake nodes in this process, all at once. They run until the group of tasks ends.
+///
+/// # Errors
+/// The CA cannot be read, or a master's address is not valid.
+pub fn start_fake_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
+    let path = &config.ca_file;
+    let text = std::fs::read_to_string(path).map_err(Error::file("read", path))?;
+    let keys = Identity::from_pem(&text).ok_or_else(|| {
+        Error::Refused(format!("{} lacks a certificate or a key", path.display()))
+    })?;
+    let ca = Ca::from_pem(&keys.cert_pem, &keys.key_pem).map_err(|e| pki_error("use the CA", e))?;
+    let mut masters = config.masters.clone();
+    let mut clients = Vec::new();
+    for (index, &address) in (0..config.count).zip(config.addresses.iter().cycle()) {
+        let name = format!("{NAME}-{}", index + 1);
+        let profile = CertificateProfile::client(&format!("system:node:{name}"), "system:nodes");
+        let identity = ca.issue(&profile);
+        let client = RestClient::new(&RestClientConfig {
+            masters: masters.clone(),
+            ca_pem: keys.cert_pem.clone(),
+            identity: Some(identity.map_err(|e| pki_error("issue a certificate", e))?),
+            timeouts: ConnectionTimeouts::FAILOVER,
+            local_address: Some(address),
+            ..RestClientConfig::default()
+        });
+        let client = client.map_err(|e| pki_error("prepare calls", e))?;
+        clients.push((name, address, client));
+        // The next node prefers the next master.
+        masters.rotate_left(1);
+    }
+    for (name, address, client) in clients {
+        start_node(name, address, Arc::new(client), &tasks.child());
+    }
+    Ok(())
+}
+
+fn start_node(name: String, address: IpAddr, api: Arc<dyn Api>, tasks: &Tasks) {
+    let client = Client::new(api.clone(), "kubelet");
+    let informers = SharedInformerFactory::new(api, tasks.clone());
+    for (group, plural) in WATCHED {
+        let resource = catalogue::by_name(group, "v1", plural).expect("it is in the catalogue");
+        informers.get::<OwnershipView>(resource, Selection::default(), tasks.token());
+    }
+    let own_node = informers.own_node(&name, tasks);
+    let clock = Arc::new(SystemClock);
+    let node = Arc::new(FakeNode {
+        recorder: EventRecorder::start(tasks, client.clone(), "kubelet", &name, clock),
+        name,
+        address,
+        client,
+    });
+    pods::start(node.clone(), informers, tasks);
+    tasks.spawn_until_cancelled("heartbeats", async move {
+        node.send_heartbeats(own_node).await;
+    });
+}
 
 fn log_path(dir: &LabDir) -> PathBuf {
     dir.node_log(NAME)
 }
 
-/// Starts the processes of the fake nodes. They are killed when the returned handles are dropped.
-pub(crate) fn start(dir: &LabDir, config: &LabConfig) -> Result<Vec<Child>, Error> {
-    node_numbers_by_process(config.fake_nodes)
-        .map(|numbers| start_process(dir, config, &numbers))
-        .collect()
-}
-
-/// Distributes the node numbers from 1 to `count` among processes.
-fn node_numbers_by_process(count: u32) -> impl Iterator<Item = RangeInclusive<u32>> {
-    (0..count.div_ceil(NODES_PER_PROCESS)).map(move |process| {
-        let before = process * NODES_PER_PROCESS;
-        before + 1..=count.min(before + NODES_PER_PROCESS)
-    })
-}
-
-fn start_process(
-    dir: &LabDir,
-    config: &LabConfig,
-    numbers: &RangeInclusive<u32>,
-) -> Result<Child, Error> {
-    let (first, last) = (numbers.start().to_string(), numbers.end().to_string());
-    let (data_dir, log) = (dir.node_dir(NAME).join(&first), log_path(dir));
-    std::fs::create_dir_all(&data_dir).map_err(Error::file("make", &data_dir))?;
+/// Starts the process of a lab's fake nodes. It is killed when the returned handle is dropped.
+pub(crate) fn start(dir: &LabDir, config: &LabConfig, ca: &Identity) -> Result<Child, Error> {
+    let (own_dir, log) = (dir.node_dir(NAME), log_path(dir));
+    std::fs::create_dir_all(&own_dir).map_err(Error::file("make", &own_dir))?;
+    let ca_file = own_dir.join("ca.pem");
+    kontiki_pki::files::write(&ca_file, &ca.to_pem(), ReadableBy::Owner)
+        .map_err(|e| pki_error("copy the CA", e))?;
     let out = File::options()
         .create(true)
         .append(true)
@@ -68,18 +136,16 @@ fn start_process(
         .map_err(Error::file("write", &log))?;
     let errors = out.try_clone().map_err(Error::file("write", &log))?;
     let masters = config.nodes.iter().filter(|n| n.role == NodeRole::Master);
-    let masters: Vec<String> = masters
-        .map(|n| format!("https://{}", n.api_address()))
-        .collect();
+    let family = config.families().primary();
+    let addresses = FAKE_NODE_HOST_NUMBERS.map(|host| address_with_prefix(family, host).addr());
     let mut command = Command::new(current_exe());
     command
         .arg0("kontiki")
-        .args(["lab", "fake-nodes", &first, &last])
-        .args(["--masters", &masters.join(",")])
-        .arg("--kubeconfig")
-        .arg(dir.kubeconfig())
-        .arg("--data-dir")
-        .arg(data_dir)
+        .args(["lab", "fake-nodes", &config.fake_nodes.to_string()])
+        .args(masters.map(|n| format!("--master=https://{}", n.api_address())))
+        .args(addresses.map(|address| format!("--address={address}")))
+        .arg("--ca")
+        .arg(ca_file)
         .stdin(Stdio::null())
         .stdout(out)
         .stderr(errors)
@@ -109,19 +175,18 @@ async fn count_ready(client: &RestClient) -> u32 {
     u32::try_from(ready).unwrap_or(u32::MAX)
 }
 
-/// Waits until all fake nodes are ready. `has_exited` reports whether one of their processes has
-/// exited.
+/// Waits until all fake nodes are ready. `has_exited` reports whether their process has exited.
 ///
 /// # Errors
-/// A process has exited, or the time of `timeout_per_process` for each process has passed.
+/// The process has exited, or `timeout_per_1000` has passed for each 1,000 nodes.
 pub(crate) async fn wait_ready<F: Future<Output = bool>>(
     client: &RestClient,
     dir: &LabDir,
     count: u32,
-    timeout_per_process: Duration,
+    timeout_per_1000: Duration,
     has_exited: impl Fn() -> F,
 ) -> Result<(), Error> {
-    let timeout = timeout_per_process * count.div_ceil(NODES_PER_PROCESS);
+    let timeout = timeout_per_1000 * count.div_ceil(NODES_PER_INTERVAL);
     let deadline = Instant::now() + timeout;
     loop {
         let ready = count_ready(client).await;
@@ -130,7 +195,7 @@ pub(crate) async fn wait_ready<F: Future<Output = bool>>(
         }
         if has_exited().await {
             return Err(Error::Supervisor(format!(
-                "a process of the fake nodes has exited; its log is {}",
+                "the process of the fake nodes has exited; its log is {}",
                 log_path(dir).display()
             )));
         }
@@ -143,19 +208,6 @@ pub(crate) async fn wait_ready<F: Future<Output = bool>>(
         }
         // Listing thousands of nodes costs CPU time that they need to start, so more nodes are
         // polled less often.
-        tokio::time::sleep(POLL_INTERVAL * count.div_ceil(NODES_PER_PROCESS)).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_node_is_in_exactly_one_process() {
-        let numbers = |count| node_numbers_by_process(count).collect::<Vec<_>>();
-        assert_eq!(numbers(5), [1..=5]);
-        assert_eq!(numbers(1000), [1..=1000]);
-        assert_eq!(numbers(2001), [1..=1000, 1001..=2000, 2001..=2001]);
+        tokio::time::sleep(POLL_INTERVAL * count.div_ceil(NODES_PER_INTERVAL)).await;
     }
 }

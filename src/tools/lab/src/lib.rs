@@ -26,7 +26,6 @@ mod damage;
 mod disk;
 mod down;
 mod error;
-// Real kubelets with an in-memory container runtime, which test a control plane at scale.
 mod fake_nodes;
 mod forward;
 mod kubeconfig;
@@ -49,7 +48,7 @@ mod up;
 pub use client::Lab;
 pub use down::down;
 pub use error::Error;
-pub use fake_nodes::FAKE_NODE_LABEL;
+pub use fake_nodes::{FakeNodesConfig, start_fake_nodes};
 pub use lab_dir::DEFAULT_DIR;
 pub use node_init::run_node;
 pub use protocol::{DiskDamage, LabNodeStatus, LabStatus, PowerState, TrafficDirection};

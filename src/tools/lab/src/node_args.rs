@@ -73,7 +73,7 @@ pub(crate) fn common_args(node: &NodeConfig, lab: &LabConfig) -> Vec<String> {
     if let (NodeRole::Master, Some(pool)) = (node.role, lab.load_balancer_pool) {
         args.extend(["--load-balancer-pool".to_owned(), pool.to_string()]);
     }
-    // Fake nodes run only a kubelet over an in-memory runtime, but each needs a pod range.
+    // Each fake node gets a pod range, too.
     if lab.fake_nodes as usize + lab.nodes.len() > DEFAULT_CIDR_NODES_MAX {
         args.extend(["--cluster-cidr", LARGE_CLUSTER_CIDR].map(str::to_owned));
     }

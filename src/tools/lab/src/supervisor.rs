@@ -1,7 +1,6 @@
 //! The supervisor of a lab (a local test cluster): PID 1 of the lab's PID namespace and parent of
 //! all nodes. It serves requests on a Unix socket, and forwards TCP connections from the machine's
-//! 127.0.0.1 to the masters (`forward`, in which a `ForwardedMaster` is one master). *Fake nodes*
-//! are real kubelets with an in-memory container runtime, for tests at scale.
+//! 127.0.0.1 to the masters (`forward`, in which a `ForwardedMaster` is one master).
 
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
@@ -47,7 +46,7 @@ pub async fn supervise(path: &Path) -> Result<(), Error> {
     let mut config = dir
         .config()?
         .ok_or_else(|| Error::Refused(format!("there is no lab in {}", dir.path().display())))?;
-    bridge::create(config.families()).await?;
+    bridge::create(config.families(), config.fake_nodes > 0).await?;
 
     let tasks = Tasks::new(CancellationToken::new());
     let namespace = std::io::stdin();

@@ -14,6 +14,8 @@ pub(crate) const SUPERVISOR_HOST_NUMBER: u8 = 1;
 /// The host parts of the addresses of the first master and the first worker.
 const FIRST_MASTER_HOST_NUMBER: u8 = 11;
 const FIRST_WORKER_HOST_NUMBER: u8 = 51;
+/// The host parts of the addresses that fake nodes share. The supervisor's bridge has them.
+pub(crate) const FAKE_NODE_HOST_NUMBERS: std::ops::Range<u8> = 201..221;
 /// More masters make writes slower, without more fault tolerance.
 const MASTERS_MAX: u32 = 7;
 /// The maximum number of workers, chosen to fit in the memory of a laptop.

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use kontiki_host::cgroups::{Cgroups, FakeCgroups, KernelCgroups};
-use kontiki_host::mounts::{FakeMounts, KernelMounts, Mounts};
+use kontiki_host::cgroups::{Cgroups, KernelCgroups};
+use kontiki_host::mounts::{KernelMounts, Mounts};
 
-use crate::node::host_stats::{FakeStats, HostStats, KernelStats};
+use crate::node::host_stats::{HostStats, KernelStats};
 
 /// The kernel of a node, or a fake.
 pub struct Host {
@@ -32,11 +32,12 @@ impl Host {
     }
 
     /// Returns in-memory fakes of a node without resource pressure.
-    pub fn fake() -> Host {
+    #[cfg(test)]
+    pub(crate) fn fake() -> Host {
         Host {
-            mounts: Arc::new(FakeMounts::default()),
-            cgroups: Arc::new(FakeCgroups::default()),
-            stats: Arc::new(FakeStats::without_pressure()),
+            mounts: Arc::new(kontiki_host::mounts::FakeMounts::default()),
+            cgroups: Arc::new(kontiki_host::cgroups::FakeCgroups::default()),
+            stats: Arc::new(super::host_stats::FakeStats::without_pressure()),
         }
     }
 }

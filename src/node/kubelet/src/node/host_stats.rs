@@ -118,12 +118,14 @@ fn parse_running(loadavg: &str) -> u64 {
     count.unwrap_or(0)
 }
 
-/// A node in memory, for tests and for fake nodes.
+/// A node in memory, for tests.
+#[cfg(test)]
 #[derive(Debug, Default)]
 pub struct FakeStats {
     pub(crate) node: parking_lot::Mutex<FakeNode>,
 }
 
+#[cfg(test)]
 impl FakeStats {
     /// Returns a node without resource pressure.
     pub fn without_pressure() -> FakeStats {
@@ -153,6 +155,7 @@ impl FakeStats {
 }
 
 /// The state of a [`FakeStats`].
+#[cfg(test)]
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FakeNode {
     pub(crate) memory: MemoryStats,
@@ -163,6 +166,7 @@ pub(crate) struct FakeNode {
     pub(crate) usage_by_directory_name: std::collections::BTreeMap<String, DiskUsage>,
 }
 
+#[cfg(test)]
 impl HostStats for FakeStats {
     fn memory(&self) -> MemoryStats {
         self.node.lock().memory

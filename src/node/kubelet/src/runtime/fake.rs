@@ -1,5 +1,5 @@
 //! [`FakeRuntime`]: an in-memory container runtime that serves CRI and containerd's API on a Unix
-//! socket, for tests and for the fake nodes of a lab (a local test cluster).
+//! socket, for tests.
 //!
 //! A container with the command `exit CODE` exits as soon as it is started; other containers run
 //! until they are stopped. As in containerd, an event is sent before the list calls show the
@@ -73,7 +73,7 @@ struct RuntimeState {
 
 /// The fake runtime. Clones share its state.
 #[derive(Clone)]
-pub struct FakeRuntime {
+pub(crate) struct FakeRuntime {
     /// The network of the pods, with a prefix length of 24.
     pod_subnet: Ipv4Addr,
     state: Arc<Mutex<RuntimeState>>,
@@ -112,7 +112,7 @@ impl FakeRuntime {
     ///
     /// # Errors
     /// The socket cannot be created.
-    pub fn serve(socket: &Path, pods: Ipv4Addr) -> std::io::Result<FakeRuntime> {
+    pub(crate) fn serve(socket: &Path, pods: Ipv4Addr) -> std::io::Result<FakeRuntime> {
         let runtime = FakeRuntime::new(pods);
         let listener = tokio::net::UnixListener::bind(socket)?;
         let incoming = unfold(listener, async |l| {
@@ -144,7 +144,7 @@ impl FakeRuntime {
     }
 
     /// The configurations of all containers, the oldest first.
-    pub fn container_configs(&self) -> Vec<v1::ContainerConfig> {
+    pub(crate) fn container_configs(&self) -> Vec<v1::ContainerConfig> {
         let state = self.state.lock();
         state
             .containers
@@ -155,7 +155,7 @@ impl FakeRuntime {
 
     /// Reports the features of containerd 2 from now on. By default the runtime reports no
     /// features, like containerd 1.
-    pub fn report_containerd_2_features(&self) {
+    pub(crate) fn report_containerd_2_features(&self) {
         let status = &mut self.state.lock().status;
         status.runtime_handlers = vec![v1::RuntimeHandler {
             name: String::new(),
@@ -176,17 +176,17 @@ impl FakeRuntime {
     }
 
     /// The handlers of all created sandboxes.
-    pub fn sandbox_runtime_handlers(&self) -> Vec<String> {
+    pub(crate) fn sandbox_runtime_handlers(&self) -> Vec<String> {
         self.state.lock().handlers.clone()
     }
 
     /// The resources of all `UpdateContainerResources` calls.
-    pub fn resource_updates(&self) -> Vec<v1::LinuxContainerResources> {
+    pub(crate) fn resource_updates(&self) -> Vec<v1::LinuxContainerResources> {
         self.state.lock().updates.clone()
     }
 
     /// The number of snapshot views.
-    pub fn image_volume_snapshot_count(&self) -> usize {
+    pub(crate) fn image_volume_snapshot_count(&self) -> usize {
         self.state.lock().views.len()
     }
 
