@@ -28,7 +28,7 @@ pub mod pod_network;
 pub mod restart;
 // Helper: the statistics of alternating rounds.
 mod rounds;
-// One master with many fake nodes.
+// A control plane with many fake nodes.
 pub mod scale;
 // The API server, compared with upstream's.
 pub mod server;

@@ -16,6 +16,8 @@ use crate::{host, process};
 
 /// No other server on the test host uses this port.
 const PORT: u16 = 7443;
+const CONTROLLER_MANAGER: &str = "kube-controller-manager";
+const SCHEDULER: &str = "kube-scheduler";
 
 /// The running processes. Dropping it ends them and removes their files.
 #[derive(Debug)]
@@ -23,6 +25,8 @@ pub struct UpstreamServer {
     program: PathBuf,
     command: Command,
     server: Child,
+    /// The controller manager and the scheduler, if they run.
+    controllers: Vec<Child>,
     etcd: Member,
     dir: tempfile::TempDir,
 }
@@ -44,6 +48,18 @@ impl UpstreamServer {
             &[address.ip()],
         ))?;
         let admin = ca.issue(&CertificateProfile::client("admin", "system:masters"))?;
+        let kubeconfig = kontiki_pki::kubeconfig::with_identity(
+            "reference",
+            &UpstreamServer::url(),
+            ca.cert_pem(),
+            "admin",
+            &admin,
+        );
+        std::fs::write(dir.path().join("kubeconfig"), kubeconfig)?;
+        std::fs::write(
+            dir.path().join("ca.pem"),
+            [ca.cert_pem(), ca.key_pem()].concat(),
+        )?;
         let mut command = Command::new(program);
         for (flag, pem) in [
             ("client-ca-file", ca.cert_pem()),
@@ -82,11 +98,65 @@ impl UpstreamServer {
                 program,
                 command,
                 server,
+                controllers: Vec::new(),
                 etcd,
                 dir,
             },
             access,
         ))
+    }
+
+    pub(crate) fn url() -> String {
+        format!("https://{}:{PORT}", Ipv4Addr::LOCALHOST)
+    }
+
+    /// The kubeconfig of an administrator.
+    pub(crate) fn kubeconfig(&self) -> PathBuf {
+        self.dir.path().join("kubeconfig")
+    }
+
+    /// The file with the certificate and the key of the CA.
+    pub(crate) fn ca_file(&self) -> PathBuf {
+        self.dir.path().join("ca.pem")
+    }
+
+    /// Whether the rest of the control plane is in the directory of this `kube-apiserver`.
+    pub(crate) fn has_controllers(program: &Path) -> bool {
+        [CONTROLLER_MANAGER, SCHEDULER]
+            .iter()
+            .all(|name| program.with_file_name(name).exists())
+    }
+
+    /// Starts the controller manager and the scheduler, without the rate limits of their clients.
+    /// The API server has to be ready.
+    pub(crate) fn start_controllers(&mut self) -> Result<()> {
+        let root_ca = format!(
+            "--root-ca-file={}",
+            self.dir.path().join("client-ca-file").display()
+        );
+        let of_manager = [
+            "--allocate-node-cidrs",
+            "--cluster-cidr=10.224.0.0/11",
+            &root_ca,
+        ];
+        for (name, options) in [(CONTROLLER_MANAGER, &of_manager[..]), (SCHEDULER, &[])] {
+            let child = Command::new(self.program.with_file_name(name))
+                .arg(format!("--kubeconfig={}", self.kubeconfig().display()))
+                .args([
+                    "--leader-elect=false",
+                    "--secure-port=0",
+                    "--kube-api-qps=5000",
+                    "--kube-api-burst=5000",
+                ])
+                .args(options)
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(File::create(self.dir.path().join(name))?)
+                .spawn();
+            self.controllers
+                .push(child.with_context(|| format!("cannot run {name}"))?);
+        }
+        Ok(())
     }
 
     pub(crate) fn versions(&self) -> Result<String> {
@@ -101,7 +171,8 @@ impl UpstreamServer {
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        vec![self.etcd.process.id(), self.server.id()]
+        let all = [&self.etcd.process, &self.server].into_iter();
+        all.chain(&self.controllers).map(Child::id).collect()
     }
 
     /// Ends the API server with SIGKILL.
@@ -120,7 +191,9 @@ impl UpstreamServer {
 
 impl Drop for UpstreamServer {
     fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.kill();
+        for process in self.controllers.iter_mut().chain([&mut self.server]) {
+            // The process may have exited already.
+            let _ = process.kill().and_then(|()| process.wait());
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Benchmark of one master with many fake nodes (simulated kubelets): the rate from creating a
+//! Benchmark of a control plane with many fake nodes: the rate from creating a
 //! workload to its running pods, and the cost of a large cluster.
 //!
 //! Every step has a time limit, and reports its progress. The fake nodes share the machine's cores
@@ -6,7 +6,8 @@
 //! `kontiki lab`.
 
 mod cluster;
-mod lease_probe;
+mod outages;
+mod write_probe;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,11 +16,14 @@ use anyhow::{Result, bail, ensure};
 use kontiki_json::{Value, json};
 
 use self::cluster::{FakeNodeCluster, Progress};
-use self::lease_probe::LeaseProbe;
+use self::write_probe::WriteProbe;
+use super::Programs;
 use super::rounds::{self, Estimate};
+use crate::host::TestHost;
 use crate::process;
+use crate::reference::UpstreamServer;
 
-/// The default steps. The additional step `limit` uses all resources of the machine.
+/// The default steps. The additional steps `failover` and `limit` use all resources of the machine.
 pub const STEPS_DEFAULT: [&str; 4] = ["deployment", "job", "namespace", "cluster"];
 
 /// The pods of the Deployment and the Job, and the objects of the namespace.
@@ -61,53 +65,80 @@ pub fn run(
             "job" => (100, measure_job),
             "namespace" => (1, measure_namespace_deletion),
             "cluster" => (1000, measure_large_cluster),
+            "failover" => (1000, outages::measure_failover),
             "limit" => (5000, measure_limit),
             other => bail!(
-                "the step {other} is not known; use some of {},limit",
+                "the step {other} is not known; use some of {},failover,limit",
                 STEPS_DEFAULT.join(",")
             ),
         };
-        let cluster = FakeNodeCluster::start(kontiki, nodes.unwrap_or(nodes_default))?;
-        let (nodes, took) = (cluster.nodes, cluster.ready_after().as_secs_f64());
+        let masters = if step == "failover" { 3 } else { 1 };
+        let cluster = FakeNodeCluster::start(kontiki, masters, nodes.unwrap_or(nodes_default))?;
+        let (nodes, took) = (cluster.nodes, cluster.ready_after.as_secs_f64());
         print(&format!(
-            "{step}: one master, {nodes} fake nodes, ready after {took:.1} s"
+            "{step}: {nodes} fake nodes and their masters ({masters}) are ready after {took:.1} s"
         ));
         measure(&cluster, span, print)?;
     }
     Ok(())
 }
 
-/// Compares the master's CPU time for a pod with that of an earlier build. Two labs take turns with
-/// small Deployments, and then with small Jobs.
+/// Compares the master's CPU time for a pod with that of an earlier build, and with upstream's
+/// whole control plane. The clusters take turns with small Deployments, and then with small Jobs.
 ///
 /// # Errors
-/// A lab does not start, a master refuses a request, or pods do not start in time.
-pub fn compare(kontiki: &Path, baseline: &Path, span: Duration, print: Print<'_>) -> Result<()> {
-    let start = |program| FakeNodeCluster::start(program, 100);
-    let clusters = [start(kontiki)?, start(baseline)?];
+/// A cluster does not start, a master refuses a request, or pods do not start in time.
+pub fn compare(programs: Programs<'_>, span: Duration, print: Print<'_>) -> Result<()> {
+    const NODES: u64 = 100;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut clusters = vec![(
+        "Kontiki",
+        FakeNodeCluster::start(programs.kontiki, 1, NODES)?,
+    )];
+    match programs.baseline {
+        Some(program) => clusters.push(("baseline", FakeNodeCluster::start(program, 1, NODES)?)),
+        None => print("LEFT OUT: an earlier build (make bench BASELINE=PATH/TO/kontiki)"),
+    }
+    match programs
+        .reference
+        .filter(|program| UpstreamServer::has_controllers(program))
+    {
+        Some(program) => clusters.push((
+            "upstream",
+            FakeNodeCluster::start_upstream(programs.kontiki, program, NODES)?,
+        )),
+        None => print(
+            "LEFT OUT: upstream (REFERENCE=PATH/TO/kube-apiserver, beside kube-controller-manager and kube-scheduler)",
+        ),
+    }
     print(&format!(
-        "Master's CPU, median of {COMPARED_ROUNDS} rounds of {ROUND_PODS} pods on 100 fake nodes:"
+        "Control plane's CPU, median of {COMPARED_ROUNDS} rounds of {ROUND_PODS} pods on {NODES} fake nodes:"
     ));
     for (what, is_job) in [("a Deployment's pod", false), ("a Job's completion", true)] {
-        let mut costs = [Vec::new(), Vec::new()];
+        let mut costs = vec![Vec::new(); clusters.len()];
         for round in 0..COMPARED_ROUNDS {
             for i in rounds::order(round, clusters.len()) {
+                let (name, cluster) = &clusters[i];
                 let progress = if is_job {
-                    run_job(&clusters[i], &format!("batch-{round}"), ROUND_PODS, span)?
+                    run_job(cluster, &format!("batch-{round}"), ROUND_PODS, span)?
                 } else {
-                    start_pods(&clusters[i], ROUND_PODS, ROUND_PODS, span)?
+                    start_pods(cluster, ROUND_PODS, ROUND_PODS, span)?
                 };
-                ensure!(progress.is_complete(), "{what}: {progress}");
+                ensure!(progress.is_complete(), "{name}, {what}: {progress}");
                 costs[i].push(progress.master_ms_each());
             }
         }
-        let ratio = Estimate::ratio(&costs[0], &costs[1]);
-        let [own, baseline] = costs.map(Estimate::new);
-        print(&format!(
-            "  {what}: {own} ms, baseline {:.2} ms; this build costs {ratio} of it, {}",
-            baseline.median,
-            ratio.verdict()
-        ));
+        print(&format!("  {what}: {} ms", Estimate::new(costs[0].clone())));
+        for ((name, _), other) in clusters.iter().zip(&costs).skip(1) {
+            let (ratio, median) = (
+                Estimate::ratio(&costs[0], other),
+                Estimate::new(other.clone()).median,
+            );
+            print(&format!(
+                "    {name} {median:.2} ms; this build costs {ratio:.3} of it, {}",
+                ratio.verdict()
+            ));
+        }
     }
     Ok(())
 }
@@ -213,23 +244,22 @@ fn measure_namespace_deletion(
     Ok(())
 }
 
-/// Adds pods while measuring Lease renewals. Returns whether all pods have become ready.
+/// Adds pods while measuring the latency of writes. Returns whether all pods have become ready.
 fn add_pods(
     cluster: &FakeNodeCluster,
     pods: u64,
     span: Duration,
     print: Print<'_>,
 ) -> Result<bool> {
-    let probe = LeaseProbe::start(cluster)?;
+    let probe = WriteProbe::start(cluster)?;
     let progress = start_pods(cluster, pods, REPLICAS, span)?;
     print(&format!("  more pods Ready: {progress}"));
-    print(&format!(
-        "    Lease renewals meanwhile: {}",
-        probe.finish()?
-    ));
+    print(&format!("    meanwhile: {}", probe.finish()?));
     let (master, nodes) = cluster.memory_mb()?;
     print(&format!(
-        "    memory: master {master} MB, fake nodes {nodes} MB"
+        "    memory: master {master} MB, fake nodes {nodes} MB; disk {} MB; {} Events",
+        cluster.disk_mb()?,
+        cluster.count_events()?
     ));
     Ok(progress.is_complete())
 }
@@ -249,11 +279,11 @@ fn master_load(cluster: &FakeNodeCluster, span: Duration) -> Result<f64> {
 }
 
 fn measure_idle(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
-    let probe = LeaseProbe::start(cluster)?;
+    let probe = WriteProbe::start(cluster)?;
     let load = master_load(cluster, span)?;
-    let leases = probe.finish()?;
+    let writes = probe.finish()?;
     print(&format!(
-        "  at rest: master {load:.1} % of a core; Lease renewals {leases} (goal: p99 100 ms)"
+        "  at rest: master {load:.1} % of a core; {writes} (goals: p99 100 ms; 1 s)"
     ));
     Ok(())
 }
@@ -284,12 +314,13 @@ fn measure_large_cluster(
     Ok(())
 }
 
-/// Adds pods until nodes are lost, pods do not start in time, or memory runs low.
+/// Adds pods until nodes are lost, pods do not start in time, or memory runs low. Then restarts the
+/// master.
 fn measure_limit(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     measure_idle(cluster, span, print)?;
     let mut pods = 0;
     let reason = loop {
-        let lost = cluster.nodes_not_ready()?;
+        let lost = cluster.nodes - cluster.count_ready_nodes()?;
         if lost > 0 {
             break format!("{lost} nodes are not ready");
         } else if pods >= cluster.nodes * PODS_PER_NODE {
@@ -302,5 +333,6 @@ fn measure_limit(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) ->
         pods += 2 * OBJECTS;
     };
     print(&format!("  ends at {pods} pods: {reason}"));
-    Ok(())
+    measure_idle(cluster, span, print)?;
+    outages::measure_restart(cluster, print)
 }

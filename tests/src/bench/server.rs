@@ -25,6 +25,7 @@ mod watchers;
 
 // The benchmark with 1,000 CustomResourceDefinitions.
 pub use crds::run as run_definitions;
+pub(super) use under_test::wait_until_served;
 
 const STARTS: usize = 5;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
@@ -162,6 +163,10 @@ async fn measure_round(
         round.push((
             "watch, one of 200",
             watchers::measure_deliveries(server, client, collection).await?,
+        ));
+        round.push((
+            "watch, 1,000 writes/s",
+            watchers::measure_deliveries_under_load(server, client, collection).await?,
         ));
     }
     Ok(round)

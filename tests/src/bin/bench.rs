@@ -93,7 +93,7 @@ fn usage() -> String {
 
   --kontiki FILE    the program to measure [default: kontiki]
   --baseline FILE   an earlier build, for the parts server, instructions, definitions and master
-  --reference FILE  a kube-apiserver to measure beside it
+  --reference FILE  a kube-apiserver to measure beside it; the part master needs the rest of the control plane in its directory
   --only PARTS      the parts to measure [default: {parts}]
   --ha              the same as --only {ha_parts}
   --steps STEPS     the steps of the part scale [default: {steps}]
@@ -159,13 +159,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "steps" => run_example("step_costs"),
         "scheduler" => run_example("scheduling_throughput"),
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
-        "master" => {
-            let Some(baseline) = &o.baseline else {
-                print("LEFT OUT: the comparison of masters (make bench BASELINE=PATH/TO/kontiki)");
-                return Ok(());
-            };
-            scale::compare(&o.kontiki, baseline, o.measurement_duration, print)
-        }
+        "master" => scale::compare(programs, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
         "lifecycle" => lifecycle::run(&o.kontiki, print),
         "dashboard" => browser::run(&browser::start_lab(&o.kontiki, 1)?, "figures.mjs"),

@@ -1,11 +1,12 @@
-//! [`FakeNodeCluster`]: a lab (a local cluster of `kontiki lab`) with one master and fake nodes, an
-//! API client for it, and the CPU and memory usage of its processes.
+//! [`FakeNodeCluster`]: a lab (a local cluster of `kontiki lab`) or upstream's control plane, with
+//! fake nodes, an API client for it, and the CPU and memory usage of its processes.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use http::Method;
@@ -15,11 +16,15 @@ use kontiki_reconcile::CallError;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
+use crate::bench::server::wait_until_served;
 use crate::lab::TestLab;
+use crate::reference::UpstreamServer;
 use crate::{process, wait};
 
 /// The interval between two checks of the progress, which is the resolution of the measured time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the CPU time is still counted after the end of a step.
+const TRAILING_WRITES_TIME: Duration = Duration::from_millis(400);
 /// Objects that are created at the same time.
 const CREATIONS_MAX: usize = 32;
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
@@ -74,50 +79,139 @@ impl fmt::Display for Progress {
     }
 }
 
-/// One master with fake nodes.
+/// A control plane with fake nodes.
 pub(super) struct FakeNodeCluster {
     pub(super) nodes: u64,
+    pub(super) ready_after: Duration,
     pub(super) runtime: Runtime,
     api: RestClient,
-    master_pid: u32,
+    master_pids: Vec<u32>,
     node_pids: Vec<u32>,
-    lab: TestLab,
+    control_plane: ControlPlane,
+}
+
+enum ControlPlane {
+    Lab(TestLab),
+    /// With the process of the fake nodes.
+    Upstream(Box<UpstreamServer>, Child),
+}
+
+impl ControlPlane {
+    fn kubeconfig(&self) -> PathBuf {
+        match self {
+            ControlPlane::Lab(lab) => lab.lab().kubeconfig(),
+            ControlPlane::Upstream(server, _) => server.kubeconfig(),
+        }
+    }
+}
+
+impl Drop for ControlPlane {
+    fn drop(&mut self) {
+        if let ControlPlane::Upstream(_, nodes) = self {
+            // The process may have exited already.
+            let _ = nodes.kill().and_then(|()| nodes.wait());
+        }
+    }
 }
 
 impl FakeNodeCluster {
-    /// Starts the lab, and waits until its nodes are ready and pods can be created.
-    pub(super) fn start(kontiki: &Path, nodes: u64) -> Result<FakeNodeCluster> {
-        let lab = TestLab::start_with_program(kontiki, 1, &["--fake-nodes", &nodes.to_string()])?;
-        let (init, dir) = (
-            lab.lab().init_pid_on_host("master-1")?,
-            lab.path().display().to_string(),
-        );
-        let master_pid =
-            process::find(|parent, _| parent == init).context("the master is not running")?;
+    /// Starts a lab, and waits until its nodes are ready and pods can be created.
+    pub(super) fn start(kontiki: &Path, masters: usize, nodes: u64) -> Result<FakeNodeCluster> {
+        let started = Instant::now();
+        let lab = TestLab::start_with_program(
+            kontiki,
+            masters,
+            &["--fake-nodes", &nodes.to_string(), "--disk-size=16384"],
+        )?;
+        let mut master_pids = Vec::new();
+        for master in lab.masters()? {
+            let init = lab.lab().init_pid_on_host(&master.name)?;
+            master_pids.push(
+                process::find(|parent, _| parent == init).context("a master is not running")?,
+            );
+        }
+        let dir = lab.path().display().to_string();
+        // Earlier builds have several such processes.
         let node_pids = process::find_all(|_, command| {
             command.contains(" lab fake-nodes ") && command.contains(&dir)
         });
         let node_pids: Vec<u32> = node_pids.collect();
         ensure!(!node_pids.is_empty(), "the fake nodes do not run");
+        FakeNodeCluster::new(
+            ControlPlane::Lab(lab),
+            (master_pids, node_pids),
+            nodes,
+            started,
+        )
+    }
+
+    /// Starts upstream's control plane with Kontiki's fake nodes, in the network namespace of the
+    /// calling thread.
+    pub(super) fn start_upstream(
+        kontiki: &Path,
+        reference: &Path,
+        nodes: u64,
+    ) -> Result<FakeNodeCluster> {
+        let started = Instant::now();
+        let (mut server, admin) = UpstreamServer::start(reference)?;
+        let ready = Runtime::new()?.block_on(wait_until_served(&admin, "/readyz"));
+        ready.with_context(|| server.log_tail())?;
+        server.start_controllers()?;
+        let child = Command::new(kontiki)
+            .args([
+                "lab",
+                "fake-nodes",
+                &nodes.to_string(),
+                "--address=127.0.0.1",
+            ])
+            .args(["--master", &UpstreamServer::url(), "--ca"])
+            .arg(server.ca_file())
+            .spawn()?;
+        let pids = (server.pids(), vec![child.id()]);
+        let cluster = FakeNodeCluster::new(
+            ControlPlane::Upstream(Box::new(server), child),
+            pids,
+            nodes,
+            started,
+        )?;
+        wait::until("the nodes are ready", ANSWER_DEADLINE, || {
+            ensure!(cluster.count_ready_nodes()? == nodes, "some are not");
+            Ok(())
+        })?;
+        Ok(cluster)
+    }
+
+    fn new(
+        control_plane: ControlPlane,
+        (master_pids, node_pids): (Vec<u32>, Vec<u32>),
+        nodes: u64,
+        started: Instant,
+    ) -> Result<FakeNodeCluster> {
         let cluster = FakeNodeCluster {
             nodes,
+            ready_after: started.elapsed(),
             runtime: Runtime::new()?,
-            api: RestClient::from_kubeconfig(&lab.lab().kubeconfig())?,
-            master_pid,
+            api: RestClient::from_kubeconfig(&control_plane.kubeconfig())?,
+            master_pids,
             node_pids,
-            lab,
+            control_plane,
         };
         cluster.get("/api/v1/namespaces/default/serviceaccounts/default")?;
         Ok(cluster)
     }
 
-    pub(super) fn ready_after(&self) -> Duration {
-        self.lab.ready_after
+    pub(super) fn lab(&self) -> Result<&TestLab> {
+        match &self.control_plane {
+            ControlPlane::Lab(lab) => Ok(lab),
+            ControlPlane::Upstream(..) => bail!("this step needs a lab"),
+        }
     }
 
     /// A client with a connection of its own.
     pub(super) fn connect(&self) -> Result<RestClient> {
-        Ok(RestClient::from_kubeconfig(&self.lab.lab().kubeconfig())?)
+        Ok(RestClient::from_kubeconfig(
+            &self.control_plane.kubeconfig(),
+        )?)
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Value> {
@@ -165,28 +259,59 @@ impl FakeNodeCluster {
             .block_on(answers.try_for_each(|_| async { Ok(()) }))
     }
 
-    pub(super) fn nodes_not_ready(&self) -> Result<usize> {
+    pub(super) fn count_ready_nodes(&self) -> Result<u64> {
         let list = self.get("/api/v1/nodes")?;
         let nodes = list["items"].as_array().into_iter().flatten();
         Ok(nodes
-            .filter(|n| !crate::bench::worker_join::is_node_ready(n))
-            .count())
+            .filter(|n| crate::bench::worker_join::is_node_ready(n))
+            .count() as u64)
+    }
+
+    /// The number of times that a node was declared lost.
+    pub(super) fn nodes_ever_lost(&self) -> Result<usize> {
+        let list = self
+            .get("/api/v1/events?fieldSelector=reason%3DNodeNotReady,involvedObject.kind%3DNode")?;
+        Ok(list["items"].as_array().into_iter().flatten().count())
+    }
+
+    /// The number of Events about pods and their owners, and about nodes.
+    pub(super) fn count_events(&self) -> Result<u64> {
+        let page = self.get("/api/v1/namespaces/default/events?limit=1")?;
+        Ok(page["metadata"]["remainingItemCount"]
+            .as_u64()
+            .map_or(0, |rest| rest + 1))
+    }
+
+    /// The disk space of the first master's data directory.
+    pub(super) fn disk_mb(&self) -> Result<u64> {
+        let dir = format!("/proc/{}/root/var/lib/kontiki/store/", self.master_pids[0]);
+        // `du` fails if a compaction removes a file meanwhile, but still prints the sum.
+        let out = process::output("du", &["--summarize", "--block-size=MB", &dir])?;
+        let text = String::from_utf8_lossy(&out.stdout);
+        Ok(text.split("MB").next().unwrap_or_default().parse()?)
     }
 
     pub(super) fn cpu_usage(&self) -> Result<CpuUsage> {
-        let nodes = self.node_pids.iter().map(|pid| process::cpu_time(*pid));
+        let sum = |pids: &[u32]| -> Result<Duration> {
+            pids.iter()
+                .map(|pid| process::cpu_time_with_nanosecond_resolution(*pid))
+                .sum()
+        };
         Ok(CpuUsage {
             sampled_at: Instant::now(),
-            master_cpu: process::cpu_time_with_nanosecond_resolution(self.master_pid)?,
-            nodes_cpu: nodes.sum::<Result<_>>()?,
+            master_cpu: sum(&self.master_pids)?,
+            nodes_cpu: sum(&self.node_pids)?,
         })
     }
 
     /// The resident memory of the master and of the fake nodes.
     pub(super) fn memory_mb(&self) -> Result<(u64, u64)> {
-        let mb = |pid| process::rss_kib(pid).map(|kib| kib * 1024 / 1_000_000);
-        let nodes = self.node_pids.iter().map(|pid| mb(*pid));
-        Ok((mb(self.master_pid)?, nodes.sum::<Result<_>>()?))
+        let mb = |pids: &[u32]| -> Result<u64> {
+            pids.iter()
+                .map(|pid| Ok(process::rss_kib(*pid)? * 1024 / 1_000_000))
+                .sum()
+        };
+        Ok((mb(&self.master_pids)?, mb(&self.node_pids)?))
     }
 
     /// Waits until `count` has reached `wanted`, or the time since `start` has reached `limit`.
@@ -200,7 +325,13 @@ impl FakeNodeCluster {
         loop {
             let done = count()?;
             if done >= wanted || start.sampled_at.elapsed() > limit {
-                let end = self.cpu_usage()?;
+                let sampled_at = Instant::now();
+                // The Events of the last pods are part of the cost.
+                std::thread::park_timeout(TRAILING_WRITES_TIME);
+                let end = CpuUsage {
+                    sampled_at,
+                    ..self.cpu_usage()?
+                };
                 return Ok(Progress {
                     done,
                     target: wanted,
@@ -208,7 +339,8 @@ impl FakeNodeCluster {
                     end,
                 });
             }
-            std::thread::park_timeout(POLL_INTERVAL);
+            // In a large cluster a poll lists many Deployments.
+            std::thread::park_timeout(POLL_INTERVAL * u32::try_from(self.nodes.div_ceil(1000))?);
         }
     }
 

@@ -78,7 +78,10 @@ pub(super) fn start(
 }
 
 /// Repeats a GET until it succeeds.
-pub(super) async fn wait_until_served(access: &ApiClientConfig, path: &str) -> Result<()> {
+pub(in crate::bench) async fn wait_until_served(
+    access: &ApiClientConfig,
+    path: &str,
+) -> Result<()> {
     let started = Instant::now();
     loop {
         let answer = async {

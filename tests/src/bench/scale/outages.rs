@@ -1,0 +1,130 @@
+//! What a large cluster does when its leader is killed, or when its only master restarts.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use http::Method;
+use jiff::Timestamp;
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_json::json;
+
+use super::cluster::FakeNodeCluster;
+use super::write_probe::LEASES;
+use super::{PODS_PER_NODE, Print, REPLICAS, start_pods, template};
+use crate::wait;
+
+const DEADLINE: Duration = Duration::from_secs(300);
+/// Longer than the time after which a silent node counts as lost.
+const OBSERVATION_TIME: Duration = Duration::from_secs(60);
+/// Listing all Leases costs the master time that the nodes need.
+const LEASES_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Fills the cluster, kills the leader, and measures until the ReplicaSet controller has made a
+/// pod.
+pub(super) fn measure_failover(
+    cluster: &FakeNodeCluster,
+    span: Duration,
+    print: Print<'_>,
+) -> Result<()> {
+    let progress = start_pods(cluster, cluster.nodes * PODS_PER_NODE, REPLICAS, span)?;
+    print(&format!("  pods Ready: {progress}"));
+    let lab = cluster.lab()?;
+    let (leader, admin) = (lab.leader()?, Kubeconfig::read(&lab.lab().kubeconfig())?);
+    let mut survivors = Vec::new();
+    for master in lab.masters()?.into_iter().filter(|m| m.name != leader) {
+        survivors.push(RestClient::new(&RestClientConfig {
+            masters: vec![master.server],
+            ..admin.clone().into()
+        })?);
+    }
+    let call = |api: &RestClient, method, path: &str, body: String| {
+        let request = api.request_raw(method, path, "application/json", body.into());
+        let response = cluster.runtime.block_on(request)?;
+        anyhow::Ok(String::from_utf8_lossy(&response.body).into_owned())
+    };
+    let count_lists = || -> Result<u64> {
+        let metrics = |api| {
+            Ok(lists_of_nodes(&call(
+                api,
+                Method::GET,
+                "/metrics",
+                String::new(),
+            )?))
+        };
+        survivors.iter().map(metrics).sum()
+    };
+    let lists_before = count_lists()?;
+    let sets = "/apis/apps/v1/namespaces/kube-public/replicasets";
+    let spec =
+        json!({"selector": {"matchLabels": {"app": "after"}}, "template": template("after")});
+    let set = json!({"metadata": {"generateName": "after-"}, "spec": spec});
+    let (killed_at, started) = (Timestamp::now(), Instant::now());
+    lab.lab().kill(&[leader])?;
+    wait::until("a write succeeds", DEADLINE, || {
+        call(&survivors[0], Method::POST, sets, set.to_string())
+    })?;
+    let writes_after = started.elapsed().as_secs_f64();
+    wait::until("a pod is made", DEADLINE, || {
+        let sets = call(&survivors[0], Method::GET, sets, String::new())?;
+        anyhow::ensure!(
+            sets.contains("fullyLabeledReplicas"),
+            "no ReplicaSet has a pod"
+        );
+        Ok(())
+    })?;
+    print(&format!(
+        "  the leader is killed: writes after {writes_after:.2} s, controllers after {:.2} s (goal 2 s)",
+        started.elapsed().as_secs_f64()
+    ));
+    observe_nodes(cluster, killed_at, print)?;
+    let lists = count_lists()? - lists_before;
+    print(&format!(
+        "  lists of the nodes' informers meanwhile: {lists} (goal 0)"
+    ));
+    Ok(())
+}
+
+/// The number of lists in a master's metrics, without those that the benchmark sends.
+fn lists_of_nodes(metrics: &str) -> u64 {
+    let own = ["replicasets", "leases", "events"].map(|plural| format!("resource=\"{plural}\""));
+    let lists = metrics.lines().filter(|line| {
+        line.starts_with("apiserver_request_total{verb=\"LIST\"")
+            && !own.iter().any(|label| line.contains(label))
+    });
+    lists
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum()
+}
+
+/// Restarts the only master, so that all nodes connect at once.
+pub(super) fn measure_restart(cluster: &FakeNodeCluster, print: Print<'_>) -> Result<()> {
+    let (lab, started) = (cluster.lab()?.lab(), Instant::now());
+    lab.restart("master-1")?;
+    let stopped_at = Timestamp::now();
+    lab.wait_ready(None, DEADLINE)?;
+    let took = started.elapsed().as_secs_f64();
+    print(&format!("  the master restarts: ready after {took:.1} s"));
+    observe_nodes(cluster, stopped_at, print)
+}
+
+/// Prints when all nodes have renewed their Leases after an outage, and whether any was lost.
+fn observe_nodes(cluster: &FakeNodeCluster, outage: Timestamp, print: Print<'_>) -> Result<()> {
+    let observed_until = Instant::now() + OBSERVATION_TIME;
+    wait::until("all nodes are back", DEADLINE, || {
+        std::thread::park_timeout(LEASES_POLL_INTERVAL);
+        let leases = cluster.get(LEASES)?;
+        let times = leases["items"].as_array().into_iter().flatten();
+        let times =
+            times.filter_map(|l| l["spec"]["renewTime"].as_str()?.parse::<Timestamp>().ok());
+        let back = times.filter(|time| *time > outage).count();
+        anyhow::ensure!(back as u64 >= cluster.nodes, "only {back} nodes are back");
+        Ok(())
+    })?;
+    let back_after = Timestamp::now().duration_since(outage).as_secs_f64();
+    std::thread::park_timeout(observed_until.saturating_duration_since(Instant::now()));
+    print(&format!(
+        "  all Leases are renewed after {back_after:.0} s; nodes ever declared lost: {} (goal 0)",
+        cluster.nodes_ever_lost()?
+    ));
+    Ok(())
+}
