@@ -13,7 +13,7 @@ const EVENTS: usize = 400;
 /// More than the queue of a watch holds.
 const OVERFLOWING_EVENTS: usize = 1100;
 
-/// Opens a watch of ConfigMaps, and creates `count` of them without reading from it.
+/// Opens a watch of ConfigMaps, and makes `count` changes without reading from it.
 async fn unread_watch(cluster: &TestApiServer, count: usize) -> WatchStream {
     let (api, r) = (cluster.server.in_process.clone(), known::configmaps());
     let page = api.list(r, ListParams::default()).await.expect("a list");
@@ -25,9 +25,14 @@ async fn unread_watch(cluster: &TestApiServer, count: usize) -> WatchStream {
     // `loop` is the field manager of the writes.
     let client = Client::new(api, "loop");
     for n in 0..count {
-        let object = configmap(&format!("c{n}"));
-        let created = client.create(r, "default", &object).await;
-        created.expect("created");
+        // The queue would grow with the number of objects.
+        let name = format!("c{}", n % EVENTS);
+        let mut object = configmap(&name);
+        object["data"] = kontiki_json::json!({"change": n.to_string()});
+        object["apiVersion"] = "v1".into();
+        object["kind"] = "ConfigMap".into();
+        let applied = client.force_apply(r, ("default", &name), &object).await;
+        applied.expect("applied");
     }
     watch
 }
@@ -73,7 +78,9 @@ async fn a_watch_that_has_fallen_behind_ends_without_a_bookmark() {
     let events = tokio::time::timeout(DEADLINE, watch.collect::<Vec<_>>()).await;
     let events = events.expect("the watch ends");
     assert!(events.len() < OVERFLOWING_EVENTS);
-    let other = events.iter().find(|e| !matches!(e, WatchEvent::Added(_)));
+    let other = events
+        .iter()
+        .find(|e| !matches!(e, WatchEvent::Added(_) | WatchEvent::Modified(_)));
     assert!(other.is_none(), "{other:?} skips the dropped events");
     c.tasks.stop().await;
 }
