@@ -118,6 +118,8 @@ struct CacheContents {
     last_dropped_by_node: HashMap<Box<str>, u64>,
     /// Nothing is known about the events up to this revision, such as that of the last reload.
     unknown_until: u64,
+    /// Whether older events were offered since the last reload, and did not fit.
+    is_history_full: bool,
     watchers: Watchers,
 }
 
@@ -133,6 +135,7 @@ impl Cache {
             history_starts_after: 0,
             last_dropped_by_node: HashMap::new(),
             unknown_until: 0,
+            is_history_full: false,
             watchers: Watchers::default(),
         };
         Cache {
@@ -286,6 +289,37 @@ impl Cache {
     /// The revision after which this cache has all events.
     pub(crate) fn history_starts_after(&self) -> u64 {
         self.inner.read().history_starts_after
+    }
+
+    /// Whether [`Cache::prepend_history`] may succeed.
+    pub(crate) fn has_room_for_history(&self) -> bool {
+        !self.inner.read().is_history_full
+    }
+
+    /// Extends the history with all events after the revision `after`, up to and including `until`.
+    /// Returns `None` if they do not fit, or if the history no longer starts after `until`.
+    pub(crate) fn prepend_history(
+        &self,
+        after: u64,
+        until: u64,
+        events: Vec<Arc<CacheEvent>>,
+    ) -> Option<()> {
+        let bytes: usize = events.iter().map(|e| e.estimated_bytes()).sum();
+        let mut inner = self.inner.write();
+        inner.is_history_full |= inner.recent_events.len() + events.len() > RECENT_EVENTS_MAX
+            || inner.recent_event_bytes + bytes > RECENT_EVENT_BYTES_MAX;
+        if inner.is_history_full || inner.history_starts_after != until {
+            return None;
+        }
+        for event in events.into_iter().rev() {
+            // A load knows only the revisions of objects, and not those of deletions.
+            inner.revision = inner.revision.max(event.revision);
+            inner.recent_events.push_front(event);
+        }
+        inner.recent_event_bytes += bytes;
+        inner.history_starts_after = after;
+        inner.unknown_until = inner.unknown_until.min(after);
+        Some(())
     }
 
     /// Drops the events up to a revision.
@@ -457,6 +491,7 @@ impl Cache {
 impl CacheContents {
     fn forget_history_until(&mut self, revision: u64) {
         (self.history_starts_after, self.unknown_until) = (revision, revision);
+        self.is_history_full = false;
         self.last_dropped_by_node.clear();
     }
 

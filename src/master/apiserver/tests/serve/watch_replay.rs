@@ -104,3 +104,34 @@ async fn watches_resume_after_a_restart() {
     );
     restarted.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_watch_that_selects_few_changes_resumes_after_a_restart() {
+    let c = start_apiserver().await;
+    let before = c.store.applied_revision().0;
+    let client = Client::new(c.server.in_process.clone(), "test");
+    // More than one step of the history, and more than a single watch may discard.
+    for n in 0..1100 {
+        let mut object = configmap(&format!("c{n}"));
+        object["metadata"]["labels"] = json!({"selected": (n % 500 == 0).to_string()});
+        let created = client.create(known::configmaps(), "default", &object).await;
+        created.expect("created");
+    }
+    c.tasks.stop().await;
+    let restarted = start_on_store(c.store.clone()).await;
+    let names_after = async |revision: u64| {
+        let query = format!(
+            "watch=1&timeoutSeconds=1&labelSelector=selected%3Dtrue&resourceVersion={revision}"
+        );
+        let response = restarted
+            .send_as_admin(Method::GET, &format!("{CONFIGMAPS}?{query}"), Value::Null)
+            .await;
+        let events = serde_json::Deserializer::from_slice(&response.body).into_iter::<Value>();
+        Vec::from_iter(events.map(|e| e.expect("an event")["object"]["metadata"]["name"].clone()))
+    };
+    // The second watch extends the history of the first, and the third needs no more.
+    assert_eq!(names_after(before + 750).await, ["c1000"]);
+    assert_eq!(names_after(before).await, ["c0", "c500", "c1000"]);
+    assert_eq!(names_after(before + 250).await, ["c500", "c1000"]);
+    restarted.tasks.stop().await;
+}

@@ -5,6 +5,9 @@
 //! network fault all clients resume at once. A replay therefore runs outside the async runtime, one
 //! at a time, and is abandoned when a list would be cheaper. The client then gets `410 Gone` and
 //! lists again, as it does upstream for any revision that has left the watch cache.
+//!
+//! After a restart the cache has no events, and every watch of every node needs the same ones. They
+//! are read once, into the cache, for as long as it has room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +15,14 @@ use std::time::Duration;
 use kontiki_raft::{Range, Revision, Store};
 use tokio::sync::Semaphore;
 
-use crate::storage::cache::{Cache, CacheFilter, Subscription, WatchStart, WatcherEvent};
+use crate::storage::cache::{
+    Cache, CacheEvent, CacheFilter, RECENT_EVENT_BYTES_MAX, Subscription, WatchStart, WatcherEvent,
+};
 
 /// The most revisions, of all resources, that one replay scans.
 const REVISIONS_MAX: u64 = 100_000;
+/// The revisions whose events are added to the cache in one step.
+const STEP_REVISIONS: u64 = 1024;
 /// The most events that one replay delivers.
 const EVENTS_MAX: usize = 10_000;
 /// The most changes that one replay decodes although the watch's selectors do not match them.
@@ -50,24 +57,34 @@ impl WatchReplayer {
         let revisions = cache.history_starts_after().saturating_sub(after);
         // A watch of one node's pods would discard nearly all replayed changes, while listing them
         // from the cache's index is cheap.
-        let revisions_max = if filter.selects_node() {
-            UNSELECTED_MAX as u64
-        } else {
-            REVISIONS_MAX
-        };
-        if revisions > revisions_max {
+        let is_list_cheaper = filter.selects_node() && revisions > UNSELECTED_MAX as u64;
+        if after < self.store.compacted_revision().0
+            || revisions > REVISIONS_MAX
+            || (is_list_cheaper && !cache.has_room_for_history())
+        {
             return None;
         }
         let permit = tokio::time::timeout(WAIT_MAX, self.replay_permits.clone().acquire_owned());
-        let permit = permit.await.ok()?.ok()?;
+        let permit = permit.await;
         let (store, cache, filter) = (self.store.clone(), cache.clone(), filter.clone());
+        let subscribe = move |cache: &Arc<Cache>, filter: &CacheFilter, after| {
+            cache
+                .subscribe(filter.clone(), WatchStart::After(after), current_revision)
+                .ok()
+        };
+        // Another watch may have read the events meanwhile.
+        if let Some(subscription) = subscribe(&cache, &filter, after) {
+            return Some(subscription);
+        }
+        let permit = permit.ok()?.ok()?;
         let replay = move || {
             let _running = permit;
-            let until = cache.history_starts_after();
-            let subscription =
-                cache.subscribe(filter.clone(), WatchStart::After(until), current_revision);
-            let mut subscription = subscription.ok()?;
-            let mut events = read_events(&*store, &cache, &filter, after, until)?;
+            if extend_history(&*store, &cache, after).is_none() && is_list_cheaper {
+                return None;
+            }
+            let until = cache.history_starts_after().max(after);
+            let mut subscription = subscribe(&cache, &filter, until)?;
+            let mut events = read_selected_events(&*store, &cache, &filter, after, until)?;
             events.append(&mut subscription.backlog);
             subscription.backlog = events;
             Some(subscription)
@@ -76,8 +93,31 @@ impl WatchReplayer {
     }
 }
 
-/// Reads the events after the revision `after`, up to and including `until`.
-fn read_events(
+/// Adds older events to the cache, the newest first, until it has all after the revision `after`.
+/// Returns `None` if they do not fit or are compacted.
+fn extend_history(store: &dyn Store, cache: &Cache, after: u64) -> Option<()> {
+    let range = Range::prefix(cache.prefix().to_owned());
+    loop {
+        let until = cache.history_starts_after();
+        if until <= after {
+            return Some(());
+        } else if !cache.has_room_for_history() {
+            return None;
+        }
+        let step_after = until.saturating_sub(STEP_REVISIONS).max(after);
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        // The cache refuses what is read until this limit ends the step.
+        read_events(store, cache, &range, (step_after, until), |event| {
+            bytes += event.estimated_bytes();
+            events.push(event);
+            bytes <= RECENT_EVENT_BYTES_MAX
+        })?;
+        cache.prepend_history(step_after, until, events)?;
+    }
+}
+
+/// Reads the events of one watch after the revision `after`, up to and including `until`.
+fn read_selected_events(
     store: &dyn Store,
     cache: &Cache,
     filter: &CacheFilter,
@@ -86,22 +126,36 @@ fn read_events(
 ) -> Option<Vec<WatcherEvent>> {
     let range = Range::prefix(format!("{}{}", cache.prefix(), filter.key_prefix()));
     let (mut events, mut unselected) = (Vec::new(), 0);
+    let is_complete = read_events(store, cache, &range, (after, until), |event| {
+        match filter.event_for_watcher(&event) {
+            Some(delivery) => events.push(delivery),
+            None => unselected += 1,
+        }
+        events.len() <= EVENTS_MAX && unselected <= UNSELECTED_MAX
+    })?;
+    is_complete.then_some(events)
+}
+
+/// Passes events to `wants_more` until it returns false. Returns whether it got all, or `None` if
+/// the history cannot be read.
+fn read_events(
+    store: &dyn Store,
+    cache: &Cache,
+    range: &Range,
+    (after, until): (u64, u64),
+    mut wants_more: impl FnMut(Arc<CacheEvent>) -> bool,
+) -> Option<bool> {
     let mut next = Revision(after + 1);
     while next.0 <= until {
-        let page = store.changes(&range, next, Revision(until)).ok()?;
-        for change in &page.changes {
-            match cache
-                .event_from_history(change)
-                .and_then(|event| filter.event_for_watcher(&event))
-            {
-                Some(delivery) => events.push(delivery),
-                None => unselected += 1,
-            }
-            if events.len() > EVENTS_MAX || unselected > UNSELECTED_MAX {
-                return None;
-            }
+        let page = store.changes(range, next, Revision(until)).ok()?;
+        let mut events = page
+            .changes
+            .iter()
+            .filter_map(|c| cache.event_from_history(c));
+        if !events.all(&mut wants_more) {
+            return Some(false);
         }
         next = page.next;
     }
-    Some(events)
+    Some(true)
 }

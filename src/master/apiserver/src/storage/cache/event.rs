@@ -113,9 +113,10 @@ impl CacheEvent {
     }
 
     /// The memory that the event keeps in use, in bytes; an estimate.
-    pub(super) fn estimated_bytes(&self) -> usize {
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        let old_bytes = self.old.as_ref().map_or(0, |old| old.bytes().len());
         // The constant stands for the event's other fields.
-        self.frame.len() + 256
+        self.frame.len().max(old_bytes) + 256
     }
 
     /// The object and the encoded event for this type.

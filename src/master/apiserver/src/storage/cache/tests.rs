@@ -359,3 +359,21 @@ async fn a_busy_cluster_does_not_end_the_watches_of_quiet_nodes_and_objects() {
     cache.load(entries, store.applied_revision().0);
     assert!(resume("spec.nodeName=quiet").is_err() && resume("metadata.name=quiet").is_err());
 }
+
+#[test]
+fn a_changed_definition_does_not_hide_a_deletion_from_before_the_load() {
+    let strategy = || SharedStrategy::BuiltIn(&NodeNameStrategy);
+    let cache = Arc::new(Cache::new("/registry/core/pods/".into(), strategy()));
+    cache.load(BTreeMap::new(), 200);
+    let old = cache.decode_entry("ns/a", &encoded_pod("a", "x", ""), 100);
+    let deletion = CacheEvent::for_deletion(Arc::new(old.expect("decoded")), 150);
+    assert!(
+        cache
+            .prepend_history(120, 200, vec![Arc::new(deletion)])
+            .is_some()
+    );
+    let resume = || cache.subscribe(filter("", ""), WatchStart::After(130), 200);
+    assert_eq!(resume().expect("resumed").backlog.len(), 1);
+    cache.set_form(strategy(), FormId::STORED_AT_UNKNOWN_REVISION);
+    assert!(resume().is_err());
+}
