@@ -85,7 +85,8 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
     Ok(Duration::from_millis(ticks * 10))
 }
 
-/// CPU time that a process has used, in the scheduler's nanoseconds, summed over its threads.
+/// CPU time that a process has used, in the scheduler's nanoseconds, summed over its threads. The
+/// time of a thread that has ended is lost, so long measurements use [`cpu_time`].
 ///
 /// # Errors
 /// There is no such process.

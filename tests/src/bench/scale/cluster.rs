@@ -293,9 +293,7 @@ impl FakeNodeCluster {
 
     pub(super) fn cpu_usage(&self) -> Result<CpuUsage> {
         let sum = |pids: &[u32]| -> Result<Duration> {
-            pids.iter()
-                .map(|pid| process::cpu_time_with_nanosecond_resolution(*pid))
-                .sum()
+            pids.iter().map(|pid| process::cpu_time(*pid)).sum()
         };
         Ok(CpuUsage {
             sampled_at: Instant::now(),

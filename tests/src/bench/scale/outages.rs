@@ -10,12 +10,14 @@ use kontiki_json::json;
 
 use super::cluster::FakeNodeCluster;
 use super::write_probe::LEASES;
-use super::{PODS_PER_NODE, Print, REPLICAS, start_pods, template};
+use super::{PODS_PER_NODE, Print, REPLICAS, master_load, start_pods, template};
 use crate::wait;
 
 const DEADLINE: Duration = Duration::from_secs(300);
 /// Longer than the time after which a silent node counts as lost.
 const OBSERVATION_TIME: Duration = Duration::from_secs(60);
+/// A member waits longer for its leader until a minute after an overload.
+const REST_TIME: Duration = Duration::from_secs(65);
 /// Listing all Leases costs the master time that the nodes need.
 const LEASES_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -28,6 +30,8 @@ pub(super) fn measure_failover(
 ) -> Result<()> {
     let progress = start_pods(cluster, cluster.nodes * PODS_PER_NODE, REPLICAS, span)?;
     print(&format!("  pods Ready: {progress}"));
+    let load = master_load(cluster, REST_TIME)?;
+    print(&format!("  at rest: all masters {load:.1} % of a core"));
     let lab = cluster.lab()?;
     let (leader, admin) = (lab.leader()?, Kubeconfig::read(&lab.lab().kubeconfig())?);
     let mut survivors = Vec::new();
@@ -87,12 +91,19 @@ pub(super) fn measure_failover(
 /// The number of lists in a master's metrics, without those that the benchmark sends.
 fn lists_of_nodes(metrics: &str) -> u64 {
     let own = ["replicasets", "leases", "events"].map(|plural| format!("resource=\"{plural}\""));
-    let lists = metrics.lines().filter(|line| {
-        line.starts_with("apiserver_request_total{verb=\"LIST\"")
-            && !own.iter().any(|label| line.contains(label))
+    count_requests(metrics, |labels| {
+        labels.contains("verb=\"LIST\"") && !own.iter().any(|label| labels.contains(label))
+    })
+}
+
+fn count_requests(metrics: &str, is_selected: impl Fn(&str) -> bool) -> u64 {
+    let series = metrics.lines().filter_map(|line| {
+        line.strip_prefix("apiserver_request_total{")?
+            .rsplit_once(' ')
     });
-    lists
-        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+    let selected = series.filter(|(labels, _)| is_selected(labels));
+    selected
+        .filter_map(|(_, count)| count.parse::<u64>().ok())
         .sum()
 }
 
@@ -104,7 +115,19 @@ pub(super) fn measure_restart(cluster: &FakeNodeCluster, print: Print<'_>) -> Re
     lab.wait_ready(None, DEADLINE)?;
     let took = started.elapsed().as_secs_f64();
     print(&format!("  the master restarts: ready after {took:.1} s"));
-    observe_nodes(cluster, stopped_at, print)
+    observe_nodes(cluster, stopped_at, print)?;
+    let api = cluster.connect()?;
+    let metrics =
+        cluster
+            .runtime
+            .block_on(api.request_raw(Method::GET, "/metrics", "", "".into()))?;
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    let rejected = count_requests(&metrics, |labels| labels.contains("code=\"429\""));
+    print(&format!(
+        "  since the start: {} lists, {rejected} requests rejected by flow control",
+        lists_of_nodes(&metrics)
+    ));
+    Ok(())
 }
 
 /// Prints when all nodes have renewed their Leases after an outage, and whether any was lost.
