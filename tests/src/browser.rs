@@ -22,11 +22,13 @@ pub fn start_lab(program: &Path, masters: usize) -> Result<TestLab> {
     )
 }
 
-/// Runs a script in the network of the worker, which has no route out of the lab.
+/// Runs a script on a machine beside the nodes. On a node, pods change the links and addresses, and
+/// Chromium then aborts its requests with `ERR_NETWORK_CHANGED`.
 ///
 /// # Errors
 /// It fails; it has printed why.
 pub fn run(lab: &TestLab, file: &str) -> Result<()> {
+    let machine = lab.connect_outside_machine()?;
     let admin = Administrator::new(lab)?;
     admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
     let server = regex::Regex::new(r"https://[\d.:]+")?;
@@ -36,13 +38,7 @@ pub fn run(lab: &TestLab, file: &str) -> Result<()> {
         &*server.replace_all(&kubeconfig, format!("https://{VIRTUAL_IP}:6443")),
     )?;
     let status = Command::new("nsenter")
-        .args([
-            "-t",
-            &lab.lab().init_pid_on_host("worker-1")?.to_string(),
-            "-n",
-            "node",
-            file,
-        ])
+        .args([&format!("--net={}", machine.path()), "node", file])
         .current_dir(concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../src/master/dashboard/ui/test"

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_host::testing::NetworkNamespace;
 use kontiki_lab::{Lab, LabNodeStatus, LabStatus, NodeRole};
 
 use crate::workload::MasterAddress;
@@ -101,6 +102,26 @@ impl TestLab {
     pub fn exec_command(&self, node: &str) -> Command {
         let args = [node.to_owned(), "--".to_owned()];
         command(&self.program, &self.path(), "exec", &args)
+    }
+
+    /// Connects a machine that is not a node to the nodes' link. It has the address 192.0.2.9, and
+    /// no route out of the lab.
+    ///
+    /// # Errors
+    /// The lab does not run, or has such a machine already.
+    pub fn connect_outside_machine(&self) -> Result<NetworkNamespace> {
+        let supervisor: kontiki_json::Value =
+            serde_json::from_slice(&std::fs::read(self.path().join("supervisor.json"))?)?;
+        let machine = NetworkNamespace::new("neighbour");
+        let add = format!(
+            "--net=/proc/{}/ns/net ip link add neighbour master lab up type veth peer name eth0 netns {}",
+            supervisor["pid"],
+            machine.name()
+        );
+        process::run("nsenter", &add.split(' ').collect::<Vec<_>>())?;
+        machine.ip("addr add 192.0.2.9/24 dev eth0");
+        machine.ip("link set eth0 up");
+        Ok(machine)
     }
 
     /// Runs kubectl against any master.

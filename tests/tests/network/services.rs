@@ -12,7 +12,7 @@ use kontiki_containerd::pause;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
-use kontiki_tests::{process, wait};
+use kontiki_tests::wait;
 
 const SERVICES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/services.yaml");
 /// The port on which pods answer.
@@ -68,25 +68,7 @@ struct OutsideMachine {
 
 impl OutsideMachine {
     fn connect(lab: &TestLab) -> Result<OutsideMachine> {
-        let supervisor: kontiki_json::Value =
-            serde_json::from_slice(&std::fs::read(lab.path().join("supervisor.json"))?)?;
-        let lab_network = format!("--net=/proc/{}/ns/net", supervisor["pid"]);
-        let machine = NetworkNamespace::new("neighbour");
-        let veth = [
-            "type",
-            "veth",
-            "peer",
-            "name",
-            "eth0",
-            "netns",
-            machine.name(),
-        ];
-        let add = ["ip", "link", "add", "neighbour"];
-        process::run("nsenter", &[&[&*lab_network], &add[..], &veth].concat())?;
-        let attach = ["ip", "link", "set", "neighbour", "master", "lab", "up"];
-        process::run("nsenter", &[&[&*lab_network], &attach[..]].concat())?;
-        machine.ip("addr add 192.0.2.9/24 dev eth0");
-        machine.ip("link set eth0 up");
+        let machine = lab.connect_outside_machine()?;
         let network = NetworkNamespaceHandle::open("neighbour", Path::new(&machine.path()))?;
         Ok(OutsideMachine {
             machine,

@@ -5,13 +5,13 @@ import https from "node:https";
 import { dir, go, kontiki, kubectl, open, press, run, runAll, see } from "./lab.mjs";
 
 const PODS = 10000;
-const ISSUER = "https://192.0.2.51:9443";
+const ISSUER = "https://192.0.2.9:9443";
 
 /** An issuer that logs every browser in as one user, if it has the verifier of PKCE. */
 async function startIssuer() {
   await run(
     "openssl",
-    `req -x509 -newkey rsa:2048 -nodes -subj /CN=issuer -addext subjectAltName=IP:192.0.2.51 -addext basicConstraints=CA:FALSE -keyout ${dir}/key -out ${dir}/cert`,
+    `req -x509 -newkey rsa:2048 -nodes -subj /CN=issuer -addext subjectAltName=IP:192.0.2.9 -addext basicConstraints=CA:FALSE -keyout ${dir}/key -out ${dir}/cert`,
   );
   const [key, cert] = ["key", "cert"].map((name) => fs.readFileSync(`${dir}/${name}`, "utf8"));
   const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
