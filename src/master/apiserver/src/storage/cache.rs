@@ -46,7 +46,7 @@ use kontiki_registry::SharedStrategy;
 /// with 410.
 pub(crate) const RECENT_EVENTS_MAX: usize = 4096;
 /// Bytes of objects that the kept events may hold; beyond it the oldest are dropped first.
-pub(crate) const RECENT_EVENT_BYTES_MAX: usize = 16 << 20;
+const RECENT_EVENT_BYTES_MAX: usize = 16 << 20;
 /// Events that are queued for one watcher. The watch ends when its queue is full, and the client
 /// starts a new one, or lists again. The more objects such a list would have, the longer the queue.
 pub(crate) const WATCHER_QUEUE_EVENTS_MIN: usize = 1024;
@@ -297,14 +297,24 @@ impl Cache {
     }
 
     /// Extends the history with all events after the revision `after`, up to and including `until`.
-    /// Returns `None` if they do not fit, or if the history no longer starts after `until`.
+    /// Returns `None` if they do not fit, if one is `None`, or if the history no longer starts after
+    /// `until`.
     pub(crate) fn prepend_history(
         &self,
         after: u64,
         until: u64,
-        events: Vec<Arc<CacheEvent>>,
+        history: impl IntoIterator<Item = Option<Arc<CacheEvent>>>,
     ) -> Option<()> {
-        let bytes: usize = events.iter().map(|e| e.estimated_bytes()).sum();
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for event in history {
+            let event = event?;
+            bytes += event.estimated_bytes();
+            events.push(event);
+            if bytes > RECENT_EVENT_BYTES_MAX {
+                self.inner.write().is_history_full = true;
+                return None;
+            }
+        }
         let mut inner = self.inner.write();
         inner.is_history_full |= inner.recent_events.len() + events.len() > RECENT_EVENTS_MAX
             || inner.recent_event_bytes + bytes > RECENT_EVENT_BYTES_MAX;

@@ -16,7 +16,7 @@ use kontiki_raft::{Range, Revision, Store};
 use tokio::sync::Semaphore;
 
 use crate::storage::cache::{
-    Cache, CacheEvent, CacheFilter, RECENT_EVENT_BYTES_MAX, Subscription, WatchStart, WatcherEvent,
+    Cache, CacheEvent, CacheFilter, Subscription, WatchStart, WatcherEvent,
 };
 
 /// The most revisions, of all resources, that one replay scans.
@@ -105,13 +105,7 @@ fn extend_history(store: &dyn Store, cache: &Cache, after: u64) -> Option<()> {
             return None;
         }
         let step_after = until.saturating_sub(STEP_REVISIONS).max(after);
-        let (mut events, mut bytes) = (Vec::new(), 0);
-        // The cache refuses what is read until this limit ends the step.
-        read_events(store, cache, &range, (step_after, until), |event| {
-            bytes += event.estimated_bytes();
-            events.push(event);
-            bytes <= RECENT_EVENT_BYTES_MAX
-        })?;
+        let events = read_events(store, cache, &range, step_after, until);
         cache.prepend_history(step_after, until, events)?;
     }
 }
@@ -126,36 +120,38 @@ fn read_selected_events(
 ) -> Option<Vec<WatcherEvent>> {
     let range = Range::prefix(format!("{}{}", cache.prefix(), filter.key_prefix()));
     let (mut events, mut unselected) = (Vec::new(), 0);
-    let is_complete = read_events(store, cache, &range, (after, until), |event| {
-        match filter.event_for_watcher(&event) {
+    for event in read_events(store, cache, &range, after, until) {
+        match filter.event_for_watcher(&event?) {
             Some(delivery) => events.push(delivery),
             None => unselected += 1,
         }
-        events.len() <= EVENTS_MAX && unselected <= UNSELECTED_MAX
-    })?;
-    is_complete.then_some(events)
+        if events.len() > EVENTS_MAX || unselected > UNSELECTED_MAX {
+            return None;
+        }
+    }
+    Some(events)
 }
 
-/// Passes events to `wants_more` until it returns false. Returns whether it got all, or `None` if
-/// the history cannot be read.
+/// The events after the revision `after`, up to and including `until`. They are read and decoded as
+/// they are taken. The last item is `None` if the history cannot be read.
 fn read_events(
     store: &dyn Store,
     cache: &Cache,
     range: &Range,
-    (after, until): (u64, u64),
-    mut wants_more: impl FnMut(Arc<CacheEvent>) -> bool,
-) -> Option<bool> {
-    let mut next = Revision(after + 1);
-    while next.0 <= until {
-        let page = store.changes(range, next, Revision(until)).ok()?;
-        let mut events = page
-            .changes
-            .iter()
-            .filter_map(|c| cache.event_from_history(c));
-        if !events.all(&mut wants_more) {
-            return Some(false);
-        }
-        next = page.next;
-    }
-    Some(true)
+    after: u64,
+    until: u64,
+) -> impl Iterator<Item = Option<Arc<CacheEvent>>> {
+    let mut next = Some(Revision(after + 1));
+    let pages = std::iter::from_fn(move || {
+        let first = next.take().filter(|first| first.0 <= until)?;
+        let page = store.changes(range, first, Revision(until)).ok();
+        next = page.as_ref().map(|page| page.next);
+        Some(page)
+    });
+    pages.flat_map(|page| {
+        let failure = page.is_none().then_some(None);
+        let changes = page.into_iter().flat_map(|page| page.changes);
+        let events = changes.filter_map(|change| cache.event_from_history(&change));
+        events.map(Some).chain(failure)
+    })
 }

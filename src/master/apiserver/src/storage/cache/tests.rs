@@ -369,11 +369,28 @@ fn a_changed_definition_does_not_hide_a_deletion_from_before_the_load() {
     let deletion = CacheEvent::for_deletion(Arc::new(old.expect("decoded")), 150);
     assert!(
         cache
-            .prepend_history(120, 200, vec![Arc::new(deletion)])
+            .prepend_history(120, 200, [Some(Arc::new(deletion))])
             .is_some()
     );
     let resume = || cache.subscribe(filter("", ""), WatchStart::After(130), 200);
     assert_eq!(resume().expect("resumed").backlog.len(), 1);
     cache.set_form(strategy(), FormId::STORED_AT_UNKNOWN_REVISION);
     assert!(resume().is_err());
+}
+
+#[test]
+fn history_that_was_read_in_part_is_not_added() {
+    let strategy = SharedStrategy::BuiltIn(&NodeNameStrategy);
+    let cache = Cache::new("/registry/core/pods/".into(), strategy);
+    cache.load(BTreeMap::new(), 200);
+    let old = cache.decode_entry("ns/a", &encoded_pod("a", "x", ""), 100);
+    let deletion = CacheEvent::for_deletion(Arc::new(old.expect("decoded")), 150);
+    let deletion = Some(Arc::new(deletion));
+    let unreadable = [deletion.clone(), None];
+    assert_eq!(cache.prepend_history(120, 200, unreadable), None);
+    assert!(cache.has_room_for_history());
+    let endless = std::iter::repeat(deletion);
+    assert_eq!(cache.prepend_history(120, 200, endless), None);
+    assert!(!cache.has_room_for_history());
+    assert_eq!(cache.history_starts_after(), 200);
 }
