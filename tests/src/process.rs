@@ -1,5 +1,4 @@
-//! Test helpers for processes: runs programs, sends signals, and reads CPU time and memory from
-//! `/proc`.
+//! Test helpers for processes: runs programs, sends signals, and reads CPU time and memory.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -68,41 +67,13 @@ pub fn output(program: &str, args: &[&str]) -> Result<Output> {
         .with_context(|| format!("cannot run {program}"))
 }
 
-/// CPU time that a process has used.
+/// CPU time that a process has used, with that of its threads that have ended.
 ///
 /// # Errors
 /// There is no such process.
 pub fn cpu_time(pid: u32) -> Result<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields: Vec<&str> = stat
-        .rsplit_once(')')
-        .context("/proc/PID/stat has a name")?
-        .1
-        .split_whitespace()
-        .collect();
-    let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
-    // USER_HZ is 100 on every architecture that Linux runs on today.
-    Ok(Duration::from_millis(ticks * 10))
-}
-
-/// CPU time that a process has used, in the scheduler's nanoseconds, summed over its threads. The
-/// time of a thread that has ended is lost, so long measurements use [`cpu_time`].
-///
-/// # Errors
-/// There is no such process.
-pub fn cpu_time_with_nanosecond_resolution(pid: u32) -> Result<Duration> {
-    let mut total = 0;
-    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        // A thread may end between the listing and the reading.
-        if let Ok(s) = std::fs::read_to_string(task?.path().join("schedstat")) {
-            total += s
-                .split_whitespace()
-                .next()
-                .and_then(|n| n.parse::<u64>().ok())
-                .unwrap_or(0);
-        }
-    }
-    Ok(Duration::from_nanos(total))
+    kontiki_host::testing::cpu_time(pid)
+        .with_context(|| format!("cannot read the CPU time of process {pid}"))
 }
 
 /// Resident memory of a process in KiB.

@@ -50,9 +50,9 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
         let questions = (0..SERVICES).map(|i| a_record_query(&format!("svc-{i}.{domain}")));
         let mut load = DnsClient::new(server, questions.collect())?;
         load.measure_throughput(WARM_UP)?;
-        let cpu = process::cpu_time_with_nanosecond_resolution(child.pid())?;
+        let cpu = process::cpu_time(child.pid())?;
         let rate = load.measure_throughput(span)?;
-        let used = process::cpu_time_with_nanosecond_resolution(child.pid())? - cpu;
+        let used = process::cpu_time(child.pid())? - cpu;
         let mut took = load.measure_latencies(RATE, span)?;
         took.sort_unstable();
         let permille_ms =

@@ -43,14 +43,11 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
         took.as_millis()
     ));
     std::thread::park_timeout(DELAY_BEFORE_IDLE);
-    let (cpu, start) = (
-        process::cpu_time_with_nanosecond_resolution(node.pid())?,
-        Instant::now(),
-    );
+    let (cpu, start) = (process::cpu_time(node.pid())?, Instant::now());
     while let Some(left) = IDLE_SPAN.checked_sub(start.elapsed()) {
         std::thread::park_timeout(left);
     }
-    let used = process::cpu_time_with_nanosecond_resolution(node.pid())?.saturating_sub(cpu);
+    let used = process::cpu_time(node.pid())?.saturating_sub(cpu);
     print(&format!(
         "idle with one node and one pod: RSS {:.0} MiB (goal 100; upstream's four processes 489), {:.2} % of a core (goal 1; upstream 3.7)",
         f64::from(u32::try_from(process::rss_kib(node.pid())?)?) / 1024.0,

@@ -1,5 +1,5 @@
 //! Creates network namespaces for tests, isolated from the host's network, and runs code and `ip`
-//! and `nft` commands in them. Needs root.
+//! and `nft` commands in them, which needs root. Also reads the CPU time of processes.
 
 mod bridged_host;
 
@@ -8,6 +8,7 @@ use std::io::Write;
 use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -30,6 +31,28 @@ pub fn run(program: &str, args: &[&str]) -> String {
         String::from_utf8_lossy(&out.stderr)
     );
     String::from_utf8_lossy(&out.stdout).into_owned()
+}
+
+/// The CPU time of a process, with that of its threads that have ended. `/proc` has this sum only
+/// in ticks of 10 ms.
+///
+/// # Errors
+/// There is no such process.
+#[allow(unsafe_code, reason = "only libc has the clocks of other processes")]
+pub fn cpu_time(pid: u32) -> std::io::Result<Duration> {
+    let mut clock = 0;
+    // SAFETY: `clock` is valid for the write.
+    let error = unsafe { libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) };
+    if error != 0 {
+        return Err(std::io::Error::from_raw_os_error(error));
+    }
+    let mut time = libc::timespec::default();
+    // SAFETY: `time` is valid for the write.
+    if unsafe { libc::clock_gettime(clock, &raw mut time) } != 0 {
+        return Err(std::io::Error::last_os_error());
+    }
+    let nanoseconds = Duration::from_nanos(time.tv_nsec.cast_unsigned());
+    Ok(Duration::from_secs(time.tv_sec.cast_unsigned()) + nanoseconds)
 }
 
 /// A network namespace with a loopback link and without IPv6. Dropping it deletes the namespace.

@@ -41,21 +41,9 @@ pub(super) fn measure_failover(
             ..admin.clone().into()
         })?);
     }
-    let call = |api: &RestClient, method, path: &str, body: String| {
-        let request = api.request_raw(method, path, "application/json", body.into());
-        let response = cluster.runtime.block_on(request)?;
-        anyhow::Ok(String::from_utf8_lossy(&response.body).into_owned())
-    };
     let count_lists = || -> Result<u64> {
-        let metrics = |api| {
-            Ok(lists_of_nodes(&call(
-                api,
-                Method::GET,
-                "/metrics",
-                String::new(),
-            )?))
-        };
-        survivors.iter().map(metrics).sum()
+        let lists = |api| Ok(lists_of_nodes(&get(cluster, api, "/metrics")?));
+        survivors.iter().map(lists).sum()
     };
     let lists_before = count_lists()?;
     let sets = "/apis/apps/v1/namespaces/kube-public/replicasets";
@@ -65,11 +53,13 @@ pub(super) fn measure_failover(
     let (killed_at, started) = (Timestamp::now(), Instant::now());
     lab.lab().kill(&[leader])?;
     wait::until("a write succeeds", DEADLINE, || {
-        call(&survivors[0], Method::POST, sets, set.to_string())
+        let body = set.to_string().into();
+        let create = survivors[0].request_raw(Method::POST, sets, "application/json", body);
+        Ok(cluster.runtime.block_on(create)?)
     })?;
     let writes_after = started.elapsed().as_secs_f64();
     wait::until("a pod is made", DEADLINE, || {
-        let sets = call(&survivors[0], Method::GET, sets, String::new())?;
+        let sets = get(cluster, &survivors[0], sets)?;
         anyhow::ensure!(
             sets.contains("fullyLabeledReplicas"),
             "no ReplicaSet has a pod"
@@ -86,6 +76,12 @@ pub(super) fn measure_failover(
         "  lists of the nodes' informers meanwhile: {lists} (goal 0)"
     ));
     Ok(())
+}
+
+fn get(cluster: &FakeNodeCluster, api: &RestClient, path: &str) -> Result<String> {
+    let request = api.request_raw(Method::GET, path, "", "".into());
+    let response = cluster.runtime.block_on(request)?;
+    Ok(String::from_utf8_lossy(&response.body).into_owned())
 }
 
 /// The number of lists in a master's metrics, without those that the benchmark sends.
@@ -116,12 +112,7 @@ pub(super) fn measure_restart(cluster: &FakeNodeCluster, print: Print<'_>) -> Re
     let took = started.elapsed().as_secs_f64();
     print(&format!("  the master restarts: ready after {took:.1} s"));
     observe_nodes(cluster, stopped_at, print)?;
-    let api = cluster.connect()?;
-    let metrics =
-        cluster
-            .runtime
-            .block_on(api.request_raw(Method::GET, "/metrics", "", "".into()))?;
-    let metrics = String::from_utf8_lossy(&metrics.body);
+    let metrics = get(cluster, &cluster.connect()?, "/metrics")?;
     let rejected = count_requests(&metrics, |labels| labels.contains("code=\"429\""));
     print(&format!(
         "  since the start: {} lists, {rejected} requests rejected by flow control",

@@ -109,10 +109,7 @@ impl ServerUnderTest {
 
     /// The CPU time of its processes so far.
     pub(super) fn cpu_time(&self) -> Result<Duration> {
-        self.pids()
-            .into_iter()
-            .map(process::cpu_time_with_nanosecond_resolution)
-            .sum()
+        self.pids().into_iter().map(process::cpu_time).sum()
     }
 
     /// The resident memory of its processes.
