@@ -257,7 +257,7 @@ impl Api for InProcessApi {
         {
             self.dispatcher
                 .flow_control
-                .pace_pod_write(request.subresource == "binding")
+                .pace_pod_write(&request.namespace, request.subresource == "binding")
                 .await;
         }
         let mut query = request.query;

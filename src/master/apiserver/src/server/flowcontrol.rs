@@ -118,7 +118,7 @@ impl FlowControl {
 
     /// Delays the creation, binding or deletion of a pod by the leader while nodes wait for this
     /// server.
-    pub(crate) async fn pace_pod_write(&self, is_binding: bool) {
+    pub(crate) async fn pace_pod_write(&self, namespace: &str, is_binding: bool) {
         let node_seats = || {
             let scheduler = self.scheduler.lock();
             let levels = scheduler
@@ -133,7 +133,7 @@ impl FlowControl {
         } else {
             &self.other_pod_writes
         };
-        pacer.wait(node_seats).await;
+        pacer.wait(namespace, node_seats).await;
     }
 
     /// Replaces FlowSchemas and priority levels.

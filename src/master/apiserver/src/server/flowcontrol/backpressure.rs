@@ -3,6 +3,8 @@
 //! Each pod that they start or stop makes its node send several requests, which cost more than
 //! their own. Without a limit these would delay Leases and pings until the nodes reconnect.
 
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -16,14 +18,34 @@ const INTERVAL_MAX: Duration = Duration::from_millis(40);
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const RECOVERY_TIME: Duration = Duration::from_secs(1);
 
-/// Lets writes of pods pass in order. It has the time of the last overload.
+/// Lets writes of pods pass one by one. Namespaces take turns, so that a write does not wait for the
+/// thousands of another namespace.
 #[derive(Default)]
-pub(super) struct PodPacer(Mutex<Option<Instant>>);
+pub(super) struct PodPacer {
+    /// The time of the last overload. One write of each namespace queues for this lock.
+    overloaded_at: Mutex<Option<Instant>>,
+    /// By namespace: the lock that its other writes queue for.
+    queues: parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>,
+}
 
 impl PodPacer {
+    fn queue(&self, namespace: &str) -> Arc<Mutex<()>> {
+        let mut queues = self.queues.lock();
+        queues
+            .get(namespace)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                queues.retain(|_, queue| queue.strong_count() > 0);
+                let queue = Arc::default();
+                queues.insert(namespace.to_owned(), Arc::downgrade(&queue));
+                queue
+            })
+    }
+
     /// Returns when the next write may begin; at once unless `node_seats` is or just was high.
-    pub(super) async fn wait(&self, node_seats: impl Fn() -> u32) {
-        let mut overloaded_at = self.0.lock().await;
+    pub(super) async fn wait(&self, namespace: &str, node_seats: impl Fn() -> u32) {
+        let _first_of_namespace = self.queue(namespace).lock_owned().await;
+        let mut overloaded_at = self.overloaded_at.lock().await;
         let deadline = Instant::now() + INTERVAL_MAX;
         if overloaded_at.is_some_and(|at| at.elapsed() < RECOVERY_TIME) {
             sleep(INTERVAL_MIN).await;
@@ -44,7 +66,7 @@ mod tests {
         let pacer = PodPacer::default();
         let time_of_ten = async |seats: u32| {
             let start = Instant::now();
-            futures::future::join_all((0..10).map(|_| pacer.wait(|| seats))).await;
+            futures::future::join_all((0..10).map(|_| pacer.wait("a", || seats))).await;
             start.elapsed()
         };
         assert_eq!(time_of_ten(NODE_SEATS_MAX).await, Duration::ZERO);
@@ -52,5 +74,24 @@ mod tests {
         assert_eq!(time_of_ten(0).await, INTERVAL_MIN * 10);
         sleep(RECOVERY_TIME).await;
         assert_eq!(time_of_ten(0).await, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_does_not_wait_for_the_burst_of_another_namespace() {
+        let (pacer, start) = (PodPacer::default(), Instant::now());
+        let write = async |namespace| {
+            pacer.wait(namespace, || NODE_SEATS_MAX + 1).await;
+            start.elapsed()
+        };
+        let burst = futures::future::join_all((0..500).map(|_| write("tenant")));
+        let critical = async {
+            sleep(INTERVAL_MAX * 10).await;
+            write("kube-system").await
+        };
+        let (burst, critical) = tokio::join!(burst, critical);
+        assert!(critical <= INTERVAL_MAX * 12, "{critical:?}");
+        assert_eq!(burst.iter().max(), Some(&(INTERVAL_MAX * 501)));
+        write("other").await;
+        assert_eq!(pacer.queues.lock().len(), 1);
     }
 }

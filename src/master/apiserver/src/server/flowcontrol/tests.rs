@@ -135,7 +135,7 @@ async fn only_requests_of_nodes_delay_the_binding_of_pods() {
         for request in &running {
             request.wait_for_seats().await.expect("a seat is free");
         }
-        let binding = Box::pin(control.pace_pod_write(true));
+        let binding = Box::pin(control.pace_pod_write("default", true));
         assert_eq!(futures::poll!(binding).is_pending(), is_delayed, "{group}");
     }
 }
