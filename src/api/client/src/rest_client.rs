@@ -503,7 +503,7 @@ impl RestClient {
         timeout: Duration,
         effect: RequestEffect,
     ) -> Result<Bytes, CallError> {
-        let status = response.status();
+        let (status, retry_after) = (response.status(), retry_after_seconds(&response));
         let collected = tokio::time::timeout(
             timeout,
             Limited::new(response.into_body(), bytes_max).collect(),
@@ -531,10 +531,12 @@ impl RestClient {
         if status.is_success() {
             return Ok(body);
         }
-        Err(CallError::Refused(response::api_error(
-            status.as_u16(),
-            &body,
-        )))
+        let mut error = response::api_error(status.as_u16(), &body);
+        // Flow control answers with plain text, and has the delay only in the header.
+        if let Some(seconds) = retry_after {
+            error.0.retry_after_seconds = seconds;
+        }
+        Err(CallError::Refused(error))
     }
 }
 
@@ -642,6 +644,11 @@ fn date_header<B>(response: &http::Response<B>) -> Option<Timestamp> {
         .ok()
 }
 
+fn retry_after_seconds<B>(response: &http::Response<B>) -> Option<u32> {
+    let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
+    text.trim().parse().ok()
+}
+
 /// How long to wait before a retry, if the master did not process the request: it is overloaded,
 /// has no quorum, or (for reads) has not reached the requested revision.
 fn retry_after<B>(method: &http::Method, response: &http::Response<B>) -> Option<Duration> {
@@ -650,8 +657,8 @@ fn retry_after<B>(method: &http::Method, response: &http::Response<B>) -> Option
         504 => method == http::Method::GET,
         _ => false,
     };
-    let wait = match response.headers().get(RETRY_AFTER) {
-        Some(seconds) => Duration::from_secs(seconds.to_str().ok()?.trim().parse().ok()?),
+    let wait = match retry_after_seconds(response) {
+        Some(seconds) => Duration::from_secs(seconds.into()),
         // This master has no quorum; another master may have it.
         None if response.status() == StatusCode::SERVICE_UNAVAILABLE => Duration::from_secs(1),
         None => return None,

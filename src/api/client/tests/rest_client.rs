@@ -341,6 +341,24 @@ async fn requests_are_retried_after_retry_after() {
 }
 
 #[tokio::test]
+async fn an_error_has_the_delay_of_the_header() {
+    let ca = Ca::create("test").expect("a CA");
+    let late = serve_with_handler(&ca, |_, _| {
+        let mut response = json_response(504, &json!("no Status"));
+        response.headers_mut().insert("retry-after", 3.into());
+        response
+    });
+    let masters = vec![format!("https://{}", late.await)];
+    let client = RestClient::new(&config(&ca, masters)).expect("a client");
+    let client = Client::new(Arc::new(client), "test");
+    let result = client.create(known::pods(), "ns", &json!({})).await;
+    assert!(
+        matches!(&result, Err(CallError::Refused(e)) if e.0.retry_after_seconds == 3),
+        "{result:?}"
+    );
+}
+
+#[tokio::test]
 async fn servers_of_another_ca_are_refused() {
     let (trusted_ca, foreign_ca) = (
         Ca::create("ours").expect("a CA"),

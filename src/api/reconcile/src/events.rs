@@ -223,10 +223,12 @@ fn count_dropped_event(cause: &(dyn std::error::Error + 'static)) {
 fn is_transient(error: &CallError) -> bool {
     match error {
         CallError::Unavailable { .. } => true,
-        CallError::Refused(e) => matches!(
-            e.reason(),
-            Reason::TooManyRequests | Reason::ServiceUnavailable
-        ),
+        CallError::Refused(e) => match e.reason() {
+            // Without a delay, it is admission that limits some Events. Further attempts would hold
+            // up all others.
+            Reason::TooManyRequests => e.0.retry_after_seconds > 0,
+            reason => reason == Reason::ServiceUnavailable,
+        },
         CallError::Malformed(_) => false,
     }
 }
@@ -543,6 +545,19 @@ mod tests {
         let events = fake.objects(known::events());
         assert_eq!(events.len(), 5000);
         assert!(events.iter().all(|e| e["firstTimestamp"] == recorded_at));
+        tasks.stop().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_that_admission_limits_does_not_delay_later_ones() {
+        let (fake, tasks, recorder, _) = start_recorder();
+        let limited = CallError::Refused(kontiki_api::ApiError::too_many_requests("limited", 0));
+        fake.fail_when(move |request| (request.namespace == "ns").then(|| limited.clone()));
+        for about in [pod_ref("a"), ObjectRef::node("n")] {
+            recorder.normal(about, "Said", "");
+            tokio::time::sleep(BATCH_DELAY * 2).await;
+        }
+        assert_eq!(fake.objects(known::events()).len(), 1);
         tasks.stop().await;
     }
 
