@@ -70,6 +70,27 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
         },
     )?;
 
+    // The finalizer keeps the last status.
+    let finalizer = r#"{"metadata":{"finalizers":["example.com/keep"]}}"#;
+    let disrupted = r#"{"status":{"conditions":[{"type":"DisruptionTarget","status":"True"}]}}"#;
+    kubectl(&format!(
+        "run stopped --image=example.com/web --overrides={finalizer}"
+    ))?;
+    kubectl("wait pod/stopped --for=condition=Ready --timeout=60s")?;
+    kubectl(&format!(
+        "patch pod stopped --subresource=status -p {disrupted}"
+    ))?;
+    kubectl("delete pod stopped --wait=false")?;
+    wait::until("the deleted pod has failed", DEADLINE, || {
+        let status =
+            kubectl("get pod stopped -o jsonpath={.status.phase},{.status.conditions[*].type}")?;
+        ensure!(
+            status.starts_with("Failed,") && status.contains("DisruptionTarget"),
+            "{status}"
+        );
+        Ok(())
+    })?;
+
     // Only requests of nodes get this priority level, which keeps Lease renewals from waiting
     // behind other requests.
     let metrics = kubectl("get --raw /metrics")?;

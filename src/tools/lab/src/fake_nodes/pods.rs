@@ -26,6 +26,16 @@ use super::node::FakeNode;
 
 /// As many as the kubelet has.
 const WORKERS: usize = 4;
+/// The exit code of the containers of a deleted pod: they have got SIGKILL.
+const EXIT_CODE_KILLED: i32 = 137;
+/// The conditions that every status has.
+const OWN_CONDITIONS: [&str; 5] = [
+    "PodReadyToStartContainers",
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    "PodScheduled",
+];
 /// How often a pod is retried while its node has no pod range.
 const RANGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -200,7 +210,7 @@ impl FakeKubelet {
                     .await
             }
             (_, true) => {
-                self.patch_status(pod, Some(0)).await?;
+                self.patch_status(pod, Some(EXIT_CODE_KILLED)).await?;
                 self.record(pod, "Killing", |c| format!("Stopping container {}", c.name));
                 Ok(())
             }
@@ -285,7 +295,14 @@ impl FakeKubelet {
         });
         let key = (metadata.namespace.as_str(), metadata.name.as_str());
         let client = &self.node.client;
-        let written = client.patch(known::pods(), key, "status", PatchKind::Merge, &patch);
+        // Only a strategic merge keeps the conditions of others, such as `DisruptionTarget`.
+        let mut conditions = pod.status.conditions.iter();
+        let kind = if conditions.all(|c| OWN_CONDITIONS.contains(&c.r#type.as_str())) {
+            PatchKind::Merge
+        } else {
+            PatchKind::Strategic
+        };
+        let written = client.patch(known::pods(), key, "status", kind, &patch);
         self.pods.cache_write_response(&written.await?);
         Ok(())
     }
