@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 
 use super::child::{Child, ChildRequest};
@@ -53,12 +53,12 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
         let cpu = process::cpu_time(child.pid())?;
         let rate = load.measure_throughput(span)?;
         let used = process::cpu_time(child.pid())? - cpu;
-        let mut took = load.measure_latencies(RATE, span)?;
+        let (mut took, lost) = load.measure_latencies(RATE, span)?;
         took.sort_unstable();
         let permille_ms =
             |permille: usize| took[(took.len() - 1) * permille / 1000].as_secs_f64() * 1e3;
         print(&format!(
-            "  {what:<22} {:>7.0}/s, {:.1} us CPU; at {RATE}/s p50 {:.3} ms, p99 {:.3} ms, p99.9 {:.3} ms",
+            "  {what:<22} {:>7.0}/s, {:.1} us CPU; at {RATE}/s p50 {:.3} ms, p99 {:.3} ms, p99.9 {:.3} ms, {lost} lost",
             rate.count as f64 / rate.took.as_secs_f64(),
             used.as_secs_f64() * 1e6 / rate.count as f64,
             permille_ms(500),
@@ -166,8 +166,8 @@ impl DnsClient {
     }
 
     /// Sends this many queries per second, however long the answers take, and returns the
-    /// latencies.
-    fn measure_latencies(&mut self, rate: u32, span: Duration) -> Result<Vec<Duration>> {
+    /// latencies and the number of queries without an answer.
+    fn measure_latencies(&mut self, rate: u32, span: Duration) -> Result<(Vec<Duration>, usize)> {
         self.socket.set_nonblocking(true)?;
         let (begun, mut sent, mut took) = (Instant::now(), 0, Vec::new());
         loop {
@@ -181,15 +181,11 @@ impl DnsClient {
                 Err(e) if e.kind() == ErrorKind::WouldBlock => std::hint::spin_loop(),
                 Err(e) => return Err(e.into()),
             }
-            if elapsed >= span && took.len() >= sent as usize {
+            let lost = (sent as usize).saturating_sub(took.len());
+            if (elapsed >= span && lost == 0) || elapsed > span + ANSWER_TIMEOUT {
+                ensure!(!took.is_empty(), "no question was answered");
                 self.socket.set_nonblocking(false)?;
-                return Ok(took);
-            }
-            if elapsed > span + ANSWER_TIMEOUT {
-                bail!(
-                    "{} of {sent} questions were not answered",
-                    sent as usize - took.len()
-                );
+                return Ok((took, lost));
             }
         }
     }

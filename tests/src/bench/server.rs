@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::Programs;
 use super::http::ApiClientConfig;
@@ -124,7 +124,8 @@ async fn compare(
 ) -> Result<Vec<(&'static str, f64)>> {
     let mut by_server: Vec<Vec<Round>> = vec![Vec::new(); servers.len()];
     for i in (0..ROUNDS).flat_map(|round| rounds::order(round, servers.len())) {
-        by_server[i].push(measure_round(&servers[i], &clients[i], collection, operations).await?);
+        let round = measure_round(&servers[i], &clients[i], collection, operations).await;
+        by_server[i].push(round.with_context(|| format!("cannot measure {}", servers[i].name))?);
     }
     let mut medians = Vec::new();
     for (i, (name, _)) in by_server[0][0].iter().enumerate() {
