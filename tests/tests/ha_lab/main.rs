@@ -5,6 +5,7 @@
 //! of a node is its Raft role.
 
 mod alerts;
+mod clock;
 mod dashboard;
 // ClusterConfig, Machine, Addon and Revocation.
 mod declared;
