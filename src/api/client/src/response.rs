@@ -14,6 +14,12 @@ pub(crate) const EVENT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// checks fits.
 const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
+/// The header `Retry-After`.
+pub(crate) fn retry_after_seconds<B>(response: &http::Response<B>) -> Option<u32> {
+    let header = response.headers().get(http::header::RETRY_AFTER)?;
+    header.to_str().ok()?.trim().parse().ok()
+}
+
 /// The error of a response with this status code.
 pub(crate) fn api_error(code: u16, body: &[u8]) -> ApiError {
     if let Some(status) = serde_json::from_slice::<Value>(body)

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT,
+    ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderName, HeaderValue, USER_AGENT,
 };
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -503,7 +503,7 @@ impl RestClient {
         timeout: Duration,
         effect: RequestEffect,
     ) -> Result<Bytes, CallError> {
-        let (status, retry_after) = (response.status(), retry_after_seconds(&response));
+        let (status, retry_after) = (response.status(), response::retry_after_seconds(&response));
         let collected = tokio::time::timeout(
             timeout,
             Limited::new(response.into_body(), bytes_max).collect(),
@@ -644,11 +644,6 @@ fn date_header<B>(response: &http::Response<B>) -> Option<Timestamp> {
         .ok()
 }
 
-fn retry_after_seconds<B>(response: &http::Response<B>) -> Option<u32> {
-    let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    text.trim().parse().ok()
-}
-
 /// How long to wait before a retry, if the master did not process the request: it is overloaded,
 /// has no quorum, or (for reads) has not reached the requested revision.
 fn retry_after<B>(method: &http::Method, response: &http::Response<B>) -> Option<Duration> {
@@ -657,7 +652,7 @@ fn retry_after<B>(method: &http::Method, response: &http::Response<B>) -> Option
         504 => method == http::Method::GET,
         _ => false,
     };
-    let wait = match retry_after_seconds(response) {
+    let wait = match response::retry_after_seconds(response) {
         Some(seconds) => Duration::from_secs(seconds.into()),
         // This master has no quorum; another master may have it.
         None if response.status() == StatusCode::SERVICE_UNAVAILABLE => Duration::from_secs(1),

@@ -297,8 +297,8 @@ impl Cache {
     }
 
     /// Extends the history with all events after the revision `after`, up to and including `until`.
-    /// Returns `None` if they do not fit, if one is `None`, or if the history no longer starts after
-    /// `until`.
+    /// Returns `None` if they do not fit, if one is `None`, or if the history no longer starts
+    /// after `until`.
     pub(crate) fn prepend_history(
         &self,
         after: u64,

@@ -18,8 +18,8 @@ const INTERVAL_MAX: Duration = Duration::from_millis(40);
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const RECOVERY_TIME: Duration = Duration::from_secs(1);
 
-/// Lets writes of pods pass one by one. Namespaces take turns, so that a write does not wait for the
-/// thousands of another namespace.
+/// Lets writes of pods pass one by one. Namespaces take turns, so that a write does not wait for
+/// the thousands of another namespace.
 #[derive(Default)]
 pub(super) struct PodPacer {
     /// The time of the last overload. One write of each namespace queues for this lock.
