@@ -3,9 +3,10 @@
 //!
 //! NAT hooks look up the frontend of a packet (its destination address, protocol and port) in a
 //! map, which yields the chain that chooses an endpoint number; another map yields the endpoint.
-//! Services are thus elements of sets and maps instead of rules, and the cost of a change does not
-//! depend on the number of Services. Only frontends with session affinity have their own chains. A
-//! packet that still has a Service address in the filter hooks was not translated, and is rejected.
+//! Cluster IPs with few endpoints are only in a set, and share one chain. Services are thus
+//! elements of sets and maps instead of rules. Only frontends with session affinity have their own
+//! chains. A packet that still has a Service address in the filter hooks was not translated, and is
+//! rejected.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -12,8 +12,9 @@ use super::NftablesConfig;
 use super::affinity::chain_name;
 use super::endpoint_chain::{EndpointChain, OUTSIDE_ENDPOINT_OFFSET, hashes_source_address};
 use super::static_rules::{
-    self, ALLOWED_SOURCES, ClientScope, IPVS_CHAIN, IPVS_SERVICES, NODE_PORTS, OUTSIDE_IPS,
-    OUTSIDE_NODE_PORTS, REFUSED_IPS, REFUSED_NODE_PORTS, SERVICE_IPS, SOURCE_RESTRICTED_IPS,
+    self, ALLOWED_SOURCES, CLUSTER_IPS, ClientScope, FEW_ENDPOINTS_MAX, IPVS_SERVICES, NODE_PORTS,
+    OUTSIDE_IPS, OUTSIDE_NODE_PORTS, REFUSED_IPS, REFUSED_NODE_PORTS, SERVICE_IPS,
+    SOURCE_RESTRICTED_IPS, few_endpoints_offset,
 };
 use crate::plan::{Frontend, PacketTarget, ServiceRoute};
 
@@ -42,8 +43,6 @@ pub(super) fn frontend_elements(
 ) -> FrontendElements {
     let mut out = FrontendElements::default();
     if config.uses_ipvs(route) {
-        let chain = ElementValue::Goto(IPVS_CHAIN.to_owned());
-        out.add(SERVICE_IPS, key(frontend), chain);
         out.add(IPVS_SERVICES, key(frontend), ElementValue::None);
         return out;
     }
@@ -122,24 +121,34 @@ fn add_target(
         is_node_port,
         endpoint_count: endpoints.len(),
     };
-    out.add(
-        set,
-        key(frontend),
-        ElementValue::Goto(endpoint_chain.to_string()),
-    );
-    out.endpoint_chains.push(endpoint_chain);
+    let is_plain = set == SERVICE_IPS
+        && clients == ClientScope::AllWithNonPodsMasqueraded
+        && !endpoint_chain.hashes_source;
+    if is_plain {
+        // Also with many endpoints, so that a packet finds its frontend while that gains or loses
+        // its element in the verdict map.
+        out.add(CLUSTER_IPS, key(frontend), ElementValue::None);
+    }
     // The endpoints of a frontend are numbered in one map. Those for outside clients start at an
     // offset, so that the numbers do not collide.
-    let first = match clients {
-        ClientScope::OutsideUnmasqueraded => OUTSIDE_ENDPOINT_OFFSET,
-        ClientScope::AllWithNonPodsMasqueraded | ClientScope::AllMasqueraded => 0,
+    let (first, fallback) = match u32::try_from(endpoints.len()) {
+        Ok(count @ ..=FEW_ENDPOINTS_MAX) if is_plain => {
+            (few_endpoints_offset(count), endpoints.first())
+        }
+        _ => {
+            let chain = ElementValue::Goto(endpoint_chain.to_string());
+            out.add(set, key(frontend), chain);
+            out.endpoint_chains.push(endpoint_chain);
+            let is_outside = clients == ClientScope::OutsideUnmasqueraded;
+            (u32::from(is_outside) * OUTSIDE_ENDPOINT_OFFSET, None)
+        }
     };
     let set = if is_node_port {
         static_rules::node_port_endpoints_map_name(frontend.protocol)
     } else {
         static_rules::endpoints_map_name(frontend.protocol)
     };
-    for (number, e) in (first..).zip(endpoints.iter()) {
+    for (number, e) in (first..).zip(endpoints.iter()).chain((0..).zip(fallback)) {
         let address = frontend.address.map(ElementField::Ip);
         let rest = [
             ElementField::Port(frontend.port),

@@ -21,6 +21,19 @@ pub(super) const MARK_MASQUERADE_CHAIN: &str = "mark-masquerade";
 
 /// The map of Service addresses to the chain that chooses an endpoint.
 pub(super) const SERVICE_IPS: &str = "service-ips";
+/// The Service addresses that go to [`FEW_ENDPOINTS_CHAIN`], unless they are in [`SERVICE_IPS`].
+pub(super) const CLUSTER_IPS: &str = "cluster-ips";
+/// The chain that chooses among up to [`FEW_ENDPOINTS_MAX`] endpoints at random. It needs no
+/// element of a verdict map, for each of which the kernel would validate all others.
+const FEW_ENDPOINTS_CHAIN: &str = "few-endpoints";
+pub(super) const FEW_ENDPOINTS_MAX: u32 = 8;
+
+/// The first endpoint number of a frontend with few endpoints. The ranges of the counts are
+/// disjoint, so that only the rule for its count finds an element.
+pub(super) fn few_endpoints_offset(count: u32) -> u32 {
+    if count == 1 { 0 } else { (count + 1) << 16 }
+}
+
 /// Like [`SERVICE_IPS`], for node ports.
 pub(super) const NODE_PORTS: &str = "node-ports";
 /// The map for clients outside of the cluster with `externalTrafficPolicy: Local`.
@@ -95,6 +108,7 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
         verdicts(NODE_PORTS, PORT_KEY_TYPE),
         verdicts(OUTSIDE_IPS, &frontend),
         verdicts(OUTSIDE_NODE_PORTS, PORT_KEY_TYPE),
+        set(CLUSTER_IPS, &frontend),
         set(REFUSED_IPS, &frontend),
         set(REFUSED_NODE_PORTS, PORT_KEY_TYPE),
         set(SOURCE_RESTRICTED_IPS, &frontend),
@@ -231,14 +245,16 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
                 &format!("{node_port_address} {PORT_KEY} vmap @{OUTSIDE_NODE_PORTS}"),
             ],
         ),
-        chain(
-            "services",
-            "",
-            &[
-                &format!("{by_address} vmap @{SERVICE_IPS}"),
-                &format!("{node_port_address} {PORT_KEY} vmap @{NODE_PORTS}"),
-            ],
-        ),
+        Chain {
+            name: "services",
+            hook: "",
+            rules: service_rules(config, &node_port_address),
+        },
+        Chain {
+            name: FEW_ENDPOINTS_CHAIN,
+            hook: "",
+            rules: few_endpoints_rules(config),
+        },
         Chain {
             name: "unserved",
             hook: "",
@@ -309,6 +325,36 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
         ));
     }
     static_chains
+}
+
+/// The rules that find the chain of a frontend.
+fn service_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<String> {
+    let by_address = address_key(config);
+    let mut rules = vec![
+        format!("{by_address} vmap @{SERVICE_IPS}"),
+        format!("{by_address} @{CLUSTER_IPS} goto {FEW_ENDPOINTS_CHAIN}"),
+    ];
+    if config.ipvs_balances_cluster_ips {
+        rules.push(format!("{by_address} @{IPVS_SERVICES} goto {IPVS_CHAIN}"));
+    }
+    rules.push(format!("{node_port_address} {PORT_KEY} vmap @{NODE_PORTS}"));
+    rules
+}
+
+/// Tries each count of endpoints. The rule for one endpoint comes last: every frontend has the
+/// number 0, which serves a packet that passes the rules while the count changes.
+fn few_endpoints_rules(config: &NftablesConfig) -> Vec<String> {
+    let mark = ClientScope::AllWithNonPodsMasqueraded.masquerade_mark_rule(config);
+    let mut rules = Vec::from_iter(mark);
+    for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+        let key = format!("{} daddr . {} dport", config.nft_family(), protocol.name());
+        let map = endpoints_map_name(protocol);
+        rules.extend((2..=FEW_ENDPOINTS_MAX).chain([1]).map(|count| {
+            let offset = few_endpoints_offset(count);
+            format!("dnat to {key} . numgen random mod {count} offset {offset} map @{map}")
+        }));
+    }
+    rules
 }
 
 /// The rules that reject packets without a Service. At this point, all other packets have been

@@ -30,12 +30,12 @@ fn config() -> NftablesConfig {
 }
 
 fn any_target() -> impl Strategy<Value = PacketTarget> {
-    let endpoint = (1u8..4, any::<bool>()).prop_map(|(n, local)| PlannedEndpoint {
+    let endpoint = (1u8..20, any::<bool>()).prop_map(|(n, local)| PlannedEndpoint {
         ip: [10, 244, 0, n].into(),
         port: 80,
         local,
     });
-    let endpoints = proptest::collection::btree_set(endpoint, 1..4);
+    let endpoints = proptest::collection::btree_set(endpoint, 1..12);
     prop_oneof![
         1 => Just(PacketTarget::Reject),
         1 => Just(PacketTarget::Drop),
@@ -262,8 +262,8 @@ async fn a_change_of_endpoints_changes_elements_only() {
     let mut changes = RouteChanges::new();
     plan.set_routes(&service, 0, routes_to(&[a, c]), &mut changes);
     backend.apply_changes(&changes).await.expect("works");
-    let want = "delete element ip kontiki-proxy tcp-endpoints { 10.96.1.1 . 80 . 1 }\n\
-                add element ip kontiki-proxy tcp-endpoints { 10.96.1.1 . 80 . 1 : 10.244.0.3 . 8080 }\n";
+    let want = "delete element ip kontiki-proxy tcp-endpoints { 10.96.1.1 . 80 . 196609 }\n\
+                add element ip kontiki-proxy tcp-endpoints { 10.96.1.1 . 80 . 196609 : 10.244.0.3 . 8080 }\n";
     assert_eq!(nft.transactions().last().map(String::as_str), Some(want));
     backend
         .apply_changes(&RouteChanges::new())
@@ -271,6 +271,17 @@ async fn a_change_of_endpoints_changes_elements_only() {
         .expect("works");
     let count = nft.transactions().len();
     assert_eq!(count, 2, "nothing changed, nothing was run");
+}
+
+#[tokio::test]
+async fn only_many_endpoints_need_a_verdict_and_the_number_zero_always_exists() {
+    for count in 1..=10 {
+        let endpoints = Vec::from_iter((1..=count).map(|n| [10, 244, 0, n]));
+        let table = table_from_scratch(&plan_of(&routes_to(&endpoints))).await;
+        assert_eq!(table.maps["service-ips"].is_empty(), count <= 8, "{count}");
+        assert_eq!(table.sets["cluster-ips"].len(), 1);
+        assert!(table.maps["tcp-endpoints"].contains_key("10.96.1.1 . 80 . 0"));
+    }
 }
 
 #[test]

@@ -96,6 +96,33 @@ fn no_connection_fails_while_endpoints_change() {
 }
 
 #[test]
+fn each_number_of_endpoints_is_balanced_and_no_connection_fails_between_them() {
+    const NAMES: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
+    let (test_node, api) = (TestNode::new(), kontiki_reconcile::fake::FakeApi::default());
+    let mut endpoints = Vec::new();
+    for (name, last) in NAMES.into_iter().zip(101..) {
+        let ip = Ipv4Addr::new(10, 244, 0, last);
+        test_node.pods[0].ip(&format!("addr add {ip}/32 dev lo"));
+        start_server(&test_node.pods[0], name, ip, 8080);
+        endpoints.push(endpoint(ip, "n1"));
+    }
+    put_service_with_ip(&api, "s", "10.96.0.20", &json!({}));
+    put_slice(&api, "s", &endpoints[..1]);
+    let _proxy = TestProxy::start(&test_node, &api);
+    let client = &test_node.pods[1];
+    assert_no_connection_fails(client, SERVICE_ADDRESS, || {
+        for count in (2..=NAMES.len()).chain([8, 1]) {
+            put_slice(&api, "s", &endpoints[..count]);
+            WAIT.until_blocking("exactly these endpoints answer", || {
+                let request = |_| tcp_request(client, SERVICE_ADDRESS, TIMEOUT).expect("an answer");
+                let servers = (0..count * 6).map(request).map(|line| line[..1].to_owned());
+                string_set(&NAMES[..count]) == servers.collect()
+            });
+        }
+    });
+}
+
+#[test]
 fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
     let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
