@@ -9,6 +9,7 @@
 //! handlers do, and report it with [`HttpPeer::set_authenticated`].
 
 mod connections;
+mod date;
 mod header_deadline;
 mod serve;
 mod socket;
@@ -22,6 +23,7 @@ use hyper::body::Incoming;
 use tower_service::Service;
 
 pub use connections::ConnectionLimits;
+pub use date::{http_date, set_date};
 pub use serve::{FiniteBody, HttpListener, HttpPeer, HttpTransport, RequestHandler};
 pub use socket::ListeningSocket;
 

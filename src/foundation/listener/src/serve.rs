@@ -5,12 +5,11 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::FutureExt;
 use http_body::Body;
 use hyper::body::Incoming;
-use hyper::header::{DATE, HeaderValue};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
@@ -31,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::connections::{
     CLOSE_UNUSED_INTERVAL, ConnectionGuard, ConnectionLimits, ServedConnection, ServedConnections,
 };
+use crate::date::set_date;
 use crate::header_deadline::{HeaderDeadline, Transport};
 use crate::socket::ListeningSocket;
 
@@ -315,7 +315,7 @@ impl HttpListener {
             // they move it.
             Box::pin(handler.call(request).map(move |response| {
                 let mut response = response?;
-                response.headers_mut().entry(DATE).or_insert_with(date_now);
+                set_date(response.headers_mut());
                 let is_finite = response.extensions().get::<FiniteBody>().is_some();
                 io::Result::Ok(response.map(|body| {
                     open_request.track_body(Some(body).filter(|_| !omits_body), is_finite)
@@ -363,13 +363,6 @@ impl HttpListener {
         let _upgraded = open.connection().begin_request();
         token.run_until_cancelled(dropped).await;
     }
-}
-
-/// The header `Date`, by which a joining machine checks its clock. hyper caches its own until the
-/// clock has passed it, so that it stands still after the clock was set back.
-fn date_now() -> HeaderValue {
-    let date = httpdate::fmt_http_date(SystemTime::now());
-    HeaderValue::try_from(date).expect("a date is ASCII")
 }
 
 /// Begins a handshake after those that have waited longer in the queue of its address, and then in

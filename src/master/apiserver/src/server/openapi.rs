@@ -12,6 +12,7 @@ use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::Resource;
 use kontiki_apiextensions::openapi::definitions as definitions_of;
 use kontiki_json::{Value, json};
+use kontiki_listener::http_date;
 use kontiki_registry::strategy;
 use kontiki_schema::openapi::{AggregatedApiDocument, ServedApi};
 use parking_lot::Mutex;
@@ -284,9 +285,9 @@ impl OpenApi {
                 .headers_mut()
                 .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
             let expires = self.started_at + jiff::SignedDuration::from_hours(24 * 365);
-            if let Ok(v) = HeaderValue::from_str(&http_date(expires)) {
-                response.headers_mut().insert(http::header::EXPIRES, v);
-            }
+            response
+                .headers_mut()
+                .insert(http::header::EXPIRES, http_date(expires.into()));
         }
         response
             .headers_mut()
@@ -327,13 +328,8 @@ impl OpenApi {
             HeaderName::from_static("accept-ranges"),
             HeaderValue::from_static("bytes"),
         );
-        if let Ok(v) = HeaderValue::from_str(&http_date(self.started_at)) {
-            response.headers_mut().insert(LAST_MODIFIED, v);
-        }
+        response
+            .headers_mut()
+            .insert(LAST_MODIFIED, http_date(self.started_at.into()));
     }
-}
-
-/// A time as HTTP writes it.
-fn http_date(t: jiff::Timestamp) -> String {
-    t.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }

@@ -50,6 +50,8 @@ impl ForwardedHeaderValues {
     /// because they can be forged.
     pub(crate) fn set_forwarded_headers(&self, headers: &mut HeaderMap, host: &HeaderValue) {
         remove_lookalikes(headers);
+        // With the request's id. The map would otherwise grow, and hash its names again, twice.
+        let _ = headers.try_reserve(8);
         headers.insert(FORWARDED_FOR, self.address.clone());
         headers.insert(REAL_IP, self.address.clone());
         headers.insert(FORWARDED_HOST, host.clone());

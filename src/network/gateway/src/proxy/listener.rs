@@ -230,6 +230,7 @@ async fn serve_http(
         let active = request_counter.as_ref().map(Activity::begin_request);
         async move {
             let mut response = respond(&state, &service_client, request).await;
+            kontiki_listener::set_date(response.headers_mut());
             response.body_mut().keep_request_active_until_drop(active);
             let is_last = !is_http2 && state.is_draining.load(Ordering::Relaxed);
             if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
