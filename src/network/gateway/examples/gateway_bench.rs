@@ -45,11 +45,10 @@ const REQUEST: &[u8] =
 const BODY_BYTES: usize = 1024;
 const CONNECTIONS: usize = 32;
 const WARM_UP: Duration = Duration::from_secs(1);
-const DURATION: Duration = Duration::from_secs(5);
+const ROUNDS: usize = 21;
+const ROUND_DURATION: Duration = Duration::from_millis(500);
 const LATENCY_DURATION: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// The clock ticks per second in `/proc`.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 fn main() -> Result<(), Error> {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
@@ -112,11 +111,10 @@ async fn measure() -> Result<(), Error> {
     );
     let pid = std::fs::read_to_string(dir.join("gateway.pid"))?;
     let pid = pid.split(' ').next().unwrap_or_default().parse()?;
-    println!("proxy     requests/s  requests/core-second   p50 µs   p99 µs");
-    report("gateway", &tls, gateway_port, &[pid]).await?;
+    let own = ("gateway", gateway_port, &[pid][..]);
     if let Some(mut nginx) = start_nginx(&dir, nginx_port, backend, &certificate)? {
         let workers = workers_of(nginx.id(), nginx_port).await?;
-        let measured = report("nginx", &tls, nginx_port, &workers).await;
+        let measured = report(&tls, &[own, ("nginx", nginx_port, &workers)]).await;
         nginx.kill()?;
         nginx.wait()?;
         for worker in workers {
@@ -128,6 +126,7 @@ async fn measure() -> Result<(), Error> {
         }
         measured?;
     } else {
+        report(&tls, &[own]).await?;
         println!("nginx is not installed");
     }
     report_added_latency(&tls, gateway_port, backend).await?;
@@ -265,23 +264,41 @@ async fn workers_of(master: u32, port: u16) -> Result<Vec<u32>, Error> {
     }
 }
 
-async fn report(name: &str, tls: &TlsConnector, port: u16, processes: &[u32]) -> Result<(), Error> {
-    generate_load(tls, port, WARM_UP).await?;
-    let before = cpu_seconds(processes);
-    let started = Instant::now();
-    let mut latencies = generate_load(tls, port, DURATION).await?;
-    let seconds = started.elapsed().as_secs_f64();
-    let used = cpu_seconds(processes) - before;
-    latencies.sort_unstable();
-    let percentile = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
-    let count = latencies.len() as f64;
-    println!(
-        "{name:<9} {:>10.0} {:>21.0} {:>8} {:>8}",
-        count / seconds,
-        count / used,
-        percentile(0.5),
-        percentile(0.99)
-    );
+/// Measures proxies, given by name, port and processes. They take turns, because the speed of a
+/// machine varies by more than they differ.
+async fn report(tls: &TlsConnector, proxies: &[(&str, u16, &[u32])]) -> Result<(), Error> {
+    for (_, port, _) in proxies {
+        generate_load(tls, *port, WARM_UP).await?;
+    }
+    let mut results = vec![(Vec::new(), Vec::new()); proxies.len()];
+    for round in 0..ROUNDS {
+        for i in (0..proxies.len()).map(|i| (i + round) % proxies.len()) {
+            let (_, port, processes) = proxies[i];
+            let before = cpu_seconds(processes);
+            let latencies = generate_load(tls, port, ROUND_DURATION).await?;
+            results[i]
+                .0
+                .push(latencies.len() as f64 / (cpu_seconds(processes) - before));
+            results[i].1.extend(latencies);
+        }
+    }
+    let quartiles = |mut values: Vec<f64>| {
+        values.sort_by(f64::total_cmp);
+        [1, 2, 3].map(|n| values[values.len() * n / 4])
+    };
+    println!("proxy     requests/core-second   p50 µs   p99 µs");
+    for ((name, ..), (rates, latencies)) in proxies.iter().zip(&mut results) {
+        latencies.sort_unstable();
+        let [p50, p99] = [50, 99].map(|percent| latencies[(latencies.len() - 1) * percent / 100]);
+        let [_, rate, _] = quartiles(rates.clone());
+        println!("{name:<9} {rate:>20.0} {p50:>8} {p99:>8}");
+    }
+    if let [(own, _), (other, _)] = &results[..] {
+        let [low, median, high] = quartiles(own.iter().zip(other).map(|(a, b)| a / b).collect());
+        println!(
+            "ratio in {ROUNDS} rounds: median {median:.2}, quartiles {low:.2} and {high:.2} (goal 1)"
+        );
+    }
     Ok(())
 }
 
@@ -359,15 +376,12 @@ async fn request_until(
 
 /// The total CPU time of these processes.
 fn cpu_seconds(processes: &[u32]) -> f64 {
-    let ticks = |pid: &u32| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let fields = stat.rsplit(") ").next().unwrap_or_default();
-        let times = fields
-            .split(' ')
-            .skip(11)
-            .take(2)
-            .filter_map(|f| f.parse::<f64>().ok());
-        times.sum::<f64>()
-    };
-    processes.iter().map(ticks).sum::<f64>() / TICKS_PER_SECOND
+    let threads = processes
+        .iter()
+        .filter_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")).ok());
+    let nanoseconds = threads.flatten().flatten().filter_map(|thread| {
+        let times = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        times.split(' ').next()?.parse::<f64>().ok()
+    });
+    nanoseconds.sum::<f64>() / 1e9
 }
