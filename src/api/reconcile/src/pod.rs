@@ -8,8 +8,10 @@ mod raw;
 pub mod resources;
 pub mod volumes;
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Weak};
 
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
@@ -36,8 +38,8 @@ pub const PREEMPTION_REASON: &str = "PreemptionByScheduler";
 pub struct Pod {
     /// The metadata, without annotations.
     pub metadata: ObjectMeta,
-    /// The part of the spec that decides which nodes fit.
-    pub spec: PodSpec,
+    /// The part of the spec that decides which nodes fit. Replicas share it.
+    pub spec: Arc<PodSpec>,
     /// The node that the pod is bound to, or empty.
     pub node_name: String,
     /// `status.conditions`; empty once the pod is bound.
@@ -213,6 +215,25 @@ impl HostPort {
 }
 
 impl PodSpec {
+    /// An equal spec of a recent pod, or else this one. Replicas follow each other in lists and
+    /// mostly in watches.
+    fn shared(self) -> Arc<PodSpec> {
+        const RECENT_MAX: usize = 16;
+        thread_local!(static RECENT: RefCell<VecDeque<Weak<PodSpec>>> = RefCell::default());
+        RECENT.with_borrow_mut(|recent| {
+            let equal = recent
+                .iter()
+                .filter_map(Weak::upgrade)
+                .find(|s| **s == self);
+            equal.unwrap_or_else(|| {
+                let spec = Arc::new(self);
+                recent.truncate(RECENT_MAX - 1);
+                recent.push_front(Arc::downgrade(&spec));
+                spec
+            })
+        })
+    }
+
     fn new(name: &str, spec: RawSpec, status: &RawStatus) -> PodSpec {
         let scored = total_request(&spec, status, |list| {
             let mut request = Resources::from_list(list);
@@ -262,6 +283,7 @@ impl From<RawPod> for Pod {
         let job_fields = job::job_fields(&metadata, &spec, &status);
         // Annotations can be large.
         let annotations = std::mem::take(&mut metadata.annotations);
+        metadata.owner_references.shrink_to_fit();
         let cost = annotations.get(POD_DELETION_COST_ANNOTATION);
         let mut ips = Vec::from_iter(status.pod_ips.drain(..).map(|i| i.ip));
         if ips.is_empty() && !status.pod_ip.is_empty() {
@@ -297,7 +319,7 @@ impl From<RawPod> for Pod {
             node_name: std::mem::take(&mut spec.node_name),
             hostname: std::mem::take(&mut spec.hostname),
             subdomain: std::mem::take(&mut spec.subdomain),
-            spec: PodSpec::new(&metadata.name, spec, &status),
+            spec: PodSpec::new(&metadata.name, spec, &status).shared(),
             ready: ready.is_some_and(|c| c.status == "True"),
             ready_since: ready.and_then(since),
             scheduled_since: scheduled.and_then(since),
@@ -409,6 +431,16 @@ mod tests {
         assert_eq!(request_with("2", "1", "Deferred"), 2000);
         assert_eq!(request_with("1", "2", "Deferred"), 2000);
         assert_eq!(request_with("9", "1", "Infeasible"), 1000);
+    }
+
+    #[test]
+    fn only_pods_with_equal_specs_share_one() {
+        let [a, other, b] = [1, 2, 1].map(|priority| {
+            let pod = json!({"metadata": {}, "spec": {"priority": priority}});
+            kontiki_json::from_value::<Pod>(pod).expect("a pod")
+        });
+        assert!(Arc::ptr_eq(&a.spec, &b.spec));
+        assert_eq!(other.spec.priority, 2);
     }
 
     #[test]

@@ -317,7 +317,7 @@ mod tests {
             Err("0/3 nodes are available: 1 Preemption is not helpful for scheduling, 2 No preemption victims found for incoming pod.".into())
         );
         let mut never = requesting("p", "1", 10);
-        never.spec.can_preempt = false;
+        Arc::make_mut(&mut never.spec).can_preempt = false;
         let message = "not eligible due to preemptionPolicy=Never.";
         assert_eq!(
             select_node_and_victims(&never, &c, &[]),

@@ -390,7 +390,7 @@ mod tests {
         let mut p = Pod::default();
         p.metadata.uid = uid.into();
         p.metadata.creation_timestamp = Some(created.into());
-        p.spec.priority = priority;
+        Arc::make_mut(&mut p.spec).priority = priority;
         Arc::new(p)
     }
 

@@ -107,8 +107,9 @@ pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timest
     };
     // For devices, a toleration without a limit decides, or else the shortest toleration.
     let mut pod = Pod::default();
-    pod.spec.tolerations.clone_from(&device.tolerations);
-    pod.spec.tolerations.sort_by_key(|t| t.toleration_seconds);
+    let tolerations = &mut Arc::make_mut(&mut pod.spec).tolerations;
+    tolerations.clone_from(&device.tolerations);
+    tolerations.sort_by_key(|t| t.toleration_seconds);
 
     // The rules for node taints apply. The API server sets `timeAdded`, so the closure is not used.
     taint_eviction::plan(&pod, &published.taints, |_| now, now)

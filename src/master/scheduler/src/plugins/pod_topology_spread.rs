@@ -538,7 +538,7 @@ mod tests {
         assert_eq!(fits_by_node(&honoring, &c), [true, true, false]);
         let selecting = |policy: &str| {
             let mut p = spread(DO_NOT_SCHEDULE, &json!({"nodeAffinityPolicy": policy}));
-            p.spec.node_selector = [("zone".to_owned(), "a".to_owned())].into();
+            Arc::make_mut(&mut p.spec).node_selector = [("zone".to_owned(), "a".to_owned())].into();
             p
         };
         assert_eq!(fits_by_node(&selecting("Honor"), &c), [true, false, false]);

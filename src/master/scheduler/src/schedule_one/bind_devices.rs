@@ -108,7 +108,9 @@ impl SchedulingLoop {
         let bound = Box::pin(async {
             let mut pod = pod.clone();
             let extended = self.create_extended_claim(&pod).await?;
-            pod.spec.resource_claims.extend(extended);
+            Arc::make_mut(&mut pod.spec)
+                .resource_claims
+                .extend(extended);
             for claim in self.current_claims(&pod)? {
                 self.bind_claim(&pod, node, &claim.metadata.name).await?;
             }
