@@ -276,6 +276,12 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The stored JSON of typical objects, if the cache is to keep the objects compressed. That
+    /// suits a kind with many similar objects that are seldom read.
+    fn compression_dictionary(&self) -> Option<&'static str> {
+        None
+    }
+
     /// The objects of its namespace that an object refers to, as `plural/name`. The cache keeps
     /// them beside the object.
     fn referenced_objects(&self, _object: &Value) -> Vec<String> {

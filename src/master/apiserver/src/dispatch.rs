@@ -539,7 +539,7 @@ impl AuthorizedOperation<'_> {
     async fn get(&self) -> Result<Reply, ApiError> {
         let revision = self.query.get("resourceVersion").parse().ok();
         let entry = self.engine.get(self.target(), revision).await?;
-        let object = entry.bytes().clone();
+        let object = entry.bytes();
         Ok(Reply::Object(StatusCode::OK, self.kind.clone(), object))
     }
 

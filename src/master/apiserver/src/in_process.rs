@@ -307,7 +307,7 @@ impl Api for InProcessApi {
         let entries = list.entries.iter();
         Ok(ListPage {
             items: entries
-                .map(|e| kind.encode_in_served_version(e.bytes().clone()))
+                .map(|e| kind.encode_in_served_version(e.bytes()))
                 .collect(),
             resource_version: list.revision.to_string(),
             continue_token: list.continue_token,

@@ -25,6 +25,25 @@ pub(crate) struct Event {
     pub(crate) is_events_group: bool,
 }
 
+/// The text that Events of the scheduler, the controllers and the kubelet have in common.
+const TYPICAL_EVENTS: &str = concat!(
+    r#""f:action":{},"f:eventTime":{},"f:note":{},"f:reason":{},"f:regarding":{},"#,
+    r#""f:reportingController":{},"message":"Successfully assigned ","reason":"Scheduled","#,
+    r#""reportingComponent":"default-scheduler","message":"Created pod: "SuccessfulCreate","#,
+    r#""reportingComponent":"replicaset-controller","apps/v1","kind":"ReplicaSet","name":""#,
+    r#"Container image \"\" already present on machine","reason":"Pulled","type":"Warning"}"#,
+    r#"{"apiVersion":"v1","kind":"Event","metadata":{"resourceVersion":"","creationTimestamp":"20"#,
+    r#"Z","managedFields":[{"apiVersion":"v1","fieldsType":"FieldsV1","fieldsV1":{"f:count":{},"#,
+    r#""f:firstTimestamp":{},"f:involvedObject":{},"f:lastTimestamp":{},"f:message":{},"#,
+    r#""f:reason":{},"f:reportingComponent":{},"f:reportingInstance":{},"f:source":{"#,
+    r#""f:component":{},"f:host":{}},"f:type":{}},"manager":"kubelet","operation":"Update","#,
+    r#""time":"Z"}],"name":"","namespace":"default","uid":""},"count":1,"eventTime":null,"#,
+    r#""firstTimestamp":"Z","involvedObject":{"apiVersion":"v1","fieldPath":"spec.containers{}","#,
+    r#""kind":"Pod","name":""},"lastTimestamp":"Z","message":"Started container ","reason":"#,
+    r#""Started","reportingComponent":"kubelet","reportingInstance":"","source":{"component":"#,
+    r#""kubelet","host":""},"type":"Normal"}"#,
+);
+
 /// Namespaces for events about cluster-scoped objects.
 const NAMESPACES_FOR_CLUSTER_SCOPED_OBJECTS: [&str; 2] = ["default", "kube-system"];
 /// The limit for reason, action and reporting instance in `events.k8s.io`.
@@ -114,6 +133,10 @@ impl Strategy for Event {
         errors.check_immutable(reporter(new, true), old.reporting_component());
         errors.check_immutable(new.reporting_instance(), old.reporting_instance());
         errors
+    }
+
+    fn compression_dictionary(&self) -> Option<&'static str> {
+        Some(TYPICAL_EVENTS)
     }
 
     fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {

@@ -268,7 +268,7 @@ impl AuditPayload {
     fn len(&self) -> usize {
         match self {
             AuditPayload::Body(_, body) | AuditPayload::Stored(_, body) => body.len(),
-            AuditPayload::List(_, _, entries) => entries.iter().map(|e| e.bytes().len()).sum(),
+            AuditPayload::List(_, _, entries) => entries.iter().map(|e| e.len()).sum(),
         }
     }
 
@@ -281,7 +281,7 @@ impl AuditPayload {
             AuditPayload::Stored(kind, bytes) => stored_text(kind, bytes, omits_managed_fields),
             AuditPayload::List(kind, revision, entries) => {
                 let items = entries.iter();
-                let items = items.map(|e| stored_text(kind, e.bytes(), omits_managed_fields));
+                let items = items.map(|e| stored_text(kind, &e.bytes(), omits_managed_fields));
                 let items: Vec<String> = items.collect();
                 let (r, items) = (kind.resource, items.join(","));
                 let (kind, version) = (r.kind, r.api_version());

@@ -120,7 +120,7 @@ impl Engine {
         };
         match plan_delete(kind, &old, options, now) {
             DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
-            DeletePlan::Unchanged => Ok(still_deleting(entry.bytes().clone())),
+            DeletePlan::Unchanged => Ok(still_deleting(entry.bytes())),
             DeletePlan::SetDeletionTimestamp(new) if is_dry_run => Ok(still_deleting(
                 encode_with_resource_version(new, entry.revision),
             )),

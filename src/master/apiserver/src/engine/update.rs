@@ -118,7 +118,7 @@ impl Engine {
             let written = match plan? {
                 UpdatePlan::Unchanged(new) => {
                     if dry_run || !self.needs_storage_migration(kind, key, &new).await? {
-                        Some(entry.bytes().clone())
+                        Some(entry.bytes())
                     } else {
                         put(new, ExtraTxnParts::default()).await?
                     }

@@ -116,7 +116,7 @@ impl Engine {
                     Arc::new(written.expect("it was just encoded"))
                 });
                 let entry = self.converter.convert_one(kind, entry).await?;
-                WriteOutcome::Written(entry.bytes().clone())
+                WriteOutcome::Written(entry.bytes())
             }
             WriteOutcome::Conflict => WriteOutcome::Conflict,
             WriteOutcome::PreconditionFailed => WriteOutcome::PreconditionFailed,
@@ -179,7 +179,7 @@ impl Engine {
         };
         let bytes = self.encode(kind, value).await?;
         let served = stored::ServedJson::new(&bytes, entry.revision);
-        Ok(served.is_ok_and(|served| served.bytes != entry.served_json.bytes))
+        Ok(served.is_ok_and(|served| served.bytes != entry.bytes()))
     }
 
     /// Deletes an object if its revision is still `expected_revision`, and returns whether it was

@@ -144,13 +144,13 @@ impl Converter {
         let (mut objects, defaults): (Vec<Value>, Vec<_>) = run_cpu_bound(|| {
             let mut bytes = 0;
             let decode = rest.iter().map_while(|i| {
-                let is_full = bytes > 0 && bytes + entries[*i].bytes().len() > BATCH_BYTES_MAX;
+                let is_full = bytes > 0 && bytes + entries[*i].len() > BATCH_BYTES_MAX;
                 (!is_full).then(|| {
                     let mut object = entries[*i].decode();
                     // Applies the defaults. Large ones may be returned as encoded JSON instead,
                     // which is inserted when the object is encoded.
                     let (added, defaults) = custom.default_for_encoding(&mut object);
-                    bytes += entries[*i].bytes().len() + added;
+                    bytes += entries[*i].len() + added;
                     (object, defaults)
                 })
             });

@@ -166,12 +166,12 @@ pub(crate) struct ListBody {
 
 const LIST_TAIL: &[u8] = b"]}\n";
 
-/// An item without its opening brace.
-fn item_without_opening_brace(entry: &Entry, has_type_meta: bool) -> &[u8] {
+/// Where an item goes on after its opening brace.
+fn item_offset(entry: &Entry, has_type_meta: bool) -> usize {
     if has_type_meta {
-        &entry.bytes()[1..]
+        1
     } else {
-        entry.served_json.without_type_meta()
+        entry.body_offset()
     }
 }
 
@@ -184,7 +184,7 @@ impl ListBody {
     ) -> ListBody {
         let items: usize = entries
             .iter()
-            .map(|e| item_without_opening_brace(e, items_have_type_meta).len() + 1)
+            .map(|e| e.len() - item_offset(e, items_have_type_meta) + 1)
             .sum();
         let commas = entries.len().saturating_sub(1);
         let bytes_remaining = (head.len() + items + commas + LIST_TAIL.len()) as u64;
@@ -252,7 +252,8 @@ impl ListBody {
             } else {
                 b",{"
             });
-            out.extend_from_slice(item_without_opening_brace(&e, self.items_have_type_meta));
+            let offset = item_offset(&e, self.items_have_type_meta);
+            out.extend_from_slice(&e.served_json().bytes[offset..]);
         }
         out
     }

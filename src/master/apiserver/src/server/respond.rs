@@ -198,10 +198,10 @@ fn protobuf_list(
     let (resource, api_version) = (kind.resource, kind.resource.api_version());
     let messages = entries.iter().map(|entry| {
         if kind.is_converted_when_served() {
-            let object = kind.decode_served(entry.bytes());
+            let object = kind.decode_served(&entry.bytes());
             return protobuf::encode_message(&api_version, resource.kind, &object).map(Cow::from);
         }
-        entry.protobuf_message(resource).map(Cow::from)
+        entry.protobuf_message(resource)
     });
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
     protobuf::encode_list(
@@ -243,7 +243,7 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
     }
     let converted = || {
         let objects = list.entries.iter();
-        let objects = objects.map(|e| kind.decode_served(e.bytes()));
+        let objects = objects.map(|e| kind.decode_served(&e.bytes()));
         let media = format.accepted.format;
         if is_untransformed && media == MediaFormat::Protobuf {
             return match protobuf_list(kind, &list.entries, meta.clone()) {

@@ -58,7 +58,7 @@ impl WatchEncoder {
                     && let Ok(message) = entry.protobuf_message(resource)
                 {
                     let object =
-                        protobuf::envelope(&resource.api_version(), resource.kind, message);
+                        protobuf::envelope(&resource.api_version(), resource.kind, &message);
                     return protobuf::watch_frame(delivery.event_type.as_str(), &object).into();
                 }
                 let is_pod_addresses = self.accepted.transform == Transform::PodAddresses;

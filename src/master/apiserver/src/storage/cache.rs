@@ -32,6 +32,7 @@ mod watchers;
 use by_node::NodeIndex;
 pub(crate) use conversion_budget::ConversionMemoryBudget;
 pub(crate) use entry::Entry;
+use entry::EntryFormat;
 pub(crate) use entry::forms::{ConversionClaim, FormId};
 pub(crate) use event::{CacheEvent, EventKind, WatcherEvent};
 use filter::WatchScope;
@@ -40,6 +41,7 @@ pub(crate) use follower::CacheFollower;
 use watchers::Watchers;
 
 use crate::storage::keys;
+use crate::storage::stored::ServedJson;
 use kontiki_registry::SharedStrategy;
 
 /// Events that are kept for watches from an earlier revision; older revisions are answered
@@ -94,14 +96,6 @@ pub(crate) struct Cache {
     inner: RwLock<CacheContents>,
 }
 
-/// The strategy and form with which new entries are built. For custom resources they change with
-/// the CustomResourceDefinition.
-struct EntryFormat {
-    strategy: SharedStrategy,
-    /// The form in which custom resources are written; `None` for built-in kinds.
-    form: Option<FormId>,
-}
-
 struct CacheContents {
     /// Whether the cache has been loaded before.
     loaded: bool,
@@ -140,10 +134,7 @@ impl Cache {
         };
         Cache {
             prefix,
-            entry_format: RwLock::new(EntryFormat {
-                strategy,
-                form: None,
-            }),
+            entry_format: RwLock::new(EntryFormat::new(strategy, None)),
             follower: None,
             inner: RwLock::new(inner),
         }
@@ -187,8 +178,17 @@ impl Cache {
         revision: u64,
     ) -> Option<Entry> {
         let format = self.entry_format.read();
-        let form = format.form.map(|_| FormId::STORED_AT_UNKNOWN_REVISION);
-        Entry::new(object_key, stored, revision, &*format.strategy, form)
+        let decode = |served| {
+            Entry::new(
+                object_key,
+                revision,
+                served,
+                (&format, format.form_of_stored()),
+            )
+        };
+        ServedJson::new(stored, revision)
+            .map_err(Into::into)
+            .and_then(decode)
             .map_err(|e| tracing::error!(prefix = self.prefix, place = object_key, error = %e, "an object in the store cannot be read"))
             .ok()
     }
@@ -215,7 +215,7 @@ impl Cache {
     /// ones from before this revision are answered with 410, so that their clients list again.
     pub(crate) fn load(&self, entries: BTreeMap<Box<str>, Arc<Entry>>, revision: u64) {
         let newest = entries.values().map(|e| e.revision).max().unwrap_or(0);
-        let by_node = NodeIndex::new(entries.values());
+        let by_node = NodeIndex::new(entries.values(), revision);
         if let Some(f) = &self.follower {
             f.on_reload(&mut entries.values().map(|e| &**e));
         }
@@ -247,10 +247,7 @@ impl Cache {
     /// converted on demand. All watches end, so that their clients restart them. Called in the
     /// thread that applies writes.
     pub(crate) fn set_form(&self, strategy: SharedStrategy, form: FormId) {
-        *self.entry_format.write() = EntryFormat {
-            strategy,
-            form: Some(form),
-        };
+        *self.entry_format.write() = EntryFormat::new(strategy, Some(form));
         let mut inner = self.inner.write();
         inner.recent_events.clear();
         inner.recent_event_bytes = 0;
@@ -277,8 +274,7 @@ impl Cache {
                     EventKind::Added
                 };
                 let format = self.entry_format.read();
-                let form = format.form.map(|_| FormId::STORED_AT_UNKNOWN_REVISION);
-                let format = (&*format.strategy, form);
+                let format = (&*format, format.form_of_stored());
                 CacheEvent::for_write(kind, object_key, stored, revision, old, format).ok()?
             }
             None => CacheEvent::for_deletion(old?, revision),
@@ -361,7 +357,7 @@ impl Cache {
                     EventKind::Added
                 };
                 let format = self.entry_format.read();
-                let format = (&*format.strategy, format.form);
+                let format = (&*format, format.form);
                 match CacheEvent::for_write(kind, object_key, stored, revision, old, format) {
                     Ok(e) => e,
                     Err(e) => {
@@ -380,7 +376,9 @@ impl Cache {
             f.on_change(object_key, event.new.as_deref());
         }
         let mut inner = self.inner.write();
-        inner.by_node.update(event.old.as_ref(), event.new.as_ref());
+        inner
+            .by_node
+            .update(event.old.as_ref(), event.new.as_ref(), revision);
         match &event.new {
             Some(new) => drop(inner.entries.insert(object_key.into(), new.clone())),
             None => drop(inner.entries.remove(object_key)),
@@ -473,6 +471,7 @@ impl Cache {
                     "too old resource version: {after} ({oldest})"
                 )));
             }
+            WatchStart::After(after) if inner.is_unchanged_after(&filter, after) => Vec::new(),
             WatchStart::After(after) => {
                 let from = inner.recent_events.partition_point(|e| e.revision <= after);
                 inner
@@ -523,6 +522,16 @@ impl CacheContents {
                     .is_some_and(|r| *r > after),
                 WatchScope::All | WatchScope::Namespace(_) => true,
             }
+    }
+
+    /// Whether it is known without a look at the events that none after a revision matches. Every
+    /// node renews its watches every few minutes, and writes wait for each scan of the events.
+    fn is_unchanged_after(&self, filter: &CacheFilter, after: u64) -> bool {
+        match filter.index_scope() {
+            WatchScope::Object(key) => self.entries.get(&key).is_some_and(|e| e.revision <= after),
+            WatchScope::Node(node) => self.by_node.last_change(&node) <= after,
+            WatchScope::All | WatchScope::Namespace(_) => false,
+        }
     }
 
     fn matching_entries(&self, filter: &CacheFilter) -> Vec<Arc<Entry>> {

@@ -269,9 +269,15 @@ impl ServedJson {
         ServedJson::with_prefix_and_suffix(stored, revision, b"", b"").map(|(s, _)| s)
     }
 
-    /// The object without its opening brace, apiVersion and kind, for lists.
-    pub(crate) fn without_type_meta(&self) -> &[u8] {
-        &self.bytes[usize::from(self.body_offset)..]
+    /// The length of the opening brace, apiVersion and kind, which the items of lists lack.
+    pub(crate) fn body_offset(&self) -> usize {
+        self.body_offset.into()
+    }
+
+    /// The same object in another encoding.
+    pub(crate) fn with_bytes(&self, bytes: impl Into<Bytes>) -> ServedJson {
+        let bytes = bytes.into();
+        ServedJson { bytes, ..*self }
     }
 
     /// The object with another resourceVersion.
@@ -323,7 +329,7 @@ mod tests {
             serde_json::from_slice::<Value>(&served.at_revision(1000)).expect("JSON"),
             want
         );
-        let item = [b"{", served.without_type_meta()].concat();
+        let item = [&b"{"[..], &served.bytes[served.body_offset()..]].concat();
         let item: Value = serde_json::from_slice(&item).expect("JSON");
         assert_eq!(
             item,

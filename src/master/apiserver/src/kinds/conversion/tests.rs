@@ -174,7 +174,7 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     drop(entries);
 
     let converted = caches.converted_entries().await;
-    let are_large = converted.iter().all(|e| e.bytes().len() > DEFAULT_BYTES);
+    let are_large = converted.iter().all(|e| e.len() > DEFAULT_BYTES);
     assert!(are_large && converted.len() == 16);
     drop(converted);
     let stored = caches.stored_entries();

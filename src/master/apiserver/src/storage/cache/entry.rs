@@ -3,6 +3,7 @@
 
 pub(super) mod forms;
 
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -11,13 +12,14 @@ use kontiki_api::labels::Labels;
 use kontiki_schema::protobuf::{ProtobufError, encode_message};
 
 use kontiki_json::Value;
+use lz4_flex::block::{compress_with_dict, decompress_with_dict};
 
 use super::conversion_budget::ConversionMemoryBudget;
 
 use crate::storage::keys;
 use crate::storage::stored::{self, FormatError, ServedJson};
 use forms::{FormId, Forms};
-use kontiki_registry::Strategy;
+use kontiki_registry::{SharedStrategy, Strategy};
 
 /// A cached object.
 #[derive(Debug)]
@@ -28,12 +30,14 @@ pub(crate) struct Entry {
     pub(crate) name: Box<str>,
     /// The revision of its last write.
     pub(crate) revision: u64,
-    /// The bytes that are served.
-    pub(crate) served_json: ServedJson,
+    /// The bytes that are served; compressed if the layout has a dictionary.
+    json: ServedJson,
+    /// Their length without compression.
+    json_len: usize,
     /// Its labels, sorted.
     pub(crate) labels: Box<[(Box<str>, Box<str>)]>,
-    /// The values of its selectable fields.
-    fields: Box<[(&'static str, Box<str>)]>,
+    fields: FieldValues,
+    layout: Arc<EntryLayout>,
     /// See [`Entry::referenced_objects`].
     referenced_objects: OnceLock<Box<str>>,
     /// See [`Entry::protobuf_message`].
@@ -41,6 +45,77 @@ pub(crate) struct Entry {
     /// The API version and CustomResourceDefinition revision of a custom resource (its *form*),
     /// with its cached conversions to other forms; `None` for built-in kinds.
     pub(super) forms: Option<Box<Forms>>,
+}
+
+/// What the entries of a resource have in common.
+#[derive(Debug)]
+pub(super) struct EntryLayout {
+    /// The selectable fields, in the order of their values.
+    field_names: Box<[&'static str]>,
+    /// See [`Strategy::compression_dictionary`].
+    dictionary: Option<&'static str>,
+}
+
+impl EntryLayout {
+    pub(super) fn new(strategy: &dyn Strategy) -> Arc<EntryLayout> {
+        let fields = strategy.selectable_fields(&Value::Null);
+        Arc::new(EntryLayout {
+            field_names: fields.into_iter().map(|(name, _)| name).collect(),
+            dictionary: strategy.compression_dictionary(),
+        })
+    }
+}
+
+/// How a cache builds its entries. For custom resources it changes with the
+/// CustomResourceDefinition.
+pub(super) struct EntryFormat {
+    strategy: SharedStrategy,
+    layout: Arc<EntryLayout>,
+    /// The form in which custom resources are written; `None` for built-in kinds.
+    pub(super) form: Option<FormId>,
+}
+
+impl EntryFormat {
+    pub(super) fn new(strategy: SharedStrategy, form: Option<FormId>) -> EntryFormat {
+        EntryFormat {
+            layout: EntryLayout::new(&*strategy),
+            strategy,
+            form,
+        }
+    }
+
+    /// The form of a value that was written at an unknown time.
+    pub(super) fn form_of_stored(&self) -> Option<FormId> {
+        self.form.map(|_| FormId::STORED_AT_UNKNOWN_REVISION)
+    }
+}
+
+/// The values of an object's selectable fields, one after the other.
+#[derive(Debug)]
+struct FieldValues {
+    text: Box<str>,
+    ends: Box<[u32]>,
+}
+
+impl FieldValues {
+    fn new(object: &Value, strategy: &dyn Strategy) -> FieldValues {
+        let fields = strategy.selectable_fields(object);
+        let mut text = String::with_capacity(fields.iter().map(|(_, v)| v.len()).sum());
+        let ends = fields.iter().map(|(_, value)| {
+            text.push_str(value);
+            u32::try_from(text.len()).expect("an object has a few megabytes at most")
+        });
+        FieldValues {
+            ends: ends.collect(),
+            text: text.into(),
+        }
+    }
+
+    fn get(&self, index: usize) -> Option<&str> {
+        let end = *self.ends.get(index)?;
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
+        Some(&self.text[start as usize..end as usize])
+    }
 }
 
 /// An error in decoding a stored value.
@@ -57,33 +132,28 @@ pub(crate) enum EntryError {
 impl Entry {
     /// Decodes what selectors need of a stored object. `object_key` is `NAMESPACE/NAME`, or `NAME`
     /// if the object is cluster-scoped.
-    pub(crate) fn new(
-        object_key: &str,
-        value: &[u8],
-        revision: u64,
-        strategy: &dyn Strategy,
-        form: Option<FormId>,
-    ) -> Result<Entry, EntryError> {
-        let served = ServedJson::new(value, revision)?;
-        Entry::with_served(object_key, revision, served, strategy, form)
-    }
-
-    pub(super) fn with_served(
+    pub(super) fn new(
         object_key: &str,
         revision: u64,
         served: ServedJson,
-        strategy: &dyn Strategy,
-        form: Option<FormId>,
+        (format, form): (&EntryFormat, Option<FormId>),
     ) -> Result<Entry, EntryError> {
         let object = stored::try_parse(&served.bytes)?;
         let (namespace, name) = keys::split_namespaced_name(object_key);
+        let compress = |dictionary: &str| {
+            let compressed = compress_with_dict(&served.bytes, dictionary.as_bytes());
+            // The allocator keeps the whole block of a vector that shrinks by less than a half.
+            served.with_bytes(Bytes::copy_from_slice(&compressed))
+        };
         Ok(Entry {
             namespace: namespace.into(),
             name: name.into(),
             revision,
-            served_json: served,
+            json_len: served.bytes.len(),
+            json: format.layout.dictionary.map(compress).unwrap_or(served),
             labels: labels_of(&object),
-            fields: fields_of(&object, strategy),
+            fields: FieldValues::new(&object, &*format.strategy),
+            layout: format.layout.clone(),
             referenced_objects: OnceLock::new(),
             protobuf_message: OnceLock::new(),
             forms: form.map(Forms::new),
@@ -101,21 +171,25 @@ impl Entry {
     ) -> Arc<Entry> {
         let served = ServedJson::new(stored, self.revision);
         let served = served.expect("it was just encoded");
-        let is_same = served.bytes == self.served_json.bytes;
+        let is_same = served.bytes == self.json.bytes;
         // If the conversion has made the object much larger, the growth counts against the budget
         // while the new entry exists.
-        let growth = memory.reserve(self.served_json.bytes.len(), served.bytes.len());
+        let growth = memory.reserve(self.json_len, served.bytes.len());
+        let layout = EntryLayout::new(strategy);
+        let has_same_fields = layout.field_names == self.layout.field_names;
         Arc::new(Entry {
             namespace: self.namespace.clone(),
             name: self.name.clone(),
             revision: self.revision,
-            served_json: if is_same {
-                self.served_json.clone()
-            } else {
-                served
-            },
+            json_len: served.bytes.len(),
+            json: if is_same { self.json.clone() } else { served },
             labels: labels_of(object),
-            fields: fields_of(object, strategy),
+            fields: FieldValues::new(object, strategy),
+            layout: if has_same_fields {
+                self.layout.clone()
+            } else {
+                layout
+            },
             referenced_objects: OnceLock::new(),
             protobuf_message: OnceLock::new(),
             forms: Some(Forms::with_growth(form, growth)),
@@ -127,17 +201,35 @@ impl Entry {
         match field {
             "metadata.name" => Some(&self.name),
             "metadata.namespace" => Some(&self.namespace),
-            _ => self
-                .fields
-                .iter()
-                .find(|(f, _)| *f == field)
-                .map(|(_, v)| &**v),
+            _ => {
+                let index = self.layout.field_names.iter().position(|f| *f == field)?;
+                self.fields.get(index)
+            }
         }
     }
 
+    /// The object as it is served.
+    pub(crate) fn served_json(&self) -> Cow<'_, ServedJson> {
+        let Some(dictionary) = self.layout.dictionary else {
+            return Cow::Borrowed(&self.json);
+        };
+        let bytes = decompress_with_dict(&self.json.bytes, self.json_len, dictionary.as_bytes());
+        Cow::Owned(self.json.with_bytes(bytes.expect("it was compressed here")))
+    }
+
     /// The served bytes.
-    pub(crate) fn bytes(&self) -> &Bytes {
-        &self.served_json.bytes
+    pub(crate) fn bytes(&self) -> Bytes {
+        self.served_json().into_owned().bytes
+    }
+
+    /// The number of served bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.json_len
+    }
+
+    /// See [`ServedJson::body_offset`].
+    pub(crate) fn body_offset(&self) -> usize {
+        self.json.body_offset()
     }
 
     /// The objects that it refers to, such as the Secrets of a pod, one per line; see
@@ -153,24 +245,26 @@ impl Entry {
     }
 
     /// The object as a protobuf message without an envelope. It is kept from its first use until
-    /// the object changes, because each client in Go lists the same objects.
-    pub(crate) fn protobuf_message(&self, stored_as: &Resource) -> Result<&[u8], ProtobufError> {
+    /// the object changes, because each client in Go lists the same objects. That of a compressed
+    /// object is not kept.
+    pub(crate) fn protobuf_message(
+        &self,
+        stored_as: &Resource,
+    ) -> Result<Cow<'_, [u8]>, ProtobufError> {
         if let Some(message) = self.protobuf_message.get() {
-            return Ok(message);
+            return Ok(Cow::Borrowed(message));
         }
         let message = encode_message(&stored_as.api_version(), stored_as.kind, &self.decode())?;
-        Ok(self.protobuf_message.get_or_init(|| message.into()))
+        Ok(match self.layout.dictionary {
+            Some(_) => Cow::Owned(message),
+            None => Cow::Borrowed(self.protobuf_message.get_or_init(|| message.into())),
+        })
     }
 
     /// The object with its resourceVersion. Its parts are decoded when they are read.
     pub(crate) fn decode(&self) -> Value {
-        stored::parse(&self.served_json.bytes)
+        stored::parse(&self.served_json().bytes)
     }
-}
-
-fn fields_of(object: &Value, strategy: &dyn Strategy) -> Box<[(&'static str, Box<str>)]> {
-    let fields = strategy.selectable_fields(object).into_iter();
-    fields.map(|(name, value)| (name, value.into())).collect()
 }
 
 fn labels_of(object: &Value) -> Box<[(Box<str>, Box<str>)]> {

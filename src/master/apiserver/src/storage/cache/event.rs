@@ -5,10 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::entry::{Entry, EntryError};
+use super::entry::{Entry, EntryError, EntryFormat};
 use crate::storage::cache::entry::forms::FormId;
 use crate::storage::stored::ServedJson;
-use kontiki_registry::Strategy;
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +69,7 @@ impl CacheEvent {
         stored: &[u8],
         revision: u64,
         old: Option<Arc<Entry>>,
-        (strategy, form): (&dyn Strategy, Option<FormId>),
+        format_and_form: (&EntryFormat, Option<FormId>),
     ) -> Result<CacheEvent, EntryError> {
         let (served, frame) = ServedJson::with_prefix_and_suffix(
             stored,
@@ -78,8 +77,11 @@ impl CacheEvent {
             kind.frame_prefix(),
             FRAME_SUFFIX,
         )?;
-        let new = Some(Arc::new(Entry::with_served(
-            object_key, revision, served, strategy, form,
+        let new = Some(Arc::new(Entry::new(
+            object_key,
+            revision,
+            served,
+            format_and_form,
         )?));
         Ok(CacheEvent {
             revision,
@@ -95,7 +97,7 @@ impl CacheEvent {
     }
 
     pub(super) fn for_deletion(old: Arc<Entry>, revision: u64) -> CacheEvent {
-        let object = old.served_json.at_revision(revision);
+        let object = old.served_json().at_revision(revision);
         let frame = encode_frame(EventKind::Deleted, &object);
         let as_deleted = OnceLock::from((object, frame.clone()));
         let kind = EventKind::Deleted;
@@ -114,7 +116,7 @@ impl CacheEvent {
 
     /// The memory that the event keeps in use, in bytes; an estimate.
     pub(crate) fn estimated_bytes(&self) -> usize {
-        let old_bytes = self.old.as_ref().map_or(0, |old| old.bytes().len());
+        let old_bytes = self.old.as_ref().map_or(0, |old| old.len());
         // The constant stands for the event's other fields.
         self.frame.len().max(old_bytes) + 256
     }
@@ -125,16 +127,16 @@ impl CacheEvent {
             (EventKind::Deleted, _, Some(old)) => self
                 .as_deleted
                 .get_or_init(|| {
-                    let object = old.served_json.at_revision(self.revision);
+                    let object = old.served_json().at_revision(self.revision);
                     let frame = encode_frame(EventKind::Deleted, &object);
                     (object, frame)
                 })
                 .clone(),
-            (_, Some(new), _) if kind == self.kind => (new.bytes().clone(), self.frame.clone()),
+            (_, Some(new), _) if kind == self.kind => (new.bytes(), self.frame.clone()),
             (_, Some(new), _) => (
-                new.bytes().clone(),
+                new.bytes(),
                 self.as_added
-                    .get_or_init(|| encode_frame(kind, new.bytes()))
+                    .get_or_init(|| encode_frame(kind, &new.bytes()))
                     .clone(),
             ),
             _ => unreachable!("a deletion has an old object, and a write a new one"),
@@ -233,10 +235,10 @@ impl WatcherEvent {
     /// The object.
     pub(crate) fn object(&self) -> Bytes {
         match &self.source {
-            DeliverySource::Converted(e, revision) if e.revision == *revision => e.bytes().clone(),
-            DeliverySource::Converted(e, revision) => e.served_json.at_revision(*revision),
+            DeliverySource::Converted(e, revision) if e.revision == *revision => e.bytes(),
+            DeliverySource::Converted(e, revision) => e.served_json().at_revision(*revision),
             DeliverySource::Change(e) => e.object_and_frame(self.event_type).0,
-            DeliverySource::InitialState(e) => e.bytes().clone(),
+            DeliverySource::InitialState(e) => e.bytes(),
         }
     }
 
@@ -273,7 +275,7 @@ impl WatcherEvent {
             DeliverySource::Converted(..) => encode_frame(self.event_type, &self.object()),
             DeliverySource::Change(e) if e.kind == self.event_type => e.frame.clone(),
             DeliverySource::Change(e) => e.object_and_frame(self.event_type).1,
-            DeliverySource::InitialState(e) => encode_frame(self.event_type, e.bytes()),
+            DeliverySource::InitialState(e) => encode_frame(self.event_type, &e.bytes()),
         }
     }
 }

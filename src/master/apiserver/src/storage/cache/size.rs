@@ -3,7 +3,7 @@
 
 use std::ops::Bound;
 
-use super::{Cache, Entry};
+use super::Cache;
 
 /// The maximum number of objects that are measured. A longer list is expensive in any case.
 const COUNTED_OBJECTS_MAX: usize = 1000;
@@ -30,7 +30,7 @@ impl Cache {
             .take(objects_max.min(COUNTED_OBJECTS_MAX));
         let mut bytes = 0;
         for (_, entry) in objects {
-            bytes += Entry::bytes(entry).len();
+            bytes += entry.len();
             if bytes >= bytes_max {
                 break;
             }

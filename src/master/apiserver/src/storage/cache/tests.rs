@@ -394,3 +394,69 @@ fn history_that_was_read_in_part_is_not_added() {
     assert!(!cache.has_room_for_history());
     assert_eq!(cache.history_starts_after(), 200);
 }
+
+#[tokio::test]
+async fn compressed_events_are_served_and_selected_like_other_objects() {
+    let strategy = SharedStrategy::BuiltIn(kontiki_registry::strategy("", "events"));
+    let cache = Cache::new("/registry/core/events/".into(), strategy);
+    for message in [String::new(), "ü".repeat(100_000)] {
+        let mut event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"},
+            "involvedObject": {"kind": "Pod", "name": "ü"}, "message": message, "type": "Normal"});
+        let entry = cache
+            .decode_entry("ns/e", &stored::encode(&event), 7)
+            .expect("readable");
+        event["metadata"]["resourceVersion"] = "7".into();
+        assert_eq!(entry.decode(), event);
+        assert_eq!(entry.len(), entry.bytes().len());
+        assert!(entry.bytes()[entry.body_offset()..].starts_with(b"\"metadata\""));
+        let fields = [
+            "involvedObject.kind",
+            "involvedObject.name",
+            "reason",
+            "type",
+            "message",
+        ];
+        let expected = [Some("Pod"), Some("ü"), Some(""), Some("Normal"), None];
+        assert_eq!(fields.map(|f| entry.field(f)), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_resumed_watch_of_a_node_or_an_object_gets_what_it_has_missed() {
+    let store = kontiki_raft::memory();
+    let strategy = SharedStrategy::BuiltIn(&NodeNameStrategy);
+    let cache = Arc::new(Cache::new("/registry/core/pods/".into(), strategy));
+    let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
+    let _observation = store
+        .observe(Range::prefix("/registry/"), feed)
+        .expect("observed");
+    let writes = [
+        ("a", "n1"),
+        ("b", "n1"),
+        ("a", ""),
+        ("c", "n2"),
+        ("c", "n3"),
+        ("c", ""),
+    ];
+    for (name, node) in writes {
+        let pod = (!node.is_empty()).then(|| encoded_pod(name, "x", node));
+        put_or_delete_pod(&store, name, pod).await;
+    }
+    for (selector, changes) in [
+        ("spec.nodeName=n1", &[1, 2, 3][..]),
+        ("spec.nodeName=n2", &[4, 5]),
+        ("spec.nodeName=n3", &[5, 6]),
+        ("metadata.name=a", &[1, 3]),
+        ("metadata.name=b", &[2]),
+    ] {
+        for after in 1..=6 {
+            let watch = cache.subscribe(filter("", selector), WatchStart::After(after), 6);
+            let backlog = watch.expect("watch").backlog;
+            let missed = changes.iter().copied().filter(|r| *r > after);
+            assert!(
+                backlog.iter().map(WatcherEvent::revision).eq(missed),
+                "{selector} {after}"
+            );
+        }
+    }
+}
