@@ -24,6 +24,8 @@ use crate::worker::{self, agent, machine_stop};
 
 /// How long the store may take to close after a failure.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// After readiness: the time in which the components list their objects and reconcile them once.
+const WARM_UP_TIME: Duration = Duration::from_secs(15);
 
 /// The components that shut down gracefully, each set as soon as it runs.
 #[derive(Clone, Default)]
@@ -184,7 +186,14 @@ fn tasks_until_signal(
 /// Reports readiness, waits until the task group is cancelled, and closes the store last.
 async fn wait_and_shut_down(tasks: &Tasks, master: Option<Master>) -> Result<()> {
     notify::ready();
-    tasks.token().cancelled().await;
+    let cancelled = || tasks.token().cancelled();
+    if tokio::time::timeout(WARM_UP_TIME, cancelled())
+        .await
+        .is_err()
+    {
+        kontiki_host::malloc::release_program_pages();
+    }
+    cancelled().await;
     if let (Some(master), Some(_)) = (&master, tasks.failure()) {
         // After a task failure, the signal handler has not run the graceful shutdown.
         master.shutdown.run().await;
