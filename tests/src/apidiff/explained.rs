@@ -42,6 +42,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("zero_times", zero_times),
     ("items_without_keys", items_without_keys),
     ("form_of_refusals", form_of_refusals),
+    ("text_after_yaml", text_after_yaml),
+    ("echoed_empty_labels", echoed_empty_labels),
 ];
 
 /// Removes the known differences from the answers, and returns their names.
@@ -114,6 +116,7 @@ fn internal_errors(request: &Request, answers: &mut Answers) -> bool {
     let known = [
         "strconv.ParseUint",
         "content is not a list",
+        "resource name may not be empty",
         "invalid group/version: autoscaling/v1",
         "finalizers: duplicate entries for key",
     ];
@@ -343,6 +346,23 @@ fn form_of_refusals(_: &Request, answers: &mut Answers) -> bool {
     let is_refused = answers.upstream.code >= 400 && answers.upstream.code == answers.kontiki.code;
     skip_if(
         is_refused && answers.differences().iter().all(is_form),
+        answers,
+    )
+}
+
+fn text_after_yaml(_: &Request, answers: &mut Answers) -> bool {
+    let message = text(&answers.kontiki.body, &["message"]);
+    let is_refused = message.ends_with("did not find expected <document start>");
+    skip_if(is_refused && answers.upstream.code == 422, answers)
+}
+
+fn echoed_empty_labels(_: &Request, answers: &mut Answers) -> bool {
+    let metadata = &answers.upstream.body["metadata"];
+    let is_last_write =
+        metadata["deletionTimestamp"].is_string() && list(metadata, &["finalizers"]).is_empty();
+    let is_known = |d: &Difference| d.detail == "/metadata/labels: upstream {}, Kontiki absent";
+    skip_if(
+        is_last_write && answers.differences().iter().all(is_known),
         answers,
     )
 }

@@ -64,9 +64,12 @@ fn validate_default(
     // `None`: there is no old value, as on a create.
     for error in StructuralSchema::parse(schema.0).validate(value, None) {
         let is_top_level = matches!(error.field.as_str(), "" | "<nil>");
-        // Upstream accepts a null default, and repeated items in a set or a map.
+        // Upstream accepts a null default, repeated items in a set or a map, and any type for
+        // `x-kubernetes-int-or-string`.
         let is_null = is_top_level && error.value.as_deref() == Some("null");
-        if is_null || error.kind == ErrorKind::Duplicate {
+        let is_int_or_string = error.kind == ErrorKind::TypeInvalid
+            && error.detail.contains(" must be of type integer,string: ");
+        if is_null || is_int_or_string || error.kind == ErrorKind::Duplicate {
             continue;
         }
         let field = error.field.clone();
