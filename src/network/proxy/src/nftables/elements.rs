@@ -121,18 +121,16 @@ fn add_target(
         is_node_port,
         endpoint_count: endpoints.len(),
     };
-    let is_plain = set == SERVICE_IPS
-        && clients == ClientScope::AllWithNonPodsMasqueraded
-        && !endpoint_chain.hashes_source;
-    if is_plain {
-        // Also with many endpoints, so that a packet finds its frontend while that gains or loses
-        // its element in the verdict map.
+    let is_cluster_ip = set == SERVICE_IPS && clients == ClientScope::AllWithNonPodsMasqueraded;
+    if is_cluster_ip {
+        // Also beside a verdict, so that a packet finds its frontend while that gains or loses
+        // it.
         out.add(CLUSTER_IPS, key(frontend), ElementValue::None);
     }
     // The endpoints of a frontend are numbered in one map. Those for outside clients start at an
     // offset, so that the numbers do not collide.
     let (first, fallback) = match u32::try_from(endpoints.len()) {
-        Ok(count @ ..=FEW_ENDPOINTS_MAX) if is_plain => {
+        Ok(count @ ..=FEW_ENDPOINTS_MAX) if is_cluster_ip && !endpoint_chain.hashes_source => {
             (few_endpoints_offset(count), endpoints.first())
         }
         _ => {

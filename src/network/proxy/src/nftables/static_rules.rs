@@ -145,8 +145,8 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
     sets
 }
 
-/// The empty chain that identifies the layout of the table. Increment the number when hooks or
-/// declarations change.
+/// The empty chain that identifies the layout of the table. Increment the number when an existing
+/// hook or declaration changes; the next agent then deletes the table at its start.
 pub(super) fn layout_version_chain(config: &NftablesConfig) -> &'static str {
     if config.ipvs_balances_cluster_ips {
         "layout-2-ipvs"
