@@ -67,8 +67,9 @@ fn validate_default(
         // Upstream accepts a null default, repeated items in a set or a map, and any type for
         // `x-kubernetes-int-or-string`.
         let is_null = is_top_level && error.value.as_deref() == Some("null");
-        let is_int_or_string = error.kind == ErrorKind::TypeInvalid
-            && error.detail.contains(" must be of type integer,string: ");
+        let path = if is_top_level { "" } else { &error.field };
+        let wrong_type = format!("{path} in body must be of type integer,string: ");
+        let is_int_or_string = error.detail.starts_with(&wrong_type);
         if is_null || is_int_or_string || error.kind == ErrorKind::Duplicate {
             continue;
         }

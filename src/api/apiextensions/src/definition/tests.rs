@@ -68,6 +68,7 @@ fn valid_definitions_have_no_errors() {
         keyed,
         number_or_text,
         json!({"x-kubernetes-int-or-string": true, "default": {}}),
+        json!({"type": "object", "default": {"b": true}, "properties": {"b": {"x-kubernetes-int-or-string": true}}}),
         json!({"type": "object", "default": {"b": 1}, "properties": {"b": {"type": "integer"}}}),
         json!({"type": "object", "additionalProperties": text}),
         json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}),
