@@ -71,7 +71,7 @@ fn each_node_gets_one_pod() {
     pod_for_deleted_node.node_name = String::new();
     let field = json!({"key": "metadata.name", "operator": "In", "values": ["gone"]});
     let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
-    let spec = std::sync::Arc::make_mut(&mut pod_for_deleted_node.spec);
+    let spec = Arc::make_mut(&mut pod_for_deleted_node.spec);
     spec.affinity.node_affinity.required = kontiki_json::from_value(required).expect("a selector");
     let plan = plan_on_three_nodes(
         &set,
