@@ -27,7 +27,7 @@ const DIRECTORY_ENV: &str = "KONTIKI_BACKUP_TEST_DIRECTORY";
 const FAIL_POINT_ENV: &str = "KONTIKI_BACKUP_TEST_POINT";
 const CHILD_TEST_NAME: &str = "child_that_is_killed";
 /// How long a key may take to expire.
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn member(name: &str) -> Member {
     Member::new(name.to_owned(), format!("{name}:2380"))
@@ -65,7 +65,7 @@ async fn write(store: &RaftStore, op: Op) -> Revision {
     }
 }
 
-/// A store with overwritten, deleted, short-lived and long-lived keys, partly compacted.
+/// A store with overwritten, deleted and long-lived keys, partly compacted.
 async fn store_with_history(path: &Path) -> RaftStore {
     let store = open(path, Bootstrap::NewCluster).await;
     for n in 0..50 {
@@ -83,13 +83,17 @@ async fn store_with_history(path: &Path) -> RaftStore {
         key: "/a/49".into(),
     };
     write(&store, delete).await;
-    write(&store, put("/ttl/short", "s", Some(Duration::from_secs(1)))).await;
     write(
         &store,
         put("/ttl/long", "l", Some(Duration::from_secs(3600))),
     )
     .await;
     store
+}
+
+/// Adds the key whose expiry `check_expiry` waits for. The store changes by itself when it expires.
+async fn add_short_lived_key(store: &RaftStore) {
+    write(store, put("/ttl/short", "s", Some(Duration::from_secs(5)))).await;
 }
 
 fn all_kvs(store: &RaftStore) -> Vec<KeyValue> {
@@ -171,6 +175,7 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
     let directory = tempfile::tempdir().unwrap();
     let (old, new) = (directory.path().join("old"), directory.path().join("new"));
     let store = store_with_history(&old).await;
+    add_short_lived_key(&store).await;
     let (bytes, summary) = back_up(&store);
     let kvs = long_lived_kvs(&store);
     let cluster = store.cluster_id().to_owned();
@@ -321,6 +326,7 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     let store = store_with_history(&path).await;
+    add_short_lived_key(&store).await;
     let (kvs, revision) = (long_lived_kvs(&store), store.applied_revision());
     let (cluster, node_id) = (store.cluster_id().to_owned(), store.node_id());
     assert!(matches!(
@@ -472,7 +478,7 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
         let owner = directory_owner(&path).unwrap().unwrap();
         assert_eq!(owner.cluster != cluster, done, "{point}");
         let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
-        assert!(all_kvs(&store).len() >= kvs.len() - 1, "{point}");
+        assert_eq!(all_kvs(&store).len(), kvs.len(), "{point}");
         let skipped = store.applied_revision().0 >= revision.0 + REVISIONS_SKIPPED_ON_RESTORE;
         assert_eq!(skipped, done, "{point}");
         store.shutdown().await;
@@ -489,6 +495,6 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
             .count();
         assert_eq!(left, usize::from(complete), "{point}");
         let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
-        assert!(all_kvs(&store).len() >= kvs.len() - 1, "{point}");
+        assert_eq!(all_kvs(&store).len(), kvs.len(), "{point}");
     }
 }
