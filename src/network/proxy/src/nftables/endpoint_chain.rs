@@ -5,7 +5,7 @@
 use std::fmt;
 
 use super::NftablesConfig;
-use super::static_rules::{ClientScope, endpoints_map_name, node_port_endpoints_map_name};
+use super::static_rules::{ClientScope, dnat_rule};
 use crate::plan::{Protocol, Scheduler};
 
 /// The first endpoint number for [`ClientScope::OutsideUnmasqueraded`]. The numbers for other
@@ -46,23 +46,19 @@ impl fmt::Display for EndpointChain {
 
 impl EndpointChain {
     pub(super) fn rules(&self, config: &NftablesConfig) -> Vec<String> {
-        let (ip, port) = (
-            config.nft_family(),
-            format!("{} dport", self.protocol.name()),
-        );
-        let (key, map) = if self.is_node_port {
-            (port, node_port_endpoints_map_name(self.protocol))
-        } else {
-            (
-                format!("{ip} daddr . {port}"),
-                endpoints_map_name(self.protocol),
-            )
-        };
         let offset = match self.clients {
             ClientScope::OutsideUnmasqueraded => format!(" offset {OUTSIDE_ENDPOINT_OFFSET}"),
             ClientScope::AllWithNonPodsMasqueraded | ClientScope::AllMasqueraded => String::new(),
         };
-        let dnat = |number: String| format!("dnat to {key} . {number}{offset} map @{map}");
+        let dnat = |number: String| {
+            dnat_rule(
+                config,
+                self.protocol,
+                self.is_node_port,
+                &(number + &offset),
+            )
+        };
+        let ip = config.nft_family();
         let number = if self.hashes_source {
             format!(
                 "jhash {ip} saddr mod {} seed {HASH_SEED}",

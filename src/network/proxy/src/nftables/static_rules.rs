@@ -341,17 +341,33 @@ fn service_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<String
     rules
 }
 
+/// The rule that translates a packet to the endpoint of its frontend that has the number which the
+/// expression `number` yields.
+pub(super) fn dnat_rule(
+    config: &NftablesConfig,
+    protocol: Protocol,
+    is_node_port: bool,
+    number: &str,
+) -> String {
+    let (ip, port) = (config.nft_family(), protocol.name());
+    let (address, map) = if is_node_port {
+        (String::new(), node_port_endpoints_map_name(protocol))
+    } else {
+        (format!("{ip} daddr . "), endpoints_map_name(protocol))
+    };
+    format!("dnat to {address}{port} dport . {number} map @{map}")
+}
+
 /// Tries each count of endpoints. The rule for one endpoint comes last: every frontend has the
 /// number 0, which serves a packet that passes the rules while the count changes.
 fn few_endpoints_rules(config: &NftablesConfig) -> Vec<String> {
     let mark = ClientScope::AllWithNonPodsMasqueraded.masquerade_mark_rule(config);
     let mut rules = Vec::from_iter(mark);
     for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
-        let key = format!("{} daddr . {} dport", config.nft_family(), protocol.name());
-        let map = endpoints_map_name(protocol);
         rules.extend((2..=FEW_ENDPOINTS_MAX).chain([1]).map(|count| {
             let offset = few_endpoints_offset(count);
-            format!("dnat to {key} . numgen random mod {count} offset {offset} map @{map}")
+            let number = format!("numgen random mod {count} offset {offset}");
+            dnat_rule(config, protocol, false, &number)
         }));
     }
     rules

@@ -284,6 +284,16 @@ async fn only_many_endpoints_need_a_verdict_and_the_number_zero_always_exists() 
     }
 }
 
+/// Packets find it there while the change of its scheduler adds or removes its verdict.
+#[tokio::test]
+async fn a_cluster_ip_that_hashes_sources_stays_in_the_set_of_cluster_ips() {
+    let mut routes = routes_to(&[[10, 244, 0, 1], [10, 244, 0, 2]]);
+    Arc::make_mut(&mut routes[0].1).scheduler = Scheduler::Sh;
+    let table = table_from_scratch(&plan_of(&routes)).await;
+    assert_eq!(table.maps["service-ips"].len(), 1);
+    assert_eq!(table.sets["cluster-ips"].len(), 1);
+}
+
 #[test]
 fn schedulers_that_count_connections_are_not_supported() {
     for (name, supported) in [("sh", true), ("mh", true), ("wlc", false), ("rr", false)] {
