@@ -166,6 +166,8 @@ impl FakeNodeCluster {
             ])
             .args(["--master", &UpstreamServer::url(), "--ca"])
             .arg(server.ca_file())
+            // Upstream refuses a pod's token until its own caches have the pod; each retry warns.
+            .stderr(std::process::Stdio::null())
             .spawn()?;
         let pids = (server.pids(), vec![child.id()]);
         let cluster = FakeNodeCluster::new(
