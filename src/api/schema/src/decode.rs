@@ -125,7 +125,16 @@ pub fn decode_value(
                 .iter()
                 .map(|p| format!("unknown field {p:?}")),
         );
-        warnings.extend(duplicates.iter().map(|p| format!("duplicate field {p:?}")));
+        // The value of an unknown field is not read, so nothing in it counts as a duplicate.
+        let is_unknown = |path: &str| {
+            let mut rests = checked
+                .unknown_fields
+                .iter()
+                .filter_map(|u| path.strip_prefix(u));
+            rests.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+        };
+        let known = duplicates.iter().filter(|path| !is_unknown(path));
+        warnings.extend(known.map(|p| format!("duplicate field {p:?}")));
     }
     if strictness == Strictness::Strict && !warnings.is_empty() {
         return Err(refuse(&format!(
