@@ -6,9 +6,8 @@
 //! no field manager. The functions follow structured-merge-diff and the field manager of
 //! kube-apiserver.
 //!
-//! A manager that wrote another API version of the object loses the fields that a write changes in
-//! that version ([`VersionChanges`]). If the caller does not compare other versions, fields are
-//! assumed to have the same names in all versions.
+//! A manager that wrote another API version of the object owns fields by their names in that
+//! version. The caller converts objects between the versions ([`OtherVersions`]).
 
 mod compare;
 // Validates the request body of a server-side apply.
@@ -18,9 +17,13 @@ mod list_items;
 mod managers;
 mod merge;
 mod merge_configuration;
+mod prune;
 mod scale;
+mod versions;
 
 use std::collections::{BTreeSet, HashSet};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
 use kontiki_api::object::{get, list, uid};
 use kontiki_json::Value;
@@ -29,13 +32,16 @@ pub use fields::{FieldSet, FieldsError};
 pub use managers::{ManagerOperation, UPDATE_MANAGERS_MAX};
 pub use merge_configuration::merge_configuration;
 pub use scale::{ReplicasPath, copy_managers_from_scale, copy_managers_to_scale};
+pub use versions::{OtherVersions, VersionChanges};
 
 use crate::cursor::SchemaCursor;
 use crate::json::{self, Parsed};
 use crate::schema::Schema;
 use compare::{Comparison, applied_fields, compare_objects, strip_unownable_fields};
 use managers::Manager;
-use merge::{drop_nulls, empty_object, merge, without_fields};
+use merge::{drop_nulls, empty_object, merge};
+use prune::Versions;
+use versions::SameFields;
 
 const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
 
@@ -62,39 +68,6 @@ pub struct WriteContext<'a> {
     /// Fields that the write leaves unchanged, such as `status` for the object itself; they get no
     /// owner.
     pub ignored_fields: Option<&'a FieldSet>,
-    /// The changes of the write in other API versions whose fields have different names.
-    pub changes_in_other_api_versions: &'a [VersionChanges],
-}
-
-/// The changes of a write in one API version of an object.
-#[derive(Clone, Debug)]
-pub struct VersionChanges {
-    api_version: String,
-    changed: FieldSet,
-    removed: FieldSet,
-}
-
-impl VersionChanges {
-    /// Compares an object before and after a write. Both have this version, and its schema.
-    pub fn between(
-        schema: &Schema,
-        api_version: &str,
-        old: &Value,
-        new: &Value,
-        ignored: Option<&FieldSet>,
-    ) -> VersionChanges {
-        let mut comparison = compare_objects(SchemaCursor::root(schema), old, new);
-        if let Some(ignored) = ignored {
-            comparison.subtract_subtrees(ignored);
-        }
-        let mut changed = comparison.modified;
-        changed.union_with(comparison.added);
-        VersionChanges {
-            api_version: api_version.to_owned(),
-            changed,
-            removed: comparison.removed,
-        }
-    }
 }
 
 /// The API versions in which an object's field managers have written it.
@@ -107,32 +80,6 @@ pub fn manager_api_versions(object: &Value) -> BTreeSet<&str> {
 }
 
 impl WriteContext<'_> {
-    fn changes_in_write_version(&self, comparison: Comparison) -> VersionChanges {
-        let Comparison {
-            removed,
-            modified: mut changed,
-            added,
-        } = comparison;
-        changed.union_with(added);
-        VersionChanges {
-            api_version: self.api_version.to_owned(),
-            changed,
-            removed,
-        }
-    }
-
-    /// The changes of the write in this manager's API version. `written` holds the changes in the
-    /// version of the write.
-    fn changes_for<'s>(
-        &'s self,
-        owner: &Manager,
-        written: &'s VersionChanges,
-    ) -> &'s VersionChanges {
-        let mut versions = self.changes_in_other_api_versions.iter();
-        let in_owner_version = versions.find(|v| v.api_version == owner.api_version);
-        in_owner_version.unwrap_or(written)
-    }
-
     fn as_manager(&self, operation: ManagerOperation, fields: FieldSet) -> Manager {
         let name = if self.manager.is_empty() {
             "unknown"
@@ -183,6 +130,9 @@ pub enum ApplyError {
         /// The field and its error.
         reason: String,
     },
+    /// 500: a conversion webhook has failed.
+    #[error("{0}")]
+    Conversion(String),
 }
 
 impl ApplyError {
@@ -191,7 +141,7 @@ impl ApplyError {
         match self {
             Self::Conflicts(_) => 409,
             Self::BadRequest(_) => 400,
-            Self::SchemaMismatch { .. } => 500,
+            Self::SchemaMismatch { .. } | Self::Conversion(_) => 500,
         }
     }
 }
@@ -228,12 +178,13 @@ fn conflicts_message(conflicts: &[FieldConflict]) -> String {
 ///
 /// Clients can change managed fields as in upstream: an empty list resets them; a missing or
 /// malformed list keeps the list of `old`. An existing object without managed fields does not get
-/// any.
+/// any. `in_other_versions` has the changes for the managers of other API versions.
 pub fn update_managed_fields(
     schema: &Schema,
     old: Option<&Value>,
     new: &mut Value,
     ctx: &WriteContext<'_>,
+    in_other_versions: &[VersionChanges],
 ) {
     let cursor = SchemaCursor::root(schema);
     let requested = managers::take_managed_fields(new);
@@ -247,8 +198,8 @@ pub fn update_managed_fields(
         return;
     }
     let is_changed = !comparison.is_empty();
-    let written = ctx.changes_in_write_version(comparison);
-    let versions = ctx.changes_in_other_api_versions.iter().chain([&written]);
+    let written = VersionChanges::new(ctx.api_version, comparison);
+    let versions = in_other_versions.iter().chain([&written]);
     let touched = Vec::from_iter(versions.flat_map(|v| [&v.changed, &v.removed]));
     let mut owners = managers_before_write(requested, live, ctx.subresource, &touched);
     if owners.is_empty() && old.is_some_and(|o| !uid(o).is_empty()) {
@@ -256,7 +207,7 @@ pub fn update_managed_fields(
     }
     if is_changed {
         for owner in &mut owners {
-            let changes = ctx.changes_for(owner, &written);
+            let changes = written.or_in_version(&owner.api_version, in_other_versions);
             owner.fields.subtract(&changes.changed);
             owner.fields.subtract(&changes.removed);
         }
@@ -385,8 +336,7 @@ fn equal_ignoring_managed_fields(a: &Value, b: &Value) -> bool {
     a.len() == b.len() && a.iter().all(|(k, v)| equal(k, v))
 }
 
-/// Applies `config` to the live object, or to an empty one of the same name, and returns the result
-/// with its managed fields. The result needs defaulting like every decoded object.
+/// [`apply_across_versions`] for a kind whose fields have the same names in all versions.
 pub fn apply(
     schema: &Schema,
     live: Option<&Value>,
@@ -394,89 +344,77 @@ pub fn apply(
     ctx: &WriteContext<'_>,
     force: bool,
 ) -> Result<Value, ApplyError> {
+    let applied = apply_across_versions(schema, live, config, ctx, force, &SameFields);
+    match pin!(applied).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(applied) => applied,
+        Poll::Pending => unreachable!("an apply only waits for conversions"),
+    }
+}
+
+/// Applies `config` to the live object, or to an empty one of the same name, and returns the result
+/// with its managed fields. The result needs defaulting like every decoded object. With `force`,
+/// fields of other managers are taken over instead of causing conflicts.
+pub async fn apply_across_versions(
+    schema: &Schema,
+    live: Option<&Value>,
+    config: &Value,
+    ctx: &WriteContext<'_>,
+    force: bool,
+    other_versions: &impl OtherVersions,
+) -> Result<Value, ApplyError> {
     let cursor = SchemaCursor::root(schema);
     config::check(cursor, config, ctx)?;
     let mut live = live.cloned().unwrap_or_else(|| empty_object(cursor));
-    let mut owners = managers::decode(managers::take_managed_fields(&mut live)).unwrap_or_default();
-    if owners.is_empty() {
-        // Existing fields without an owner get one, so that changes of them are conflicts.
-        let comparison = differences(cursor, &empty_object(cursor), &live, ctx);
-        let mut fields = comparison.modified;
-        fields.union_with(comparison.added);
-        let first_owner = WriteContext {
-            manager: BEFORE_FIRST_APPLY,
-            ..*ctx
-        };
-        owners.push(first_owner.as_manager(ManagerOperation::Update, fields));
-        owners.retain(|o| !o.fields.is_empty());
-    }
-    let mut object = match merge_and_prune(cursor, &live, config, &owners, ctx, force) {
-        Err(ApplyError::Conflicts(conflicts)) if ctx.manager == KUBECTL => {
-            let remaining = conflicts_not_in_last_applied(cursor, &live, conflicts);
-            if !remaining.is_empty() {
-                return Err(ApplyError::Conflicts(remaining));
-            }
-            merge_and_prune(cursor, &live, config, &owners, ctx, true)
-        }
-        result => result,
-    }?;
-    if ctx.manager == KUBECTL {
-        update_last_applied_annotation(&mut object, config);
-    }
-    Ok(object)
-}
-
-/// Merges and prunes as [`apply`] describes. With `force`, fields of other managers are taken over
-/// instead of causing conflicts.
-fn merge_and_prune(
-    cursor: SchemaCursor<'_>,
-    live: &Value,
-    config: &Value,
-    owners: &[Manager],
-    ctx: &WriteContext<'_>,
-    force: bool,
-) -> Result<Value, ApplyError> {
     let mut fields = applied_fields(Some(cursor), config);
     if let Some(ignored) = ctx.ignored_fields {
         fields.subtract_subtrees(ignored);
     }
     let mut applier = ctx.as_manager(ManagerOperation::Apply, fields);
-    let previous = owners.iter().find(|o| o.has_same_identity(&applier));
-    let mut others: Vec<Manager> = owners
-        .iter()
-        .filter(|o| !o.has_same_identity(&applier))
-        .cloned()
-        .collect();
+    let owners = take_managers(cursor, &mut live, ctx).into_iter();
+    let (previous, mut others): (Vec<_>, _) = owners.partition(|o| o.has_same_identity(&applier));
+    let previous = previous.first();
 
-    let merged = merge(Some(cursor), Some(live), config);
-    let mut object = match previous {
-        // Fields that no manager can own count as applied. Otherwise `metadata` would be pruned
-        // along with the name.
-        Some(previous) => prune(cursor, merged, &previous.fields, &applier, &others),
-        None => merged,
-    };
-    strip_unownable_fields(&mut applier.fields);
-
-    let written = ctx.changes_in_write_version(differences(cursor, live, &object, ctx));
-    if !force {
-        let conflicts: Vec<FieldConflict> = others
-            .iter()
-            .flat_map(|o| conflicts_with(o, &ctx.changes_for(o, &written).changed))
-            .collect();
-        if !conflicts.is_empty() {
-            return Err(ApplyError::Conflicts(conflicts));
+    let mut object = merge(Some(cursor), Some(&live), config);
+    if let Some(previous) = previous {
+        let versions = Versions {
+            applied: (ctx.api_version, cursor),
+            others: other_versions,
+        };
+        let owners = Vec::from_iter(others.iter().chain([&applier]));
+        let pruned = versions.prune(object, previous, &owners).await;
+        object = pruned.map_err(ApplyError::Conversion)?;
+        if other_versions.schema(&previous.api_version).is_some() {
+            // The previous version may lack fields that are applied now.
+            object = merge(Some(cursor), Some(&object), config);
         }
     }
+    strip_unownable_fields(&mut applier.fields);
+    let written = VersionChanges::new(ctx.api_version, differences(cursor, &live, &object, ctx));
+    drop_nulls(Some(cursor), &mut object, [Some(config), Some(&live)]);
+
+    let used = others.iter().map(|o| o.api_version.as_str()).collect();
+    let elsewhere =
+        VersionChanges::in_versions(other_versions, used, (&live, &object), ctx.ignored_fields);
+    let elsewhere = elsewhere.await.map_err(ApplyError::Conversion)?;
+    let mut conflicts = Vec::new();
     for other in &mut others {
-        let changes = ctx.changes_for(other, &written);
+        let changes = written.or_in_version(&other.api_version, &elsewhere);
+        if !force {
+            conflicts.extend(conflicts_with(other, &changes.changed));
+        }
         other.fields.subtract(&changes.changed);
         other.fields.subtract(&changes.removed);
     }
+    if ctx.manager == KUBECTL && !conflicts.is_empty() {
+        conflicts = conflicts_not_in_last_applied(cursor, &live, conflicts);
+    }
+    if !conflicts.is_empty() {
+        return Err(ApplyError::Conflicts(conflicts));
+    }
 
-    drop_nulls(Some(cursor), &mut object, [Some(config), Some(live)]);
     let is_live_but_for_nulls = || {
         let mut cleaned = live.clone();
-        drop_nulls(Some(cursor), &mut cleaned, [None, Some(live)]);
+        drop_nulls(Some(cursor), &mut cleaned, [None, Some(&live)]);
         cleaned == object
     };
     if written.changed.is_empty() && written.removed.is_empty() && is_live_but_for_nulls() {
@@ -485,7 +423,31 @@ fn merge_and_prune(
     }
     others.push(applier);
     managers::encode(&mut object, others);
+    if ctx.manager == KUBECTL {
+        update_last_applied_annotation(&mut object, config);
+    }
     Ok(object)
+}
+
+/// Removes the managers from the live object of an apply. If there are none, its fields get one, so
+/// that changes of them are conflicts.
+fn take_managers(
+    cursor: SchemaCursor<'_>,
+    live: &mut Value,
+    ctx: &WriteContext<'_>,
+) -> Vec<Manager> {
+    let mut owners = managers::decode(managers::take_managed_fields(live)).unwrap_or_default();
+    if owners.is_empty() {
+        let comparison = differences(cursor, &empty_object(cursor), live, ctx);
+        let fields = VersionChanges::new(ctx.api_version, comparison).changed;
+        let first_owner = WriteContext {
+            manager: BEFORE_FIRST_APPLY,
+            ..*ctx
+        };
+        owners.push(first_owner.as_manager(ManagerOperation::Update, fields));
+        owners.retain(|o| !o.fields.is_empty());
+    }
+    owners
 }
 
 fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<FieldConflict> {
@@ -497,45 +459,6 @@ fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<FieldConflict> {
             field,
         })
         .collect()
-}
-
-/// Removes fields that the applier applied before and does not apply now, unless another manager
-/// owns them.
-fn prune(
-    cursor: SchemaCursor<'_>,
-    merged: Value,
-    previously_applied: &FieldSet,
-    applier: &Manager,
-    others: &[Manager],
-) -> Value {
-    let cursor = Some(cursor);
-    let mut owned = applier.fields.clone();
-    others
-        .iter()
-        .for_each(|o| owned.union_with(o.fields.clone()));
-    if previously_applied.is_subset(&owned) {
-        return merged;
-    }
-    // Each set is extended by the ancestors of its fields that the schema declares as properties,
-    // such as `spec` for `spec.replicas`.
-    let previously_applied = previously_applied.clone().with_declared_ancestors(cursor);
-    let owned = owned.with_declared_ancestors(cursor);
-    let merged_fields = applied_fields(cursor, &merged).with_declared_ancestors(cursor);
-    let fields_of = |object: &Value| applied_fields(cursor, object).with_declared_ancestors(cursor);
-
-    // Removing an item removes all of its fields. Owned fields are restored first, then the fields
-    // that the applier never owned.
-    let mut removed = merged_fields.clone();
-    removed.subtract(&fields_of(&without_fields(
-        cursor,
-        &merged,
-        &previously_applied,
-    )));
-    removed.subtract(&owned);
-    let pruned = without_fields(cursor, &merged, &removed);
-    let mut removed = merged_fields;
-    removed.subtract(&fields_of(&pruned));
-    without_fields(cursor, &merged, &removed.intersection(&previously_applied))
 }
 
 /// The conflicts on fields that client-side `kubectl apply` did not write.

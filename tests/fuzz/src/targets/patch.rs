@@ -25,7 +25,13 @@ pub(crate) fn run(input: &[u8]) {
         return;
     }
     let api_version = text(&object, &["apiVersion"]).to_owned();
-    managed::update_managed_fields(schema, None, &mut object, &context("creator", &api_version));
+    managed::update_managed_fields(
+        schema,
+        None,
+        &mut object,
+        &context("creator", &api_version),
+        &[],
+    );
     assert_storable(&object);
     strategic_patch(schema, &object, patch);
     if let Some(mut config) = document(patch).filter(Value::is_object) {
@@ -44,7 +50,6 @@ fn context<'a>(manager: &'a str, api_version: &'a str) -> WriteContext<'a> {
         subresource: "",
         now: NOW,
         ignored_fields: None,
-        changes_in_other_api_versions: &[],
     }
 }
 
@@ -86,7 +91,7 @@ fn strategic_patch(schema: &Schema, object: &Value, body: &[u8]) {
     let applied = patch.and_then(|patch| strategic::apply(schema, &mut patched, patch));
     if applied.is_ok() && check(schema, &mut patched, Strictness::Ignore).is_ok() {
         let context = context("patcher", text(object, &["apiVersion"]));
-        managed::update_managed_fields(schema, Some(object), &mut patched, &context);
+        managed::update_managed_fields(schema, Some(object), &mut patched, &context, &[]);
         assert_storable(&patched);
     }
 }

@@ -61,15 +61,10 @@ impl Strategy for HorizontalPodAutoscaler {
 
     fn default(&self, object: &mut Value) {
         conversion::remove_v1_annotations(object);
+        default_metrics(object);
         let mut autoscaler = Autoscaler::of_mut(object);
         let mut spec = autoscaler.spec();
         spec.min_replicas().default_to(1);
-        if spec.read().metrics().is_empty() {
-            let target = json!({"type": "Utilization", "averageUtilization": CPU_PERCENT_DEFAULT});
-            let resource = json!({"name": "cpu", "target": target});
-            spec.metrics()
-                .push_json(json!({"type": "Resource", "resource": resource}));
-        }
         if let Some(mut behavior) = spec.behavior().present() {
             let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
@@ -145,6 +140,17 @@ impl Strategy for HorizontalPodAutoscaler {
             spec.max_replicas().get().into(),
             autoscaler.status().current_replicas().get().into(),
         ]
+    }
+}
+
+fn default_metrics(object: &mut Value) {
+    if Autoscaler::of(object).spec().metrics().is_empty() {
+        let target = json!({"type": "Utilization", "averageUtilization": CPU_PERCENT_DEFAULT});
+        let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
+        Autoscaler::of_mut(object)
+            .spec()
+            .metrics()
+            .push_json(metric);
     }
 }
 

@@ -139,7 +139,7 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
     Value::Array(merged)
 }
 
-/// The value without these fields. Values that lose all of their parts become null.
+/// The value without these fields. A list that loses all of its items becomes null.
 pub(super) fn without_fields(
     cursor: Option<SchemaCursor<'_>>,
     value: &Value,
@@ -162,11 +162,7 @@ pub(super) fn without_fields(
                     }
                 }
             }
-            if kept.is_empty() {
-                Value::Null
-            } else {
-                Value::Object(kept)
-            }
+            Value::Object(kept)
         }
         Value::Array(items) if !items.is_empty() => {
             let Some(list) = cursor.filter(|s| !is_atomic_list(Some(*s))) else {
@@ -204,10 +200,6 @@ pub(super) fn drop_nulls(
     match (value, cursor) {
         (Value::Object(map), _) => {
             map.retain(|name, value| {
-                // A map that is applied stays, although it has lost all of its fields.
-                if value.is_null() && sources_of(name)[0].is_some_and(Value::is_object) {
-                    *value = Map::new().into();
-                }
                 !value.is_null()
                     || match cursor.and_then(|s| s.field(name)) {
                         Some(field) => field.is_nullable(),
@@ -286,18 +278,16 @@ mod tests {
     }
 
     #[test]
-    fn removing_all_fields_leaves_null() {
+    fn removing_all_fields_leaves_an_empty_map() {
         let schema = workload_schema();
         let cursor = Some(SchemaCursor::root(&schema));
         let object = json!({"metadata": {"labels": {"a": "1"}, "finalizers": ["x", "y"]}, "data": {"k": "v"}});
         let fields = json!({"f:metadata": {"f:labels": {"f:a": {}}, "f:finalizers": {"v:\"x\"": {}}}, "f:data": {}});
-        let mut got = without_fields(cursor, &object, &FieldSet::from_value(fields).unwrap());
+        let got = without_fields(cursor, &object, &FieldSet::from_value(fields).unwrap());
         assert_eq!(
             got,
-            json!({"metadata": {"labels": null, "finalizers": ["y"]}})
+            json!({"metadata": {"labels": {}, "finalizers": ["y"]}})
         );
-        drop_nulls(cursor, &mut got, [None, None]);
-        assert_eq!(got, json!({"metadata": {"finalizers": ["y"]}}));
     }
 
     #[test]

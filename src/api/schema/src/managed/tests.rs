@@ -16,7 +16,6 @@ fn ctx<'a>(manager: &'a str, now: &'a str) -> WriteContext<'a> {
         subresource: "",
         now,
         ignored_fields: None,
-        changes_in_other_api_versions: &[],
     }
 }
 
@@ -26,7 +25,7 @@ fn deployment(containers: &Value) -> Value {
 
 fn after_write(old: Option<&Value>, new: &Value, ctx: &WriteContext<'_>) -> Value {
     let mut new = new.clone();
-    update_managed_fields(&workload_schema(), old, &mut new, ctx);
+    update_managed_fields(&workload_schema(), old, &mut new, ctx, &[]);
     new
 }
 
@@ -129,52 +128,6 @@ fn managed_fields_can_be_reset_and_are_then_no_longer_tracked() {
         live,
         "malformed managedFields are ignored"
     );
-}
-
-#[test]
-fn managers_of_another_version_lose_the_fields_that_change_in_that_version() {
-    let labelled = |name: &str, value: &str| {
-        let labels = json!({ name: value });
-        json!({"apiVersion": "v1", "kind": "Workload", "metadata": {"name": "d", "uid": "u", "labels": labels}})
-    };
-    let mut live = labelled("new-name", "1");
-    live["metadata"]["managedFields"] = json!([{
-        "manager": "one", "operation": "Update", "apiVersion": "v0", "time": T1, "fieldsType": "FieldsV1",
-        "fieldsV1": {"f:metadata": {"f:labels": {"f:old-name": {}}}},
-    }]);
-    assert_eq!(manager_api_versions(&live), BTreeSet::from(["v0"]));
-    let (before, after) = (labelled("old-name", "1"), labelled("old-name", "2"));
-    let versions = [VersionChanges::between(
-        &workload_schema(),
-        "v0",
-        &before,
-        &after,
-        None,
-    )];
-    let two = WriteContext {
-        changes_in_other_api_versions: &versions,
-        ..ctx("two", T2)
-    };
-    let changed = labelled("new-name", "2");
-    let owners = |object: &Value| {
-        object["metadata"]["managedFields"]
-            .as_array()
-            .unwrap()
-            .len()
-    };
-    assert_eq!(owners(&after_write(Some(&live), &changed, &two)), 1);
-    assert_eq!(
-        owners(&after_write(Some(&live), &changed, &ctx("two", T2))),
-        2
-    );
-    let mut config = changed;
-    config["metadata"].as_object_mut().unwrap().remove("uid");
-    let Err(ApplyError::Conflicts(conflicts)) =
-        apply(&workload_schema(), Some(&live), &config, &two, false)
-    else {
-        panic!("another manager owns the label");
-    };
-    assert_eq!(conflicts[0].field, ".metadata.labels.old-name");
 }
 
 #[test]

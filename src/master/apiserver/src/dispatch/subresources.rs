@@ -157,11 +157,10 @@ impl AuthorizedOperation<'_> {
             subresource: "token",
             now: &object::time_text(now),
             ignored_fields: None,
-            changes_in_other_api_versions: &[],
         };
         let request_kind = TOKEN_REQUEST;
         let schema = schemas::for_kind(request_kind.group, request_kind.version, request_kind.kind);
-        managed::update_managed_fields(schema, None, &mut request, &context);
+        managed::update_managed_fields(schema, None, &mut request, &context, &[]);
         let issued = self.tokens.issue(&account, &request)?;
         self.context.warn(Vec::from_iter(issued.warning));
         Ok(Reply::Value(StatusCode::CREATED, issued.request))

@@ -1,5 +1,5 @@
 //! Updates field ownership (`metadata.managedFields`) on writes and runs server-side apply, in the
-//! version of the request. No I/O.
+//! version of the request. May call conversion webhooks.
 
 use kontiki_api::object::{map_mut, text};
 use kontiki_api::{ApiError, Cause, Reason};
@@ -8,8 +8,11 @@ use kontiki_model::{metadata, metadata_mut};
 use kontiki_registry::WritableMetadata;
 use kontiki_schema::Strictness;
 use kontiki_schema::check::drop_empty_lists;
-use kontiki_schema::managed::{self, ApplyError, FieldSet, VersionChanges, WriteContext};
+use kontiki_schema::managed::{
+    self, ApplyError, FieldSet, OtherVersions, VersionChanges, WriteContext,
+};
 
+use super::versions::ManagerVersions;
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
 
@@ -21,14 +24,6 @@ pub(crate) struct ManagedWrite<'a> {
     pub(crate) subresource: &'a str,
     /// RFC 3339; empty if no time is recorded.
     pub(crate) time: &'a str,
-}
-
-/// What an apply does if it changes a field that another manager owns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnFieldConflict {
-    Refuse,
-    /// The field changes its owner.
-    Force,
 }
 
 /// The fields that a write to the object or to this subresource leaves unchanged, and does not own.
@@ -59,11 +54,24 @@ pub(crate) fn on_create(kind: &Kind, value: &mut Value, manager: &str, now: &str
     on_write(kind, None, value, write, &[]);
 }
 
-/// Returns the fields that a write changes. `old` and `new` are in the version of `kind`.
-pub(crate) fn changes(kind: &Kind, old: &Value, new: &Value, subresource: &str) -> VersionChanges {
-    let ignored = reset_fields(kind, subresource);
-    let api_version = kind.resource.api_version();
-    VersionChanges::between(kind.schema(), &api_version, old, new, ignored.as_ref())
+/// The changes of a write in the other versions that managers have used. If the conversion webhook
+/// fails there are none, so that the write proceeds, as in upstream.
+pub(super) async fn changes_in_other_versions(
+    versions: &ManagerVersions<'_>,
+    old: &Value,
+    new: &Value,
+    subresource: &str,
+) -> Vec<VersionChanges> {
+    let used = managed::manager_api_versions(old);
+    if used
+        .iter()
+        .all(|version| versions.schema(version).is_none())
+    {
+        return Vec::new();
+    }
+    let ignored = reset_fields(versions.kind, subresource);
+    let changes = VersionChanges::in_versions(versions, used, (old, new), ignored.as_ref());
+    Box::pin(changes).await.unwrap_or_default()
 }
 
 /// Updates the managed fields of a changed object, in the version of the request. `versions` holds
@@ -83,7 +91,6 @@ pub(crate) fn on_write(
         subresource: write.subresource,
         now: write.time,
         ignored_fields: ignored.as_ref(),
-        changes_in_other_api_versions: versions,
     };
     // The metadata of a custom resource loses an empty list when it is decoded, so only `[{}]`
     // resets its managers.
@@ -93,30 +100,29 @@ pub(crate) fn on_write(
     if kind.is_converted_when_served() {
         let old = old.map(|o| kind.to_served_version(o));
         let mut served = kind.to_served_version(new);
-        managed::update_managed_fields(kind.schema(), old.as_ref(), &mut served, &ctx);
+        managed::update_managed_fields(kind.schema(), old.as_ref(), &mut served, &ctx, versions);
         let meta = map_mut(new, &["metadata"]);
         match served.pointer("/metadata/managedFields") {
             Some(m) => drop(meta.insert("managedFields".into(), m.clone())),
             None => drop(meta.remove("managedFields")),
         }
     } else {
-        managed::update_managed_fields(kind.schema(), old, new, &ctx);
+        managed::update_managed_fields(kind.schema(), old, new, &ctx, versions);
     }
     if kind.custom_resource().is_none() {
         drop_empty_lists(schemas::for_resource(kind.storage_resource), new);
     }
 }
 
-/// Applies a configuration, in the version of the request, to the live object. `versions` holds the
-/// changes in other versions.
-pub(crate) fn apply(
-    kind: &Kind,
+/// Applies a configuration, in the version of the request, to the live object.
+pub(super) async fn apply(
+    versions: &ManagerVersions<'_>,
     live: Option<&Value>,
     config: &Value,
     write: ManagedWrite<'_>,
-    on_conflict: OnFieldConflict,
-    versions: &[VersionChanges],
+    force: bool,
 ) -> Result<Value, ApiError> {
+    let kind = versions.kind;
     let ignored = reset_fields(kind, write.subresource);
     let api_version = kind.resource.api_version();
     let ctx = WriteContext {
@@ -125,21 +131,15 @@ pub(crate) fn apply(
         subresource: write.subresource,
         now: write.time,
         ignored_fields: ignored.as_ref(),
-        changes_in_other_api_versions: versions,
     };
     let converted = live
         .filter(|_| kind.is_converted_when_served())
         .map(|l| kind.to_served_version(l));
-    let force = on_conflict == OnFieldConflict::Force;
     check_applied_kind(config, kind.resource.kind)?;
-    let mut applied = managed::apply(
-        kind.schema(),
-        converted.as_ref().or(live),
-        config,
-        &ctx,
-        force,
-    )
-    .map_err(|e| to_api_error(&e))?;
+    let live = converted.as_ref().or(live);
+    let applied =
+        managed::apply_across_versions(kind.schema(), live, config, &ctx, force, versions);
+    let mut applied = applied.await.map_err(|e| to_api_error(&e))?;
     // Apply configurations lack the zero values of fields that upstream always serializes. Both
     // checks also bring the object into canonical form, and drop unknown fields without reporting
     // them.
@@ -195,6 +195,8 @@ pub(crate) fn to_api_error(error: &ApplyError) -> ApiError {
             conflict
         }
         ApplyError::BadRequest(_) => ApiError::bad_request(error.to_string()),
-        ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, error.to_string()),
+        ApplyError::SchemaMismatch { .. } | ApplyError::Conversion(_) => {
+            ApiError::new(Reason::Unknown, error.to_string())
+        }
     }
 }

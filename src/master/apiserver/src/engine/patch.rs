@@ -6,11 +6,11 @@ use kontiki_json::Value;
 use kontiki_model::metadata_mut;
 
 use super::update::{UpdateSource, check_name};
-use super::{
-    Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject, WritablePart, WriteResult,
-};
-use crate::engine::managed_fields::{self, ManagedWrite, OnFieldConflict};
+use super::versions::ManagerVersions;
+use super::{Engine, RequestContext, TargetObject, WritablePart, WriteResult};
+use crate::engine::managed_fields::{self, ManagedWrite};
 use crate::engine::patches::{self, Patch};
+use crate::kinds::kind::Kind;
 
 impl Engine {
     /// Patches an object or one of its subresources.
@@ -42,17 +42,6 @@ impl Engine {
         config: &Value,
         call: &RequestContext<'_>,
     ) -> Result<WriteResult, ApiError> {
-        let now = object::time_text(self.now());
-        let write = ManagedWrite {
-            manager: &call.options.field_manager,
-            subresource: part.subresource(),
-            time: &now,
-        };
-        let on_conflict = if call.options.force {
-            OnFieldConflict::Force
-        } else {
-            OnFieldConflict::Refuse
-        };
         match self.get_cached_syncing_on_miss(target).await {
             Err(e) if e.is_not_found() && part == WritablePart::Object => {
                 self.authorize_creation(target, call).await?;
@@ -64,8 +53,7 @@ impl Engine {
                     let why = "create not allowed while custom resource definition is terminating";
                     return Err(ApiError::forbidden(target.kind.resource, target.name, why));
                 }
-                let mut new =
-                    managed_fields::apply(target.kind, None, config, write, on_conflict, &[])?;
+                let mut new = self.applied(target.kind, part, None, config, call).await?;
                 check_no_uid(&new, target)?;
                 // An exported object may be applied to a cluster that lacks it.
                 metadata_mut(&mut new).resource_version().remove();
@@ -81,58 +69,30 @@ impl Engine {
             Err(e) => return Err(e),
             Ok(_) => {}
         }
-        // Field managers may own fields in other API versions. With a conversion webhook, the
-        // changes in those versions have to be computed before conflicts can be detected.
-        let has_webhook = target
-            .kind
-            .crd_converter
-            .as_ref()
-            .is_some_and(|f| f.webhook.is_some());
-        let (live, versions) = if has_webhook {
-            let live = self.get_cached_syncing_on_miss(target).await?.decode();
-            // This is a trial: conflicts are detected by the real apply below.
-            let new = managed_fields::apply(
-                target.kind,
-                Some(&live),
-                config,
-                write,
-                OnFieldConflict::Force,
-                &[],
-            )?;
-            let versions =
-                self.field_changes_in_other_versions(target.kind, &live, &new, part.subresource());
-            let versions = versions.await?;
-            (live, versions)
-        } else {
-            (Value::Null, Vec::new())
-        };
-        let mut build_new = |old: &Value| {
-            if !versions.is_empty() && *old != live {
-                return Err(ApiError::conflict(
-                    target.kind.resource,
-                    target.name,
-                    OBJECT_MODIFIED_MESSAGE,
-                ));
-            }
-            let apply = |on_conflict, versions: &[_]| {
-                managed_fields::apply(target.kind, Some(old), config, write, on_conflict, versions)
-            };
-            if self.other_built_in_versions(target.kind, old).is_empty() {
-                return apply(on_conflict, &versions);
-            }
-            let trial = apply(OnFieldConflict::Force, &[])?;
-            apply(
-                on_conflict,
-                &self.field_changes_in_other_built_in_versions(
-                    target.kind,
-                    old,
-                    &trial,
-                    part.subresource(),
-                ),
-            )
-        };
+        let mut build_new = |_: &Value| Ok(config.clone());
         self.guaranteed_update(target, part, call, UpdateSource::Apply, &mut build_new)
             .await
+    }
+
+    /// The object that results from applying a configuration to the live one.
+    pub(super) async fn applied(
+        &self,
+        kind: &Kind,
+        part: WritablePart,
+        live: Option<&Value>,
+        config: &Value,
+        call: &RequestContext<'_>,
+    ) -> Result<Value, ApiError> {
+        let write = ManagedWrite {
+            manager: &call.options.field_manager,
+            subresource: part.subresource(),
+            time: &object::time_text(self.now()),
+        };
+        let versions = ManagerVersions {
+            converter: &self.converter,
+            kind,
+        };
+        managed_fields::apply(&versions, live, config, write, call.options.force).await
     }
 }
 

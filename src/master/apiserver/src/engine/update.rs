@@ -11,6 +11,7 @@ use kontiki_api::{ApiError, Reason, object};
 use kontiki_json::Value;
 use kontiki_model::core_v1::Namespace;
 
+use super::versions::ManagerVersions;
 use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
@@ -26,8 +27,8 @@ pub(super) enum UpdateSource {
     Replace,
     /// A patch was applied to the stored object.
     Patch,
-    /// Server-side apply has merged into the stored object; the managed fields are already
-    /// complete.
+    /// The client sent a configuration for server-side apply, which takes the place of the new
+    /// object until it is merged into the stored one.
     Apply,
     /// The client wrote the `Scale` of the object; the managed fields are already complete.
     Scale,
@@ -159,6 +160,9 @@ impl Engine {
         mut new: Value,
     ) -> Result<UpdatePlan, ApiError> {
         let kind = target.kind;
+        if source == UpdateSource::Apply {
+            new = Box::pin(self.applied(kind, part, Some(stored), &new, call)).await?;
+        }
         let changes_spec = !matches!(part, WritablePart::Status | WritablePart::Approval);
         let current = changes_spec.then(|| stored_form::current(kind, stored, &new));
         let current = current.flatten();
@@ -185,10 +189,12 @@ impl Engine {
         }
         if matches!(source, UpdateSource::Replace | UpdateSource::Patch) {
             let subresource = part.subresource();
-            let versions = self.field_changes_in_other_versions(kind, old, &new, subresource);
-            // If the conversion webhook fails, managers keep their fields in other versions and the
-            // write proceeds, as in upstream.
-            let versions = versions.await.unwrap_or_default();
+            let versions = ManagerVersions {
+                converter: &self.converter,
+                kind,
+            };
+            let versions =
+                managed_fields::changes_in_other_versions(&versions, old, &new, subresource).await;
             let write = managed_fields::ManagedWrite {
                 manager: &call.options.field_manager,
                 subresource,

@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Resource, catalogue, object};
+use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_json::Value;
 use kontiki_schema::check::drop_empty_lists;
-use kontiki_schema::managed::{VersionChanges, manager_api_versions, merge_configuration};
+use kontiki_schema::managed::{OtherVersions, merge_configuration};
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
 
 use super::Engine;
 use crate::admission::webhook::KindVersions;
-use crate::engine::managed_fields;
+use crate::kinds::conversion::Converter;
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
 
@@ -129,84 +130,60 @@ impl KindVersions for Engine {
     }
 }
 
-impl Engine {
-    /// The versions of a built-in kind, other than that of the request, in which managers own
-    /// fields of an object.
-    pub(super) fn other_built_in_versions(&self, kind: &Kind, object: &Value) -> Vec<Arc<Kind>> {
-        let resource = kind.resource;
-        let is_other = |r: &&Resource| {
-            (r.group, r.plural) == (resource.group, resource.plural)
-                && r.version != resource.version
-        };
-        let others = catalogue::all().iter().filter(is_other);
-        let used = others.filter(|r| {
-            manager_api_versions(object)
-                .iter()
-                .any(|v| *v == r.api_version())
-        });
-        used.filter_map(|r| self.kinds.for_resource(r)).collect()
+/// The versions of a kind other than that of a request, if fields may have other names there.
+/// Without a conversion webhook, those of custom resources cannot. Versions that are no longer
+/// served count, because their managers still own fields.
+pub(super) struct ManagerVersions<'a> {
+    pub(super) converter: &'a Converter,
+    /// The version of the request.
+    pub(super) kind: &'a Kind,
+}
+
+impl ManagerVersions<'_> {
+    /// The name of a version, if that has the group of the kind.
+    fn name<'v>(&self, api_version: &'v str) -> Option<&'v str> {
+        let name = api_version.strip_prefix(self.kind.resource.group)?;
+        name.strip_prefix('/')
     }
 
-    /// The changes that a write makes in [`Engine::other_built_in_versions`].
-    pub(super) fn field_changes_in_other_built_in_versions(
-        &self,
-        kind: &Kind,
-        old: &Value,
-        new: &Value,
-        subresource: &str,
-    ) -> Vec<VersionChanges> {
-        let changes = |other: Arc<Kind>| {
-            let [before, after] = [old, new].map(|object| other.to_served_version(object));
-            managed_fields::changes(&other, &before, &after, subresource)
-        };
-        self.other_built_in_versions(kind, old)
-            .into_iter()
-            .map(changes)
-            .collect()
+    fn built_in(&self, api_version: &str) -> Option<&'static Resource> {
+        let resource = self.kind.resource;
+        catalogue::by_name(resource.group, self.name(api_version)?, resource.plural)
     }
 
-    /// Returns the changes that a write makes in each other version that a field manager has used.
-    /// Without a conversion webhook, custom resources have the same names in all versions.
-    ///
-    /// # Errors
-    /// The webhook has failed.
-    pub(super) async fn field_changes_in_other_versions(
-        &self,
-        kind: &Kind,
-        old: &Value,
-        new: &Value,
-        subresource: &str,
-    ) -> Result<Vec<VersionChanges>, ApiError> {
-        let mut found = self.field_changes_in_other_built_in_versions(kind, old, new, subresource);
-        if kind
-            .crd_converter
-            .as_ref()
-            .is_none_or(|converter| converter.webhook.is_none())
-        {
-            return Ok(found);
+    fn custom(&self, api_version: &str) -> Option<&CustomResourceVersion> {
+        let name = self.name(api_version)?;
+        let mut versions = self.kind.custom_resource()?.definition().versions.iter();
+        versions.find(|version| version.name == name)
+    }
+}
+
+impl OtherVersions for ManagerVersions<'_> {
+    fn schema(&self, api_version: &str) -> Option<&Schema> {
+        if self.name(api_version)? == self.kind.resource.version {
+            return None;
         }
-        let request_version = kind.resource.api_version();
-        for version in manager_api_versions(old)
-            .into_iter()
-            .filter(|v| *v != request_version)
-        {
-            let (group, name) = version.split_once('/').unwrap_or_default();
-            // Managers of a version that is no longer served keep their fields.
-            let Some(other) = self.kinds.get(group, name, kind.resource.plural) else {
-                continue;
-            };
-            let before = self
-                .converter
-                .convert_to_served_version(&other, old.clone())
-                .await?;
-            let after = self
-                .converter
-                .convert_to_served_version(&other, new.clone())
-                .await?;
-            let changes = || managed_fields::changes(&other, &before, &after, subresource);
-            found.push(kontiki_base::run_cpu_bound(changes));
+        match &self.kind.crd_converter {
+            None => self.built_in(api_version).map(schemas::for_resource),
+            Some(converter) if converter.webhook.is_none() => None,
+            Some(_) => Some(self.custom(api_version)?.schema.as_builtin_schema()),
         }
-        Ok(found)
+    }
+
+    async fn convert(&self, mut object: Value, api_version: &str) -> Result<Value, String> {
+        if let Some(version) = self.custom(api_version) {
+            let converted = self.converter.convert_to(self.kind, version, object);
+            return converted.await.map_err(message);
+        }
+        let from = self.built_in(object::text(&object, &["apiVersion"]));
+        if let Some((from, to)) = from.zip(self.built_in(api_version)) {
+            // As in upstream, required fields that are missing come back with their zero values.
+            // A value of a wrong type is refused when the result of the write is checked.
+            let schema = schemas::for_resource(from);
+            let _ = kontiki_schema::check(schema, &mut object, Strictness::Ignore);
+            kontiki_registry::convert(&mut object, from, to);
+        }
+        Ok(object)
     }
 }
 

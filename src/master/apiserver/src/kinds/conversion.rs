@@ -180,17 +180,14 @@ impl Converter {
         kind: &Kind,
         object: &'a Value,
     ) -> Result<Cow<'a, Value>, ApiError> {
-        let Some((custom, converter)) = kind
-            .custom_resource_and_converter()
+        let Some(custom) = kind
+            .custom_resource()
             .filter(|_| !kind.is_storage_version())
         else {
             return Ok(Cow::Borrowed(object));
         };
         let storage = custom.definition().storage_version();
-        let mut objects = [object.clone()];
-        self.change_version(converter, custom, storage, &mut objects)
-            .await?;
-        let [mut object] = objects;
+        let mut object = self.convert_to(kind, storage, object.clone()).await?;
         storage.schema.apply_defaults(&mut object);
         Ok(Cow::Owned(object))
     }
@@ -239,15 +236,27 @@ impl Converter {
         object: Value,
     ) -> Result<Value, ApiError> {
         let has_other_version = text(&object, &["apiVersion"]) != kind.resource.api_version();
-        let Some((custom, converter)) = kind
-            .custom_resource_and_converter()
-            .filter(|_| has_other_version)
-        else {
-            return Ok(object);
-        };
+        match kind.custom_resource().filter(|_| has_other_version) {
+            Some(custom) => self.convert_to(kind, custom.version(), object).await,
+            None => Ok(object),
+        }
+    }
+
+    /// Converts a custom resource to a version of its kind, which need not be served.
+    ///
+    /// # Errors
+    /// 500: a webhook has failed or its response is invalid.
+    pub(crate) async fn convert_to(
+        &self,
+        kind: &Kind,
+        version: &CustomResourceVersion,
+        object: Value,
+    ) -> Result<Value, ApiError> {
         let mut objects = [object];
-        self.change_version(converter, custom, custom.version(), &mut objects)
-            .await?;
+        if let Some((custom, converter)) = kind.custom_resource_and_converter() {
+            self.change_version(converter, custom, version, &mut objects)
+                .await?;
+        }
         let [object] = objects;
         Ok(object)
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{Method, Request};
-use http_body_util::{BodyExt, Full};
+use http::Method;
 use kontiki_json::{Value, json};
 
+use super::requests::{APPLY, send};
 use super::webhooks::FakeWebhookServer;
 use super::{DEADLINE, TestApiServer, start_apiserver, start_on_store};
 
@@ -207,20 +207,8 @@ async fn every_request_gets_objects_in_its_version() {
         .json();
     assert_eq!(a["hostPort"], "x:3");
     let applied = json!({"apiVersion": "example.com/v2", "kind": "Host", "host": "z", "port": "4"});
-    let request = Request::patch(format!("{V2}/a?fieldManager=m&force=true"))
-        .header("host", "localhost")
-        .header("content-type", "application/apply-patch+yaml")
-        .body(Full::new(applied.to_string().into()))
-        .expect("a request");
-    let mut sender = c.connect(Some(&c.admin_identity())).await;
-    let applied = sender.send_request(request).await.expect("an answer");
-    let applied = applied
-        .into_body()
-        .collect()
-        .await
-        .expect("a body")
-        .to_bytes();
-    let applied: Value = serde_json::from_slice(&applied).expect("JSON");
+    let line = format!("PATCH {V2}/a?fieldManager=m&force=true");
+    let applied = send(&c, &line, APPLY, applied).await.json();
     assert_eq!(
         (&applied["host"], &applied["port"]),
         (&"z".into(), &"4".into()),
@@ -251,6 +239,103 @@ async fn every_request_gets_objects_in_its_version() {
     for c in [c, second] {
         c.tasks.stop().await;
     }
+}
+
+#[tokio::test]
+async fn managers_own_fields_by_the_names_of_their_version() {
+    let c = start_apiserver().await;
+    let hooks = FakeWebhookServer::start_with_alpn(&["http/1.1"]).await;
+    let mut optional = definition(&hooks, "/convert", 0);
+    for i in 0..2 {
+        let schema = &mut optional["spec"]["versions"][i]["schema"]["openAPIV3Schema"];
+        schema["required"].take();
+        schema["properties"]["tls"] =
+            json!({"type": "object", "properties": {"secret": {"type": "string"}}});
+    }
+    create_definition(&c, optional).await;
+    let apply = async |manager: &str, collection: &str, mut config: Value| {
+        let version = if collection == V1 { "v1" } else { "v2" };
+        config["apiVersion"] = format!("example.com/{version}").into();
+        config["kind"] = "Host".into();
+        config["metadata"] = json!({"name": "a"});
+        let line = format!("PATCH {collection}/a?fieldManager={manager}");
+        send(&c, &line, APPLY, config).await.json()
+    };
+    let split = |port: &str| json!({"host": "x", "port": port});
+    apply("one", V1, json!({"hostPort": "x:1"})).await;
+    let refused = apply("two", V2, split("2")).await;
+    assert_eq!(refused["details"]["causes"][0]["field"], ".hostPort");
+
+    // A field stays while a manager of any version owns it.
+    apply("two", V2, split("1")).await;
+    assert_eq!(apply("two", V2, json!({})).await["host"], "x");
+    // A manager that moves to another version gives up what it no longer sends.
+    let left = apply("one", V2, json!({})).await;
+    assert_eq!(
+        (&left["kind"], &left["host"]),
+        (&"Host".into(), &Value::Null)
+    );
+
+    // An update takes a field from a manager of another version.
+    apply("one", V1, json!({"hostPort": "x:1"})).await;
+    c.send_as_admin(Method::PATCH, &format!("{V2}/a"), json!({"port": "3"}))
+        .await;
+    let changed = apply("two", V1, json!({"hostPort": "x:4"})).await;
+    let causes = changed["details"]["causes"].as_array().expect("a conflict");
+    assert_eq!((causes.len(), &causes[0]["field"]), (1, &".port".into()));
+
+    // An applied map outlasts its fields.
+    apply("three", V2, json!({"tls": {"secret": "s"}})).await;
+    apply("four", V1, json!({"hostPort": "x:3"})).await;
+    assert_eq!(
+        apply("three", V2, json!({"tls": {}})).await["tls"],
+        json!({})
+    );
+
+    // The managers of a version that is no longer served still own their fields.
+    update_definition(&c, |spec| spec["versions"][0]["served"] = false.into()).await;
+    let hidden =
+        async { while c.send_as_admin(Method::GET, V1, Value::Null).await.status != 404 {} };
+    tokio::time::timeout(DEADLINE, hidden)
+        .await
+        .expect("v1 is gone");
+    let refused = apply("two", V2, json!({"host": "y"})).await;
+    assert_eq!(refused["details"]["causes"][0]["field"], ".hostPort");
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn an_apply_keeps_what_managers_of_another_version_own() {
+    let c = start_apiserver().await;
+    let apply = async |manager: &str, version: &str, spec: Value| {
+        let config = json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": "a"}, "spec": spec});
+        let path =
+            format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers/a");
+        let response = send(
+            &c,
+            &format!("PATCH {path}?fieldManager={manager}"),
+            APPLY,
+            config,
+        )
+        .await;
+        assert!(response.status < 300, "{:?}", response.body);
+        response.json()["spec"].take()
+    };
+    // The target is one field in `v1`, and three in `v2`.
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
+    let v1 =
+        json!({"maxReplicas": 3, "scaleTargetRef": target, "targetCPUUtilizationPercentage": 50});
+    apply("one", "v1", v1).await;
+    let metrics = apply("two", "v2", json!({})).await["metrics"].take();
+    let shared = json!({"scaleTargetRef": {"name": "a"}, "metrics": metrics, "minReplicas": 1});
+    apply("two", "v2", shared).await;
+    let left = apply("two", "v2", json!({})).await;
+    assert_eq!(
+        (&left["scaleTargetRef"], &left["metrics"]),
+        (&target, &metrics)
+    );
+    c.tasks.stop().await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use super::*;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const MERGE: &str = "application/merge-patch+json";
-const APPLY: &str = "application/apply-patch+yaml";
+pub(super) const APPLY: &str = "application/apply-patch+yaml";
 const CONTROLLERS: &str = "/api/v1/namespaces/default/replicationcontrollers";
 
 /// Sends a request of the administrator, given as `METHOD PATH`.
@@ -130,6 +130,15 @@ async fn an_apply_has_to_identify_its_object() {
             "{change}"
         );
     }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn an_unknown_field_is_not_also_reported_as_a_duplicate() {
+    let c = start_apiserver().await;
+    let body = r#"{"metadata": {"name": "a"}, "x": {"y": 1, "y": 2}, "x": 1}"#;
+    let created = send(&c, &format!("POST {CONFIGMAPS}"), JSON, body).await;
+    assert_eq!((created.status, warning_count(&created)), (201, 1));
     c.tasks.stop().await;
 }
 

@@ -124,6 +124,8 @@ pub(super) fn to_v2(object: &mut Value) {
             status.current_replicas().remove();
         }
     }
+    // Version 1 has no default for its target; upstream sets it in this conversion.
+    super::default_metrics(object);
 }
 
 fn cpu_metric(target_or_current: &str, value: &Value) -> Value {

@@ -90,7 +90,6 @@ impl Engine {
             subresource: "scale",
             now: "",
             ignored_fields: None,
-            changes_in_other_api_versions: &[],
         };
         let mut make_workload = |old: &Value| {
             let path = |api_version: &str| replicas_path(kind, api_version);
@@ -188,7 +187,7 @@ fn scale_schema() -> &'static kontiki_schema::Schema {
 /// A replaced or patched `Scale` with its managed fields. Zero replicas are an absent field, so
 /// they have no manager afterwards.
 fn updated(old: &Value, mut new: Value, write: &WriteContext<'_>) -> Value {
-    managed::update_managed_fields(scale_schema(), Some(old), &mut new, write);
+    managed::update_managed_fields(scale_schema(), Some(old), &mut new, write, &[]);
     new
 }
 

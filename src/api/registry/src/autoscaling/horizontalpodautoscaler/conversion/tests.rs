@@ -79,9 +79,13 @@ fn malformed_annotations_are_dropped() {
         let mut object =
             json!({"metadata": {"annotations": annotations}, "spec": {}, "status": {}});
         to_v2(&mut object);
+        let default = cpu_metric(
+            "target",
+            &json!({"type": "Utilization", "averageUtilization": 80}),
+        );
         assert_eq!(
             object,
-            json!({"metadata": {}, "spec": {}, "status": {"currentMetrics": null}}),
+            json!({"metadata": {}, "spec": {"metrics": [default]}, "status": {"currentMetrics": null}}),
             "{malformed}"
         );
     }
