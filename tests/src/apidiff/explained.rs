@@ -36,6 +36,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("managers_of_other_groups", managers_of_other_groups),
     ("state_before_deletion", state_before_deletion),
     ("status_in_another_version", status_in_another_version),
+    ("scale_in_another_version", scale_in_another_version),
+    ("exact_list_of_one_name", exact_list_of_one_name),
     ("kind_in_a_status", kind_in_a_status),
     ("old_etcd", old_etcd),
     ("panics", panics),
@@ -75,7 +77,7 @@ fn unsupported_features(_: &Request, answers: &mut Answers) -> bool {
     answers.kontiki.warnings.extract_if(.., is_listed).count() > 0
 }
 
-fn own_annotations(_: &Request, answers: &mut Answers) -> bool {
+fn own_annotations(request: &Request, answers: &mut Answers) -> bool {
     let metadata = answers.kontiki.body.get_mut("metadata");
     let Some(metadata) = metadata.and_then(Value::as_object_mut) else {
         return false;
@@ -92,11 +94,8 @@ fn own_annotations(_: &Request, answers: &mut Answers) -> bool {
     });
     // The client that adds the first annotation of its own does not create the map.
     let is_map = |d: &Difference| d.detail.contains("/f:annotations/.: upstream {}");
-    skip_if(
-        granted.is_some() && answers.differences().iter().all(is_map),
-        answers,
-    );
-    granted.is_some()
+    let has_map = granted.is_some() || request.path.contains("/services/");
+    skip_if(has_map && answers.differences().iter().all(is_map), answers) || granted.is_some()
 }
 
 fn created_as_deleted(request: &Request, answers: &mut Answers) -> bool {
@@ -140,6 +139,15 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
                 || text(&answers.upstream.body, &["message"])
                     .contains("does not match the namespace")
         }
+        (422, 422)
+            if answers
+                .upstream
+                .causes()
+                .iter()
+                .any(|c| c.0 == "metadata.resourceVersion") =>
+        {
+            answers.kontiki.causes().iter().any(|c| c.0 == "kind")
+        }
         (404, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
         (404, 400) => text(&answers.kontiki.body, &["message"]).contains("includeObject"),
         (403, 422) => request.path.ends_with("/resize"),
@@ -157,13 +165,7 @@ fn more_representations(request: &Request, answers: &mut Answers) -> bool {
 fn repeated_warnings(request: &Request, answers: &mut Answers) -> bool {
     let in_patch =
         |w: &mut String| request.content_type == JSON_PATCH && w.starts_with("duplicate field");
-    let of_unknown = |w: &mut String| w.starts_with("duplicate field") && w.ends_with("unknown\"");
-    let Answers {
-        upstream, kontiki, ..
-    } = answers;
-    upstream.warnings.extract_if(.., in_patch).count() > 0
-        || kontiki.warnings.len() > upstream.warnings.len()
-            && kontiki.warnings.extract_if(.., of_unknown).count() > 0
+    answers.upstream.warnings.extract_if(.., in_patch).count() > 0
 }
 
 fn needless_writes(request: &Request, answers: &mut Answers) -> bool {
@@ -175,7 +177,7 @@ fn needless_writes(request: &Request, answers: &mut Answers) -> bool {
             .ok()
     };
     let is_version = |d: &Difference| d.signature == "metadata.resourceVersion: value differs";
-    matches!(request.method, "PUT" | "PATCH")
+    matches!(request.method, "PUT" | "PATCH" | "DELETE")
         && writes(&answers.upstream.body) > writes(&answers.kontiki.body)
         && answers.differences().iter().all(is_version)
         && adopt(answers, "/metadata/resourceVersion")
@@ -212,6 +214,38 @@ fn status_in_another_version(request: &Request, answers: &mut Answers) -> bool {
     let managers = list(&answers.kontiki.body, &["metadata", "managedFields"]);
     let is_known = request.path.contains("/widgets/") && managers.iter().any(is_other);
     skip_if(is_known && differ_only_in_managers(answers), answers)
+}
+
+fn scale_in_another_version(request: &Request, answers: &mut Answers) -> bool {
+    // The answer may be the object, a list, a table or a watch.
+    let count = |body: &Value| {
+        let text = body.to_string();
+        let entries = text.split(r#""fieldsV1":{"f:spec":{"f:replicas":{}}},"#);
+        let entries = entries.skip(1).filter_map(|rest| rest.split('}').next());
+        entries
+            .filter(|rest| rest.contains(r#""operation":"Update""#))
+            .count()
+    };
+    let is_split = || count(&answers.upstream.body) > count(&answers.kontiki.body);
+    let is_manager = |d: &Difference| d.signature.contains("metadata.managedFields");
+    let is_known = request.path.contains("/widgets") && is_split();
+    skip_if(
+        is_known && answers.differences().iter().all(is_manager),
+        answers,
+    )
+}
+
+fn exact_list_of_one_name(request: &Request, answers: &mut Answers) -> bool {
+    let query = request.query.join("&");
+    let is_paged = request.method == "DELETE" || query.contains("limit=");
+    let is_known = is_paged
+        && query.contains("fieldSelector=metadata.name%3D")
+        && query.contains("resourceVersion=$FIRST_VERSION")
+        && !query.contains("resourceVersionMatch");
+    skip_if(
+        is_known && answers.upstream.is_success() && answers.kontiki.is_success(),
+        answers,
+    )
 }
 
 fn managers_of_other_groups(request: &Request, answers: &mut Answers) -> bool {
@@ -296,7 +330,7 @@ fn old_etcd(request: &Request, answers: &mut Answers) -> bool {
         && !request
             .query
             .iter()
-            .any(|q| q.starts_with("resourceVersion="));
+            .any(|q| q.starts_with("resourceVersion=") && !q.contains("=$"));
     skip_if(
         message.contains("RequestWatchProgress") || is_behind,
         answers,

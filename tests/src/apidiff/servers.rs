@@ -231,7 +231,13 @@ impl Client {
                 let patch = Request::new("PATCH", &path).with_body(MERGE_PATCH, patch);
                 object = self.send(&patch).await?.body;
             }
-            if object["code"] == 422 {
+            if object["code"] == 422 && path.contains("/controllerrevisions/") {
+                // `spaces_in_revisions`: a patch encodes `data` again, which can count as a change.
+                let mut stored = self.send(&Request::new("GET", &path)).await?.body;
+                stored["metadata"]["finalizers"] = json!([]);
+                let update = Request::new("PUT", &path).with_body(JSON, stored);
+                self.send(&update).await?;
+            } else if object["code"] == 422 {
                 // A Node can be created with a status that its updates refuse.
                 let patch = json!({"metadata": {"finalizers": null}, "status": null});
                 self.send(

@@ -3,7 +3,7 @@
 use kontiki_api::object::text;
 use kontiki_json::Value;
 
-use super::{Answers, Difference, Remove, Request, adopt, skip_if};
+use super::{Answers, Remove, Request, adopt, skip_if};
 use crate::apidiff::answer::Answer;
 use crate::apidiff::request::APPLY;
 
@@ -27,7 +27,8 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
         "scale_of_replication_controllers",
         scale_of_replication_controllers,
     ),
-    ("apply_in_another_version", apply_in_another_version),
+    ("highest_generation", highest_generation),
+    ("rule_beside_a_default", rule_beside_a_default),
     ("paths_of_warnings", paths_of_warnings),
     ("tolerations_of_templates", tolerations_of_templates),
     ("established_later", established_later),
@@ -334,40 +335,22 @@ fn scale_of_replication_controllers(request: &Request, answers: &mut Answers) ->
     is_known
 }
 
-fn apply_in_another_version(request: &Request, answers: &mut Answers) -> bool {
-    let is_lost = answers
-        .kontiki
-        .causes()
-        .iter()
-        .any(|(field, reason)| *reason == "FieldValueRequired" && field.starts_with("spec."));
-    // In upstream the fields stay although no manager owns them.
-    let managers = answers.upstream.body["metadata"]["managedFields"].to_string();
-    let is_lost =
-        is_lost && !(managers.contains("f:maxReplicas") && managers.contains("f:scaleTargetRef"));
-    // `scaleTargetRef` is one field in `v1`, and three in `v2`.
-    let is_lost = is_lost
-        || request.path.contains("/v2/")
-            && !request.body.to_string().contains("scaleTargetRef")
-            && answers
-                .kontiki
-                .causes()
-                .contains(&(".spec.scaleTargetRef", "FieldManagerConflict"));
-    let is_omitted = |d: &Difference| {
-        let field = d
-            .detail
-            .strip_prefix("/spec/")
-            .and_then(|rest| rest.split(['/', ':']).next());
-        field.is_some_and(|field| request.body["spec"][field].is_null())
-    };
-    let other_version = if request.path.contains("/v2/") {
-        "autoscaling/v1"
-    } else {
-        "autoscaling/v2"
-    };
-    let is_lost =
-        is_lost || managers.contains(other_version) && answers.differences().iter().all(is_omitted);
-    let is_apply = is_for(request, "horizontalpodautoscalers") && request.content_type == APPLY;
-    skip_if(is_apply && answers.upstream.code == 200 && is_lost, answers)
+fn highest_generation(_: &Request, answers: &mut Answers) -> bool {
+    remove_causes(answers, Side::Upstream, |field, message| {
+        field == "metadata.generation" && message.contains(&i64::MIN.to_string())
+    })
+}
+
+fn rule_beside_a_default(_: &Request, answers: &mut Answers) -> bool {
+    let is_failed = |message: &str| message.contains("compilation failed");
+    let is_refused = is_failed(text(&answers.kontiki.body, &["message"]));
+    is_refused
+        && remove_causes(answers, Side::Upstream, |f, m| {
+            f.ends_with(".default") && is_failed(m)
+        })
+        && remove_causes(answers, Side::Kontiki, |f, m| {
+            f.ends_with("].rule") && is_failed(m)
+        })
 }
 
 fn paths_of_warnings(_: &Request, answers: &mut Answers) -> bool {
