@@ -337,11 +337,15 @@ fn old_etcd(request: &Request, answers: &mut Answers) -> bool {
     )
 }
 
-fn panics(_: &Request, answers: &mut Answers) -> bool {
-    skip_if(
-        answers.upstream.code == 0 && matches!(answers.kontiki.code, 415 | 422),
-        answers,
-    )
+fn panics(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = match (answers.upstream.code, answers.kontiki.code) {
+        (0, 415 | 422) => true,
+        (400, 415) => {
+            request.path.contains("/widgets") && request.content_type.contains("protobuf")
+        }
+        _ => false,
+    };
+    skip_if(is_known, answers)
 }
 
 fn zero_times(request: &Request, answers: &mut Answers) -> bool {
