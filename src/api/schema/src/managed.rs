@@ -37,7 +37,7 @@ pub use versions::{OtherVersions, VersionChanges};
 use crate::cursor::SchemaCursor;
 use crate::json::{self, Parsed};
 use crate::schema::Schema;
-use compare::{Comparison, applied_fields, compare_objects, strip_unownable_fields};
+use compare::{applied_fields, compare_objects, strip_unownable_fields};
 use managers::Manager;
 use merge::{drop_nulls, empty_object, merge};
 use prune::Versions;
@@ -190,8 +190,8 @@ pub fn update_managed_fields(
     let requested = managers::take_managed_fields(new);
     let live = old.and_then(|o| get(o, &MANAGED_FIELDS));
     let comparison = match old {
-        Some(old) => differences(cursor, old, new, ctx),
-        None => differences(cursor, &empty_object(cursor), new, ctx),
+        Some(old) => compare_objects(cursor, old, new, ctx.ignored_fields),
+        None => compare_objects(cursor, &empty_object(cursor), new, ctx.ignored_fields),
     };
     if comparison.is_empty() && live.is_some() && requested.as_ref() == live {
         managers::set_managed_fields(new, requested);
@@ -270,19 +270,6 @@ fn is_reset(list: &[Value]) -> bool {
         [one] => one.as_object().is_some_and(kontiki_json::Map::is_empty),
         _ => false,
     }
-}
-
-fn differences(
-    cursor: SchemaCursor<'_>,
-    old: &Value,
-    new: &Value,
-    ctx: &WriteContext<'_>,
-) -> Comparison {
-    let mut comparison = compare_objects(cursor, old, new);
-    if let Some(ignored) = ctx.ignored_fields {
-        comparison.subtract_subtrees(ignored);
-    }
-    comparison
 }
 
 /// If `new` differs from `old` only in the times of managed fields, restores the times of `old`, so
@@ -389,7 +376,8 @@ pub async fn apply_across_versions(
         }
     }
     strip_unownable_fields(&mut applier.fields);
-    let written = VersionChanges::new(ctx.api_version, differences(cursor, &live, &object, ctx));
+    let comparison = compare_objects(cursor, &live, &object, ctx.ignored_fields);
+    let written = VersionChanges::new(ctx.api_version, comparison);
     drop_nulls(Some(cursor), &mut object, [Some(config), Some(&live)]);
 
     let used = others.iter().map(|o| o.api_version.as_str()).collect();
@@ -438,7 +426,7 @@ fn take_managers(
 ) -> Vec<Manager> {
     let mut owners = managers::decode(managers::take_managed_fields(live)).unwrap_or_default();
     if owners.is_empty() {
-        let comparison = differences(cursor, &empty_object(cursor), live, ctx);
+        let comparison = compare_objects(cursor, &empty_object(cursor), live, ctx.ignored_fields);
         let fields = VersionChanges::new(ctx.api_version, comparison).changed;
         let first_owner = WriteContext {
             manager: BEFORE_FIRST_APPLY,
@@ -478,7 +466,7 @@ fn conflicts_not_in_last_applied(
     };
     let mut fields = applied_fields(Some(cursor), &applied);
     // The field has changed since it was applied.
-    fields.subtract(&compare_objects(cursor, &applied, live).modified);
+    fields.subtract(&compare_objects(cursor, &applied, live, None).modified);
     let allowed: HashSet<String> = fields.paths().into_iter().collect();
     conflicts
         .into_iter()

@@ -146,7 +146,7 @@ impl Strategy for HorizontalPodAutoscaler {
 fn default_metrics(object: &mut Value) {
     if Autoscaler::of(object).spec().metrics().is_empty() {
         let target = json!({"type": "Utilization", "averageUtilization": CPU_PERCENT_DEFAULT});
-        let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
+        let metric = conversion::cpu_metric("target", &target);
         Autoscaler::of_mut(object)
             .spec()
             .metrics()

@@ -26,7 +26,7 @@ impl Comparison {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
     }
 
-    pub(super) fn subtract_subtrees(&mut self, ignored: &FieldSet) {
+    fn subtract_subtrees(&mut self, ignored: &FieldSet) {
         for set in [&mut self.removed, &mut self.modified, &mut self.added] {
             set.subtract_subtrees(ignored);
         }
@@ -73,8 +73,13 @@ pub(super) fn strip_unownable_fields(set: &mut FieldSet) {
     }
 }
 
-/// Compares two objects, except for fields that no manager can own.
-pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value) -> Comparison {
+/// Compares two objects, except for the `ignored` fields and those that no manager can own.
+pub(super) fn compare_objects(
+    cursor: SchemaCursor<'_>,
+    old: &Value,
+    new: &Value,
+    ignored: Option<&FieldSet>,
+) -> Comparison {
     let mut comparison = Comparison::default();
     compare_fields(
         Some(cursor),
@@ -93,6 +98,9 @@ pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value
         |name| UNOWNABLE_METADATA_FIELDS.contains(&name),
     );
     comparison.insert_child(field_path_element("metadata"), metadata);
+    if let Some(ignored) = ignored {
+        comparison.subtract_subtrees(ignored);
+    }
     comparison
 }
 

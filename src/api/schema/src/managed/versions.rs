@@ -76,10 +76,7 @@ impl VersionChanges {
             };
             let old = versions.convert(old.clone(), api_version).await?;
             let new = versions.convert(new.clone(), api_version).await?;
-            let mut comparison = compare_objects(SchemaCursor::root(schema), &old, &new);
-            if let Some(ignored) = ignored {
-                comparison.subtract_subtrees(ignored);
-            }
+            let comparison = compare_objects(SchemaCursor::root(schema), &old, &new, ignored);
             all.push(VersionChanges::new(api_version, comparison));
         }
         Ok(all)

@@ -128,7 +128,7 @@ pub(super) fn to_v2(object: &mut Value) {
     super::default_metrics(object);
 }
 
-fn cpu_metric(target_or_current: &str, value: &Value) -> Value {
+pub(super) fn cpu_metric(target_or_current: &str, value: &Value) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", target_or_current: value}})
 }
 
