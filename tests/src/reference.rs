@@ -151,12 +151,17 @@ impl UpstreamServer {
                 .args(options)
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
-                .stderr(File::create(self.dir.path().join(name))?)
+                .stderr(self.create_log(name)?)
                 .spawn();
             self.controllers
                 .push(child.with_context(|| format!("cannot run {name}"))?);
         }
         Ok(())
+    }
+
+    /// Creates a file for the log of a process, beside that of the API server.
+    pub(crate) fn create_log(&self, name: &str) -> Result<File> {
+        Ok(File::create(self.dir.path().join(name))?)
     }
 
     pub(crate) fn versions(&self) -> Result<String> {

@@ -49,7 +49,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     }
     let used = process::cpu_time(node.pid())?.saturating_sub(cpu);
     print(&format!(
-        "idle with one node and one pod: RSS {:.0} MiB (goal 100; upstream's four processes 489), {:.2} % of a core (goal 1; upstream 3.7)",
+        "idle with one node and one pod: RSS {:.0} MiB (goal 70), {:.2} % of a core (goal 1)",
         f64::from(u32::try_from(process::rss_kib(node.pid())?)?) / 1024.0,
         used.as_secs_f64() / start.elapsed().as_secs_f64() * 100.0
     ));

@@ -141,7 +141,11 @@ async fn compare(
         for (line, rounds) in lines.iter().zip(&by_server) {
             let rate = Estimate::new(figures(rounds, |f| f.rate)).median;
             let p99 = Estimate::new(figures(rounds, |f| f.p99.as_secs_f64() * 1e3)).median;
-            print(&format!("{line}; {rate:.0}/s, p99 {p99:.1} ms"));
+            let resumed = match rounds.iter().map(|r| r[i].1.resumed_watches).sum::<usize>() {
+                0 => String::new(),
+                count => format!("; {count} watches were ended and resumed"),
+            };
+            print(&format!("{line}; {rate:.0}/s, p99 {p99:.1} ms{resumed}"));
         }
         medians.push((*name, Estimate::new(cpu[0].clone()).median));
     }

@@ -167,7 +167,7 @@ impl FakeNodeCluster {
             .args(["--master", &UpstreamServer::url(), "--ca"])
             .arg(server.ca_file())
             // Upstream refuses a pod's token until its own caches have the pod; each retry warns.
-            .stderr(std::process::Stdio::null())
+            .stderr(server.create_log("fake-nodes")?)
             .spawn()?;
         let pids = (server.pids(), vec![child.id()]);
         let cluster = FakeNodeCluster::new(

@@ -26,6 +26,8 @@ pub(super) struct OperationStats {
     /// Requests a second.
     pub(super) rate: f64,
     pub(super) p99: Duration,
+    /// The watches that the server has ended before they had all events.
+    pub(super) resumed_watches: usize,
 }
 
 impl OperationStats {
@@ -42,6 +44,7 @@ impl OperationStats {
             cpu: cpu / count,
             rate: f64::from(count) / elapsed.as_secs_f64(),
             p99: latencies[latencies.len() * 99 / 100],
+            resumed_watches: 0,
         })
     }
 }

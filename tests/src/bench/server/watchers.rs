@@ -4,9 +4,9 @@
 use std::io::BufRead;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes, BytesMut};
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
@@ -47,13 +47,10 @@ pub(super) async fn measure_deliveries(
                 .call("PUT", &path, collection.object(0, &revision))
                 .await?,
         )?;
-        let arrivals = try_join_all(
-            watchers
-                .iter_mut()
-                .map(|(_, events)| read_events(events, 1)),
-        );
+        let arrivals = try_join_all(watchers.iter_mut().map(|w| read_events(&mut w.events, 1)));
         let arrivals = tokio::time::timeout(EVENT_DEADLINE, arrivals).await;
-        arrivals.context("an event did not come in time")??;
+        let counts = arrivals.context("an event did not come in time")??;
+        ensure!(!counts.contains(&0), "a watch has ended");
         latencies.push(sent.elapsed());
     }
     let (elapsed, cpu) = (started.elapsed(), server.cpu_time()?.saturating_sub(cpu));
@@ -64,7 +61,7 @@ pub(super) async fn measure_deliveries(
 
 /// Measures deliveries of writes that come at a fixed rate, as far as the server keeps up. The CPU
 /// time is per delivery, including its share of the write. Rate and latency are those of the
-/// writes.
+/// writes. kube-apiserver ends a watch that falls behind; it is resumed, as an informer would do.
 pub(super) async fn measure_deliveries_under_load(
     server: &ServerUnderTest,
     client: &ApiClientConfig,
@@ -75,31 +72,70 @@ pub(super) async fn measure_deliveries_under_load(
     let created = writers[0]
         .call("POST", path, collection.object(0, ""))
         .await?;
-    let mut watchers = start_watches(client, path, &objects::resource_version(&created)?).await?;
+    let first_revision = objects::resource_version(&created)?;
+    let mut watchers = start_watches(client, path, &first_revision).await?;
     let (cpu, started) = (server.cpu_time()?, Instant::now());
     let writes = (1..).zip(&mut writers).map(|(first, writer)| async move {
-        let mut latencies = Vec::new();
+        let mut written = Vec::new();
         for n in (first..=STEADY_WRITES).step_by(WRITERS as usize) {
             let due = started + WRITE_INTERVAL * n;
             tokio::time::sleep_until(due.into()).await;
-            writer
+            let created = writer
                 .call("POST", path, collection.object(n as usize, ""))
                 .await?;
-            latencies.push(due.elapsed());
+            let revision: u64 = objects::resource_version(&created)?.parse()?;
+            written.push((due.elapsed(), revision));
         }
-        anyhow::Ok(latencies)
+        anyhow::Ok(written)
     });
-    let arrivals = watchers
-        .iter_mut()
-        .map(|(_, events)| read_events(events, STEADY_WRITES));
-    let both = futures::future::try_join(try_join_all(writes), try_join_all(arrivals));
-    let (latencies, _) = tokio::time::timeout(EVENT_DEADLINE, both)
+    let deliveries = async {
+        let arrivals = watchers
+            .iter_mut()
+            .map(|w| read_events(&mut w.events, STEADY_WRITES as usize));
+        let (written, counts) = try_join(try_join_all(writes), try_join_all(arrivals)).await?;
+        let (latencies, mut revisions): (Vec<_>, Vec<_>) = written.into_iter().flatten().unzip();
+        revisions.push(first_revision.parse()?);
+        revisions.sort_unstable();
+        let resumed = counts.iter().filter(|&&n| n < latencies.len()).count();
+        let rests = watchers.iter_mut().zip(counts);
+        try_join_all(rests.map(|(w, count)| w.resume(path, &revisions[count..]))).await?;
+        anyhow::Ok((latencies, resumed))
+    };
+    let (latencies, resumed_watches) = tokio::time::timeout(EVENT_DEADLINE, deliveries)
         .await
         .context("an event did not come in time")??;
     let (elapsed, cpu) = (started.elapsed(), server.cpu_time()?.saturating_sub(cpu));
     drop(watchers);
     writers[0].call("DELETE", path, Bytes::new()).await?;
-    OperationStats::new(latencies.concat(), elapsed, cpu / WATCHERS)
+    Ok(OperationStats {
+        resumed_watches,
+        ..OperationStats::new(latencies, elapsed, cpu / WATCHERS)?
+    })
+}
+
+struct Watcher {
+    connection: Connection,
+    events: Incoming,
+}
+
+impl Watcher {
+    /// Reads the events that are missing. `revisions` has that of the last event that was read,
+    /// and then theirs.
+    async fn resume(&mut self, path: &str, mut revisions: &[u64]) -> Result<()> {
+        while let [last, missing @ ..] = revisions
+            && !missing.is_empty()
+        {
+            self.events = watch(&mut self.connection, path, &last.to_string()).await?;
+            revisions = &revisions[read_events(&mut self.events, missing.len()).await?..];
+        }
+        Ok(())
+    }
+}
+
+async fn watch(connection: &mut Connection, path: &str, revision: &str) -> Result<Incoming> {
+    let path = format!("{path}?watch=1&resourceVersion={revision}");
+    let response = connection.send_streaming("GET", &path, Bytes::new());
+    Ok(response.await?.into_body())
 }
 
 /// Starts each watch on a connection of its own.
@@ -107,32 +143,32 @@ async fn start_watches(
     client: &ApiClientConfig,
     path: &str,
     revision: &str,
-) -> Result<Vec<(Connection, Incoming)>> {
-    let watch = &format!("{path}?watch=1&resourceVersion={revision}");
+) -> Result<Vec<Watcher>> {
     let watchers = (0..WATCHERS).map(|_| async move {
         let mut connection = client.connect().await?;
-        let events = connection
-            .send_streaming("GET", watch, Bytes::new())
-            .await?;
-        Ok((connection, events.into_body()))
+        let events = watch(&mut connection, path, revision).await?;
+        Ok(Watcher { connection, events })
     });
     try_join_all(watchers).await
 }
 
-/// Reads all pending events: lines of JSON, or protobuf with a four-byte length prefix.
-async fn read_events(events: &mut Incoming, count: u32) -> Result<()> {
+/// Reads all pending events: lines of JSON, or protobuf with a four-byte length prefix. Returns
+/// their number, which is below `count` if the watch has ended.
+async fn read_events(events: &mut Incoming, count: usize) -> Result<usize> {
     let mut unread = BytesMut::new();
-    for _ in 0..count {
+    for read in 0..count {
         let length = loop {
             if let Some(length) = first_event_length(&unread) {
                 break length;
             }
-            let frame = events.frame().await.context("the watch ended")??;
-            unread.extend_from_slice(&frame.into_data().unwrap_or_default());
+            let Some(frame) = events.frame().await else {
+                return Ok(read);
+            };
+            unread.extend_from_slice(&frame?.into_data().unwrap_or_default());
         };
         unread.advance(length);
     }
-    Ok(())
+    Ok(count)
 }
 
 /// `None` if the event is incomplete.
