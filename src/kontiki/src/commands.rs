@@ -43,7 +43,6 @@ use crate::service::NodeRole;
 use crate::version::{BUILD, VERSION};
 use crate::{declared_node, lifecycle, worker};
 use down::KeptFiles;
-use lab::LabCommand;
 
 /// Every thread of the async runtime holds memory, and most masters have two cores.
 const WORKER_THREADS_MAX: usize = 8;
@@ -78,7 +77,6 @@ pub(crate) fn run(args: Args) -> Result<()> {
             | KontikiCommand::Server(_)
             | KontikiCommand::Join(_)
             | KontikiCommand::Agent(_)
-            | KontikiCommand::Lab(LabCommand::FakeNodes(_))
     );
     if is_daemon {
         // As upstream's kubelet does: with a stricter umask, containers of other users could not

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use kontiki_base::{Tasks, logging};
+use kontiki_base::logging;
 use kontiki_lab::FakeNodesConfig;
 
 /// The options of `lab fake-nodes`.
@@ -36,7 +36,5 @@ pub(crate) async fn run(args: FakeNodesArgs) -> Result<()> {
         ca_file: args.ca_file,
         addresses: args.addresses,
     };
-    let tasks = Tasks::default();
-    kontiki_lab::start_fake_nodes(&config, &tasks)?;
-    std::future::pending().await
+    Ok(tokio::task::spawn_blocking(move || kontiki_lab::run_fake_nodes(&config)).await??)
 }

@@ -37,6 +37,9 @@ pub(crate) const FAKE_NODES_MAX: u32 = 5000;
 /// The time limit of the start, and the interval of polls, count once for this many nodes.
 const NODES_PER_INTERVAL: u32 = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the thread of the nodes sleeps when it has nothing to do. Most of the cost of a single
+/// message is the wake-up and the cache misses after it, which messages that wait together share.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// What every kubelet watches beside its own Node and pods, by group and resource.
 const WATCHED: [(&str, &str); 3] = [
     ("", "services"),
@@ -61,11 +64,28 @@ pub struct FakeNodesConfig {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Starts fake nodes in this process, all at once. They run until the group of tasks ends.
+/// Starts fake nodes, all at once, and runs them on the calling thread until the process ends.
 ///
 /// # Errors
 /// The CA cannot be read, or a master's address is not valid.
-pub fn start_fake_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the sleep has to hold up all tasks"
+)]
+pub fn run_fake_nodes(config: &FakeNodesConfig) -> Result<(), Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_park(|| std::thread::sleep(BATCH_DELAY))
+        .build()
+        .map_err(Error::system("start the runtime of the fake nodes"))?;
+    runtime.block_on(async {
+        let tasks = Tasks::default();
+        start_nodes(config, &tasks)?;
+        std::future::pending().await
+    })
+}
+
+fn start_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
     let path = &config.ca_file;
     let text = std::fs::read_to_string(path).map_err(Error::file("read", path))?;
     let keys = Identity::from_pem(&text).ok_or_else(|| {

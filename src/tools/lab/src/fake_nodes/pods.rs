@@ -147,7 +147,6 @@ pub(super) fn start(node: Arc<FakeNode>, informers: SharedInformerFactory, tasks
         pods: informers.get(known::pods(), assigned, tasks.token()),
         informers,
         tasks: tasks.clone(),
-
         addresses: Arc::default(),
     };
     let queue = WorkQueue::default();
@@ -289,10 +288,10 @@ impl FakeKubelet {
     async fn patch_status(&self, pod: &Pod, exit_code: Option<i32>) -> Result<(), CallError> {
         let metadata = &pod.metadata;
         let address = self.address(pod, exit_code.is_some());
-        let patch = json!({
-            "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
-            "status": status(pod, exit_code, address, self.node.address),
-        });
+        let preconditions =
+            json!({"uid": metadata.uid, "resourceVersion": metadata.resource_version});
+        let mut patch = json!({"metadata": preconditions});
+        patch["status"] = status(pod, exit_code, address, self.node.address);
         let key = (metadata.namespace.as_str(), metadata.name.as_str());
         let client = &self.node.client;
         // Only a strategic merge keeps the conditions of others, such as `DisruptionTarget`.
@@ -303,8 +302,8 @@ impl FakeKubelet {
             PatchKind::Strategic
         };
         let written = client.patch(known::pods(), key, "status", kind, &patch);
-        self.pods.cache_write_response(&written.await?);
-        Ok(())
+        // The watch brings the same object, so the response is not decoded.
+        written.await.map(drop)
     }
 }
 
