@@ -166,6 +166,12 @@ async fn read_events(events: &mut Incoming, count: usize) -> Result<usize> {
             };
             unread.extend_from_slice(&frame?.into_data().unwrap_or_default());
         };
+        // Both encodings begin with the event's type.
+        let mut start = unread[..length].windows(5).take(10);
+        ensure!(
+            !start.any(|w| w == b"ERROR"),
+            "a watch has reported an error"
+        );
         unread.advance(length);
     }
     Ok(count)
