@@ -8,6 +8,21 @@ use kontiki_tests::lab::TestLab;
 use kontiki_tests::{process, wait};
 
 const DEADLINE: Duration = Duration::from_secs(60);
+const NO_TOKENS: &str = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: no-tokens}
+spec:
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [serviceaccounts/token]}
+  validations: [{expression: 'false'}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: no-tokens}
+spec: {policyName: no-tokens, validationActions: [Deny]}
+";
 
 /// Returns the CPU time, in nanoseconds, of the threads of a process that have this name.
 fn thread_time_ns(pid: u32, name: &str) -> Result<u64> {
@@ -113,4 +128,41 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
         "the controllers' threads have run for only {used:?}"
     );
     Ok(())
+}
+
+#[test]
+fn fake_nodes_repeat_a_token_request_that_was_refused() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--fake-nodes", "1"])?;
+    let kubectl = |line: &str| lab.kubectl(&line.split(' ').collect::<Vec<_>>());
+    let manifest = tempfile::NamedTempFile::new()?;
+    std::fs::write(&manifest, NO_TOKENS)?;
+    let manifest = manifest.path().display();
+    kubectl(&format!("create -f {manifest}"))?;
+    wait::until("tokens are refused", DEADLINE, || {
+        let refusal = kubectl("create token default").err();
+        ensure!(refusal.is_some_and(|e| format!("{e:#}").contains("no-tokens")));
+        Ok(())
+    })?;
+    // Tokens that were issued, and requests that were refused.
+    let count_requests = || -> Result<[u64; 2]> {
+        let mut counts = [0, 0];
+        for line in kubectl("get --raw /metrics")?.lines() {
+            if line.starts_with("apiserver_request_total{") && line.contains("\"token\"") {
+                let count: u64 = line.rsplit(' ').next().unwrap_or_default().parse()?;
+                counts[usize::from(!line.contains("code=\"201\""))] += count;
+            }
+        }
+        Ok(counts)
+    };
+    let before = count_requests()?;
+    let wait_for_more = |what, i: usize| {
+        wait::until(what, DEADLINE, || {
+            ensure!(count_requests()?[i] > before[i], "no such request");
+            Ok(())
+        })
+    };
+    kubectl("run web --image=example.com/web")?;
+    wait_for_more("the pod's token is refused", 1)?;
+    kubectl(&format!("delete -f {manifest}"))?;
+    wait_for_more("the pod's token is issued", 0)
 }

@@ -4,7 +4,7 @@
 //! Token requests and statuses are written as text, because building and dropping their trees would
 //! be 5 % of a pod's cost. Only images and paths can have characters that JSON escapes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,6 +137,8 @@ struct FakeKubelet {
     own_node: Informer<NodeView>,
     /// The pod addresses in use, by the uid of the pod.
     addresses: Arc<Mutex<HashMap<String, IpAddr>>>,
+    /// The pods whose token requests have to be repeated, by namespace and name.
+    failed_volumes: Mutex<HashSet<(String, String)>>,
 }
 
 /// Starts to follow the pods of a node.
@@ -152,6 +154,7 @@ pub(super) fn start(node: Arc<FakeNode>, informers: SharedInformerFactory, tasks
         informers,
         tasks: tasks.clone(),
         addresses: Arc::default(),
+        failed_volumes: Mutex::default(),
     };
     let queue = WorkQueue::default();
     let (changed, addresses) = (queue.clone(), kubelet.addresses.clone());
@@ -175,15 +178,29 @@ impl Reconciler<(String, String)> for FakeKubelet {
         "fake-kubelet"
     }
 
-    async fn reconcile(&self, (namespace, name): &(String, String)) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &(String, String)) -> Result<Action, CallError> {
         self.pods.wait_for_sync().await;
-        match self.pods.get(namespace, name) {
-            Some(_) if self.pod_range().is_none() => Ok(Action::RequeueAfter(RANGE_POLL_INTERVAL)),
-            Some(pod) => match self.advance(&pod).await {
-                Err(e) if !e.is_not_found() => Err(e),
-                _ => Ok(Action::AwaitChange),
-            },
-            None => Ok(Action::AwaitChange),
+        let has_failed = self.failed_volumes.lock().remove(key);
+        let Some(pod) = self.pods.get(&key.0, &key.1) else {
+            return Ok(Action::AwaitChange);
+        };
+        if self.pod_range().is_none() {
+            return Ok(Action::RequeueAfter(RANGE_POLL_INTERVAL));
+        }
+        let volumes = async {
+            if pod.metadata.is_deleting() || !has_failed && pod.status.phase != "Pending" {
+                return Ok(());
+            }
+            let result = self.set_up_volumes(&pod).await;
+            if result.is_err() {
+                self.failed_volumes.lock().insert(key.clone());
+            }
+            result
+        };
+        // No container needs the tokens, so their requests share a TLS record with the status.
+        match join(volumes, self.advance(&pod)).await {
+            (Err(e), _) | (_, Err(e)) if !e.is_not_found() => Err(e),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
@@ -220,16 +237,13 @@ impl FakeKubelet {
             ("Running", false) if pod.is_ready() && pod.exit_code().is_none() => Ok(()),
             ("Running", false) => self.patch_status(pod, pod.exit_code()).await,
             (_, false) => {
-                // No container needs the tokens, so the requests share a TLS record.
-                let (volumes, status) =
-                    join(self.set_up_volumes(pod), self.patch_status(pod, None)).await;
-                status?;
+                self.patch_status(pod, None).await?;
                 self.record(pod, "Pulled", |c| {
                     format!("Container image {:?} already present on machine", c.image)
                 });
                 self.record(pod, "Created", |c| format!("Created container: {}", c.name));
                 self.record(pod, "Started", |c| format!("Started container {}", c.name));
-                volumes
+                Ok(())
             }
         }
     }
