@@ -164,6 +164,17 @@ impl CallError {
     }
 }
 
+/// The result of a call, or `None` if the object or resource does not exist.
+///
+/// # Errors
+/// Any other error of the call.
+pub fn if_exists<T>(result: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    match result {
+        Err(e) if e.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// The resources of extension API servers (aggregated APIs), as opposed to built-in and custom
 /// resources.
 #[derive(Clone, Debug, Default)]

@@ -113,11 +113,7 @@ impl DefinitionBundle {
         let resource = resource.expect("the resource is in the catalogue");
         for definition in self.definitions() {
             let name = name(&definition);
-            let present = match client.get::<Value>(resource, "", name).await {
-                Ok(present) => Some(present),
-                Err(e) if e.is_not_found() => None,
-                Err(e) => return Err(e),
-            };
+            let present = client.get_opt::<Value>(resource, "", name).await?;
             if present.is_none_or(|p| self.is_outdated(&p)) {
                 let (key, kind) = (("", name), PatchKind::Apply);
                 client.patch(resource, key, "", kind, &definition).await?;

@@ -8,7 +8,7 @@ use kontiki_json::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::{Api, CallError, ListParams, PatchKind, Request, Verb};
+use crate::api::{Api, CallError, ListParams, PatchKind, Request, Verb, if_exists};
 use crate::decode::decode;
 
 /// The `subresource` argument of a call that addresses the object itself.
@@ -117,6 +117,19 @@ impl Client {
                 .call(Verb::Get, resource, ns, name, NO_SUBRESOURCE, Bytes::new())
                 .await?,
         )
+    }
+
+    /// Reads an object. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// The API refuses the call for another reason, or cannot be reached.
+    pub async fn get_opt<T: DeserializeOwned>(
+        &self,
+        resource: &'static Resource,
+        ns: &str,
+        name: &str,
+    ) -> Result<Option<T>, CallError> {
+        if_exists(self.get(resource, ns, name).await)
     }
 
     /// Reads all objects, page by page. Objects that cannot be decoded are logged and left out.
@@ -270,7 +283,11 @@ impl Client {
         Value::from_encoded(call.await?).map_err(|e| CallError::Malformed(e.to_string()))
     }
 
-    async fn call(
+    /// Sends a request with a body that is already encoded, and returns the undecoded response.
+    ///
+    /// # Errors
+    /// The API refuses the request, or does not answer.
+    pub async fn call(
         &self,
         verb: Verb,
         resource: &'static Resource,

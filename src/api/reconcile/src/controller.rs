@@ -21,6 +21,12 @@ pub enum Action {
     RequeueAfter(Duration),
 }
 
+impl From<Option<Duration>> for Action {
+    fn from(requeue_after: Option<Duration>) -> Action {
+        requeue_after.map_or(Action::AwaitChange, Action::RequeueAfter)
+    }
+}
+
 /// A controller: drives the object that a key identifies to its desired state.
 #[async_trait]
 pub trait Reconciler<K>: Send + Sync + 'static {
@@ -45,10 +51,11 @@ pub fn run<K>(
 ) where
     K: Clone + Eq + Hash + Send + Sync + std::fmt::Debug + 'static,
 {
-    queue.set_name(reconciler.name());
+    let controller = reconciler.name();
+    queue.set_name(controller);
     for i in 0..workers {
         let (queue, reconciler, token) = (queue.clone(), reconciler.clone(), tasks.token().clone());
-        tasks.spawn_restarting(format!("{}-{i}", reconciler.name()), move || {
+        tasks.spawn_restarting(format!("{controller}-{i}"), move || {
             let (queue, reconciler, token) = (queue.clone(), reconciler.clone(), token.clone());
             async move {
                 loop {
@@ -69,40 +76,28 @@ pub fn run<K>(
                     // A long queue of keys that need no call would keep the thread from other
                     // controllers.
                     tokio::task::consume_budget().await;
-                    let Ok(result) = result else {
-                        tracing::error!(
-                            controller = reconciler.name(),
-                            ?key,
-                            "reconciliation panicked, retrying"
-                        );
-                        queue.add_rate_limited(key);
-                        continue;
-                    };
                     match result {
-                        Ok(action) => {
+                        Ok(Ok(action)) => {
                             queue.forget(&key);
                             if let Action::RequeueAfter(delay) = action {
                                 queue.add_after(key, delay);
                             }
+                            continue;
                         }
-                        Err(e) => {
-                            if e.is_conflict() {
-                                tracing::debug!(
-                                    controller = reconciler.name(),
-                                    ?key,
-                                    "conflict, retrying"
-                                );
-                            } else {
-                                tracing::warn!(
-                                    controller = reconciler.name(),
-                                    ?key,
-                                    error = error_chain(&e),
-                                    "reconciliation failed, retrying"
-                                );
-                            }
-                            queue.add_rate_limited(key);
+                        Ok(Err(e)) if e.is_conflict() => {
+                            tracing::debug!(controller, ?key, "conflict, retrying");
+                        }
+                        Ok(Err(e)) => tracing::warn!(
+                            controller,
+                            ?key,
+                            error = error_chain(&e),
+                            "reconciliation failed, retrying"
+                        ),
+                        Err(_) => {
+                            tracing::error!(controller, ?key, "reconciliation panicked, retrying");
                         }
                     }
+                    queue.add_rate_limited(key);
                 }
             }
         });

@@ -352,10 +352,7 @@ impl<V: View> Informer<V> {
             return;
         };
         let revision = revision_of(view.metadata());
-        let key = (
-            view.metadata().namespace.clone(),
-            view.metadata().name.clone(),
-        );
+        let key = cache_key(view.metadata());
         let _delivery = self.0.delivery_lock.lock();
         {
             let mut progress = self.0.progress.lock();
@@ -394,7 +391,7 @@ impl<V: View> Informer<V> {
     fn apply_watch_event(&self, view: V) {
         let _delivery = self.0.delivery_lock.lock();
         let (metadata, revision) = (view.metadata(), revision_of(view.metadata()));
-        let key = (metadata.namespace.clone(), metadata.name.clone());
+        let key = cache_key(metadata);
         let current = self.get(&metadata.namespace, &metadata.name);
         let is_cached =
             current.is_some_and(|o| revision > 0 && revision_of(o.metadata()) == revision);
@@ -417,10 +414,7 @@ impl<V: View> Informer<V> {
     }
 
     fn insert_locked(&self, view: V) {
-        let key = (
-            view.metadata().namespace.clone(),
-            view.metadata().name.clone(),
-        );
+        let key = cache_key(view.metadata());
         let new = Arc::new(view);
         let old = {
             let mut objects = self.0.objects.write();
@@ -496,6 +490,10 @@ impl<V: View> Informer<V> {
             is_newer
         });
     }
+}
+
+fn cache_key(metadata: &ObjectMeta) -> (String, String) {
+    (metadata.namespace.clone(), metadata.name.clone())
 }
 
 /// The resourceVersion as a number; 0 if the object has none.

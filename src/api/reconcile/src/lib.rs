@@ -35,7 +35,7 @@ pub mod work_queue;
 
 pub use api::{
     Api, CallError, ExtensionResources, ListPage, ListParams, PatchKind, Request, Verb, WatchEvent,
-    WatchParams, WatchStream,
+    WatchParams, WatchStream, if_exists,
 };
 pub use change_tracker::ChangeTracker;
 pub use client::{Client, DeleteOptions, NO_SUBRESOURCE, Preconditions};

@@ -2,12 +2,11 @@
 //!
 //! Each workload controller has its own `plan`, and executes it with these parts:
 //! [`plan_ownership`] and [`ControllerRefManager`] decide which objects belong to a workload,
-//! [`PodControl`] creates and deletes its pods, [`DeletionExpectations`] keep it from counting a
-//! pod that it has just deleted, and [`sort_for_deletion`] decides which pods are deleted first.
+//! [`PodControl`] creates and deletes its pods and keeps it from counting a pod that it has just
+//! deleted, and [`sort_for_deletion`] decides which pods are deleted first.
 
 mod active_pods;
 mod controller_ref_manager;
-mod expectations;
 mod hash;
 mod int_or_percent;
 mod pod_control;
@@ -19,15 +18,14 @@ pub(crate) mod workload_conditions;
 
 pub(crate) use active_pods::sort_for_deletion;
 pub(crate) use controller_ref_manager::{
-    ControllerRefManager, Owner, enqueue_owners_on_change, plan_ownership,
+    ControllerRefManager, Owner, enqueue_controllers, enqueue_owners_on_change, plan_ownership,
 };
-pub(crate) use expectations::DeletionExpectations;
 pub(crate) use hash::name_suffix_hash;
 pub(crate) use int_or_percent::{Rounding, scaled_value};
 pub(crate) use pod_control::{PodControl, pod_from_template, slow_start_batch};
 pub(crate) use pod_index::{
-    add_node_indexer, add_pod_indexers, add_pvc_indexer, orphan_pods, pods_controlled_by,
-    pods_on_node, pods_using_pvc,
+    add_controller_indexer, add_node_indexer, add_pod_indexers, add_pvc_indexer, controlled_by,
+    orphan_pods, pods_on_node, pods_using_pvc,
 };
 pub(crate) use reconcile_throttle::ReconcileThrottle;
 pub(crate) use revision_history::RevisionHistory;
@@ -35,3 +33,8 @@ pub(crate) use revision_history::RevisionHistory;
 /// The maximum number of pods that one reconciliation of a ReplicaSet creates or deletes, or one of
 /// a StatefulSet creates (upstream's `BurstReplicas`).
 pub(crate) const BURST_REPLICAS: usize = 500;
+
+/// Converts a count to the API's integer type.
+pub(crate) fn to_i32(count: usize) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
+}

@@ -4,15 +4,13 @@
 use std::collections::HashMap;
 
 use kontiki_api::conditions;
-use kontiki_api::{ObjectMeta, Resource, catalogue, interned, versions, view};
+use kontiki_api::{ObjectMeta, Resource, interned, versions, view};
 use kontiki_reconcile::Informer;
 use parking_lot::Mutex;
 
 use crate::context::ControllerContext;
+use crate::monitored_resources::builtin_resource;
 use crate::views::Condition;
-
-/// The verbs that controllers use on custom resources.
-const VERBS: [&str; 6] = ["create", "delete", "get", "list", "patch", "watch"];
 
 /// The fields of a CustomResourceDefinition that controllers read.
 #[view]
@@ -62,7 +60,7 @@ impl CustomResourceDefinition {
     /// preferred version among the others comes second.
     pub(crate) fn served_version_resources(&self) -> Vec<&'static Resource> {
         let conditions = self.status.conditions.as_deref().unwrap_or_default();
-        if conditions::find(conditions, "Established").is_none_or(|c| c.status != "True") {
+        if !conditions::is_true(conditions, "Established") {
             return Vec::new();
         }
         let served = self.spec.versions.iter().filter(|v| v.served);
@@ -75,17 +73,9 @@ impl CustomResourceDefinition {
     }
 
     fn resource(&self, version: &str) -> &'static Resource {
-        let kind = interned::text(&self.spec.names.kind);
-        interned::resource(Resource {
-            group: interned::text(&self.spec.group),
-            version: interned::text(version),
-            plural: interned::text(&self.spec.names.plural),
-            singular: kind,
-            kind,
-            namespaced: self.spec.scope == "Namespaced",
-            verbs: VERBS.to_vec(),
-            subresources: Vec::new(),
-        })
+        let CrdNamesView { plural, kind } = &self.spec.names;
+        let api_version = format!("{}/{version}", self.spec.group);
+        interned::custom_resource(&api_version, plural, kind, self.spec.scope == "Namespaced")
     }
 }
 
@@ -119,9 +109,7 @@ pub(crate) fn crd_informer(context: &ControllerContext) -> Informer<CustomResour
 
 /// The resource `customresourcedefinitions`.
 pub(crate) fn crd_resource() -> &'static Resource {
-    let group = "apiextensions.k8s.io";
-    let resource = catalogue::by_name(group, "v1", "customresourcedefinitions");
-    resource.expect("the resource is in the catalogue")
+    builtin_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions")
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@
 //! writes ([`kontiki_reconcile::Informer::cache_write_response`]). This crate depends on no
 //! transport and no store.
 
+// Reads objects from an informer, and writes them with preconditions.
+mod cached_client;
 pub mod context;
 mod controller_utils;
 // Derives resources from CustomResourceDefinitions, for controllers that handle every resource.
@@ -20,7 +22,7 @@ mod documentation;
 // The resources that the garbage collector and the quota controller watch.
 mod monitored_resources;
 pub mod views;
-// Helpers for API writes with preconditions.
+// Helpers that build patches and classify the errors of writes.
 mod writes;
 
 /// The controllers of `admissionregistration.k8s.io`.

@@ -1,6 +1,12 @@
-//! Lists the resources that the garbage collector and the quota controller watch.
+//! Looks up built-in resources, and lists those that the garbage collector and the quota controller
+//! watch.
 
 use kontiki_api::{Resource, catalogue};
+
+/// A resource of the catalogue that [`catalogue::known`] lacks.
+pub(crate) fn builtin_resource(group: &str, version: &str, plural: &str) -> &'static Resource {
+    catalogue::by_name(group, version, plural).expect("the resource is in the catalogue")
+}
 
 /// Whether the objects of a resource can own or be owned.
 pub(crate) fn is_monitored(resource: &Resource) -> bool {

@@ -63,23 +63,16 @@ use serde::Deserialize;
 
 /// The metadata of any object.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(from = "RawMeta")]
 pub struct PartialObjectMetadata {
     /// The metadata, without annotations.
+    #[serde(deserialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
 }
 
-#[derive(Deserialize)]
-struct RawMeta {
-    metadata: ObjectMeta,
-}
-
-impl From<RawMeta> for PartialObjectMetadata {
-    fn from(t: RawMeta) -> PartialObjectMetadata {
-        let mut metadata = t.metadata;
-        metadata.annotations.clear();
-        PartialObjectMetadata { metadata }
-    }
+fn without_annotations<'de, D: serde::Deserializer<'de>>(from: D) -> Result<ObjectMeta, D::Error> {
+    let mut metadata = ObjectMeta::deserialize(from)?;
+    metadata.annotations.clear();
+    Ok(metadata)
 }
 
 /// A ConfigMap.

@@ -1,68 +1,41 @@
-//! Helpers for API writes with preconditions, so that a write only applies to the object that a
-//! controller has observed.
+//! Helpers that build patches and classify the errors of writes.
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, Resource, object};
+use kontiki_api::{ObjectMeta, object};
 use kontiki_json::{Value, json};
-use kontiki_model::metadata_mut;
-use kontiki_reconcile::{CallError, Client, DeleteOptions, Informer, PatchKind, View};
+use kontiki_reconcile::{CallError, Client, PatchKind, if_exists};
 
 /// Metadata of a write that the API refuses if the object has changed since it was observed.
 pub(crate) fn uid_and_version_precondition(meta: &ObjectMeta) -> Value {
     json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
 
-/// Applies a merge patch to an object if it has not changed since it was observed, and records the
-/// result in the informer's cache. Returns the written object, or `None` if it does not exist any
-/// more.
-///
-/// # Errors
-/// The API refuses the write: in most cases with a conflict, because the object has changed.
-pub(crate) async fn patch_if_unchanged<V: View>(
-    client: &Client,
-    informer: &Informer<V>,
-    resource: &'static Resource,
-    observed: &V,
-    subresource: &'static str,
-    mut patch: Value,
-) -> Result<Option<Value>, CallError> {
-    let m = observed.metadata();
-    metadata_mut(&mut patch).uid().set(&m.uid);
-    metadata_mut(&mut patch)
-        .resource_version()
-        .set(&m.resource_version);
-    let object_key = (m.namespace.as_str(), m.name.as_str());
-    match client
-        .patch(resource, object_key, subresource, PatchKind::Merge, &patch)
-        .await
-    {
-        Ok(written) => {
-            informer.cache_write_response(&written);
-            Ok(Some(written))
-        }
-        Err(e) if e.is_not_found() => Ok(None),
-        Err(e) => Err(e),
-    }
+/// The merge patch that adds a finalizer.
+pub(crate) fn add_finalizer_patch(meta: &ObjectMeta, finalizer: &str) -> Value {
+    let existing = meta.finalizers.iter().map(String::as_str);
+    json!({"metadata": {"finalizers": Vec::from_iter(existing.chain([finalizer]))}})
 }
 
-/// Deletes an object if it still exists with this uid. The resourceVersion is not a precondition.
-///
-/// # Errors
-/// The API refuses the deletion.
-pub(crate) async fn delete_if_same_uid(
-    client: &Client,
-    resource: &'static Resource,
-    meta: &ObjectMeta,
-) -> Result<(), CallError> {
-    let options = DeleteOptions::for_uid(&meta.uid);
-    match client
-        .delete(resource, &meta.namespace, &meta.name, &options)
-        .await
-    {
-        Err(e) if !e.is_not_found() => Err(e),
-        _ => Ok(()),
+/// The merge patch that removes these finalizers.
+pub(crate) fn remove_finalizers_patch(meta: &ObjectMeta, removed: &[&str]) -> Value {
+    let existing = meta.finalizers.iter().map(String::as_str);
+    let others = Vec::from_iter(existing.filter(|f| !removed.contains(f)));
+    json!({"metadata": {"finalizers": others}})
+}
+
+/// The merge patch that replaces a map with `new`: it removes the other keys with null.
+pub(crate) fn replace_map_patch(
+    old_keys: impl Iterator<Item = impl AsRef<str>>,
+    mut new: Value,
+) -> Value {
+    for key in old_keys {
+        let key: &str = key.as_ref();
+        if new.get(key).is_none() {
+            new[key] = Value::Null;
+        }
     }
+    new
 }
 
 /// The `DisruptionTarget` condition of a pod that is about to be deleted by the cluster. Pod
@@ -90,20 +63,9 @@ pub(crate) async fn merge_pod_status(
     status: &Value,
 ) -> Result<(), CallError> {
     let patch = json!({"metadata": uid_and_version_precondition(pod), "status": status});
-    let object_key = (pod.namespace.as_str(), pod.name.as_str());
-    match client
-        .patch(
-            known::pods(),
-            object_key,
-            "status",
-            PatchKind::Strategic,
-            &patch,
-        )
-        .await
-    {
-        Err(e) if !e.is_not_found() => Err(e),
-        _ => Ok(()),
-    }
+    let key = (pod.namespace.as_str(), pod.name.as_str());
+    let written = client.patch(known::pods(), key, "status", PatchKind::Strategic, &patch);
+    if_exists(written.await).map(drop)
 }
 
 /// Whether an object could not be created because its namespace is being deleted (upstream's

@@ -50,10 +50,8 @@ pub struct PodAffinity {
 /// Selects pods in the same topology domain.
 #[view(PartialEq)]
 pub struct PodAffinityTerm {
-    #[serde(deserialize_with = "selector_or_nothing")]
     pub label_selector: SelectorOrNothing,
     pub namespaces: Vec<String>,
-    #[serde(deserialize_with = "selector_or_nothing")]
     pub namespace_selector: SelectorOrNothing,
     pub topology_key: String,
     pub match_label_keys: Vec<String>,
@@ -85,7 +83,6 @@ pub struct TopologySpreadConstraint {
     pub max_skew: i64,
     pub topology_key: String,
     pub when_unsatisfiable: String,
-    #[serde(deserialize_with = "selector_or_nothing")]
     pub label_selector: SelectorOrNothing,
     pub min_domains: Option<i64>,
     pub node_affinity_policy: Option<String>,
@@ -126,7 +123,8 @@ fn with_label_keys(
 }
 
 /// A label selector. A missing one matches nothing.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "LabelSelector")]
 pub struct SelectorOrNothing(pub Selector);
 
 impl Default for SelectorOrNothing {
@@ -135,15 +133,10 @@ impl Default for SelectorOrNothing {
     }
 }
 
-fn selector_or_nothing<'de, D: serde::Deserializer<'de>>(
-    d: D,
-) -> Result<SelectorOrNothing, D::Error> {
-    let given = Option::<LabelSelector>::deserialize(d)?;
-    // The API refuses selectors with unknown operators; if one occurs nevertheless, it matches
-    // nothing.
-    Ok(SelectorOrNothing(
-        given
-            .and_then(|s| s.to_selector().ok())
-            .unwrap_or_else(Selector::nothing),
-    ))
+impl From<LabelSelector> for SelectorOrNothing {
+    fn from(given: LabelSelector) -> Self {
+        // The API refuses selectors with unknown operators; if one occurs nevertheless, it matches
+        // nothing.
+        SelectorOrNothing(given.to_selector().unwrap_or_else(|_| Selector::nothing()))
+    }
 }

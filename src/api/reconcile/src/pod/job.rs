@@ -91,20 +91,12 @@ fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<
         let mut sidecars = spec.init_containers.iter().filter(|c| c.is_sidecar());
         sidecars.any(|c| c.name == status.name)
     };
+    let time = |text: &Option<String>| text.as_deref()?.parse::<Timestamp>().ok();
     let containers = status.container_statuses.iter();
     let finish_times: Option<Vec<Timestamp>> = containers
         .chain(status.init_container_statuses.iter().filter(is_sidecar))
-        .map(|c| {
-            c.state
-                .terminated
-                .as_ref()?
-                .finished_at
-                .as_deref()?
-                .parse()
-                .ok()
-        })
+        .map(|c| time(&c.state.terminated.as_ref()?.finished_at))
         .collect();
-    let time = |text: &Option<String>| text.as_deref()?.parse::<Timestamp>().ok();
     finish_times
         .and_then(|times| times.into_iter().max())
         .or_else(|| {

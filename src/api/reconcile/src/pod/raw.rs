@@ -168,32 +168,26 @@ impl RawStatus {
 
 fn container_requests(
     containers: &[RawContainer],
-    (status, reported): (&RawStatus, &[RawContainerStatus]),
+    status: &RawStatus,
+    reported: &[RawContainerStatus],
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Vec<ContainerRequest> {
-    containers
-        .iter()
-        .map(|c| {
-            let requested_list = &c.resources.requests;
-            let reported = reported
-                .iter()
-                .find(|container_status| container_status.name == c.name);
-            let requests = reported.map_or_else(
-                || read(requested_list),
-                |container_status| {
-                    read(&status.effective_requests(
-                        requested_list,
-                        &container_status.allocated_resources,
-                        container_status.resources.as_ref(),
-                    ))
-                },
-            );
-            ContainerRequest {
-                requests,
-                restartable: c.is_sidecar(),
-            }
-        })
-        .collect()
+    let request = |container: &RawContainer| {
+        let requested_list = &container.resources.requests;
+        let requests = match reported.iter().find(|r| r.name == container.name) {
+            None => read(requested_list),
+            Some(reported) => read(&status.effective_requests(
+                requested_list,
+                &reported.allocated_resources,
+                reported.resources.as_ref(),
+            )),
+        };
+        ContainerRequest {
+            requests,
+            restartable: container.is_sidecar(),
+        }
+    };
+    containers.iter().map(request).collect()
 }
 
 pub(super) fn total_request(
@@ -201,18 +195,10 @@ pub(super) fn total_request(
     status: &RawStatus,
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Resources {
-    let (containers, init) = (
-        container_requests(
-            &spec.containers,
-            (status, &status.container_statuses),
-            &read,
-        ),
-        container_requests(
-            &spec.init_containers,
-            (status, &status.init_container_statuses),
-            &read,
-        ),
-    );
+    let containers =
+        container_requests(&spec.containers, status, &status.container_statuses, &read);
+    let init_statuses = &status.init_container_statuses;
+    let init = container_requests(&spec.init_containers, status, init_statuses, &read);
     let overhead = Resources::from_list(&spec.overhead);
     let mut total = pod_request(&containers, &init, &overhead);
     // Pod-level requests replace the sum of the containers' requests for the resources that they

@@ -1,28 +1,21 @@
 //! The status controller of ValidatingAdmissionPolicies: type-checks the CEL expressions of a
 //! policy against the kinds that its rules match, and writes the warnings to its status.
 
-use std::sync::{Arc, LazyLock};
-
 use async_trait::async_trait;
-use kontiki_api::{ObjectMeta, Resource, catalogue, view};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, run};
+use kontiki_reconcile::{Action, CallError, Informer, Reconciler, View};
 use kontiki_registry::{check_policy_types, type_checked_api_groups};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of_names};
 use crate::custom_resources::{self, CustomResourceDefinition};
-use crate::writes::patch_if_unchanged;
+use crate::monitored_resources::builtin_resource;
 
 const WORKERS: usize = 1;
 
 /// The maximum number of CustomResourceDefinitions that are read for a policy.
 const DEFINITIONS_MAX: usize = 100;
-
-static POLICIES: LazyLock<&'static Resource> = LazyLock::new(|| {
-    let group = "admissionregistration.k8s.io";
-    catalogue::by_name(group, "v1", "validatingadmissionpolicies")
-        .expect("the resource is in the catalogue")
-});
 
 /// The fields of a ValidatingAdmissionPolicy that the controller reads.
 #[view]
@@ -40,22 +33,23 @@ struct PolicyStatus {
 kontiki_reconcile::impl_view!(ValidatingPolicyView);
 
 struct PolicyStatusController {
-    policies: Informer<ValidatingPolicyView>,
+    policies: CachedClient<ValidatingPolicyView>,
     definitions: Informer<CustomResourceDefinition>,
-    client: Client,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let policies = context.informer::<ValidatingPolicyView>(*POLICIES);
+    let group = "admissionregistration.k8s.io";
+    let resource = builtin_resource(group, "v1", "validatingadmissionpolicies");
+    let policies =
+        context.cached_client::<ValidatingPolicyView>(resource, "validatingadmissionpolicy-status");
     let definitions = custom_resources::crd_informer(context);
     let queue = queue_of_names(&policies);
     let controller = PolicyStatusController {
         policies,
         definitions,
-        client: context.client_with_field_manager("validatingadmissionpolicy-status"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The status that a policy should have after a check. `definitions` are the
@@ -75,17 +69,11 @@ impl PolicyStatusController {
         let groups = type_checked_api_groups(policy);
         let all = self.definitions.list().into_iter();
         let in_groups = all.filter(|d| groups.contains(d.group()));
+        let (client, resource) = (&self.policies.client, custom_resources::crd_resource());
         let mut definitions = Vec::new();
         for definition in in_groups.take(DEFINITIONS_MAX) {
-            let (resource, name) = (
-                custom_resources::crd_resource(),
-                &definition.metadata().name,
-            );
-            match self.client.get(resource, "", name).await {
-                Ok(definition) => definitions.push(definition),
-                Err(e) if e.is_not_found() => {}
-                Err(e) => return Err(e),
-            }
+            let name = &definition.metadata().name;
+            definitions.extend(client.get_opt::<Value>(resource, "", name).await?);
         }
         Ok(definitions)
     }
@@ -112,9 +100,7 @@ impl Reconciler<String> for PolicyStatusController {
         let object = json!({"spec": policy.spec});
         let definitions = self.fetch_definitions(&object).await?;
         let status = kontiki_base::run_cpu_bound(|| plan(generation, &object, &definitions));
-        let (client, patch) = (&self.client, json!({"status": status}));
-        // The written object is also recorded in the informer's cache.
-        patch_if_unchanged(client, &self.policies, *POLICIES, &*policy, "status", patch).await?;
+        self.policies.patch_status(&policy, &status).await?;
         Ok(Action::AwaitChange)
     }
 }

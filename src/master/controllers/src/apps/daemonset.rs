@@ -6,28 +6,25 @@ mod placement;
 mod plan;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::Resource;
-use kontiki_api::catalogue::{self, known};
-use kontiki_json::json;
+use kontiki_api::catalogue::known;
 use kontiki_model::metadata_mut;
-use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, Reconciler, run,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, InformerEvent, Reconciler};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
-    RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template,
-    pods_controlled_by, slow_start_batch,
+    ControllerRefManager, Owner, PodControl, ReconcileThrottle, RevisionHistory, add_pod_indexers,
+    enqueue_owners_on_change, pod_from_template, slow_start_batch,
 };
+use crate::monitored_resources::builtin_resource;
 use crate::views::{DaemonSet, NodeView, Pod};
-use crate::writes::{is_namespace_terminating, patch_if_unchanged};
+use crate::writes::is_namespace_terminating;
 
 use backoff::FailedPodBackoffs;
 use placement::{assign_to_node, with_daemon_tolerations};
@@ -35,6 +32,7 @@ use plan::REVISION_HASH_LABEL;
 pub use plan::{DaemonSetPlan, ObservedDaemonSet, plan};
 
 const WORKERS: usize = 2;
+const FIELD_MANAGER: &str = "daemon-set-controller";
 /// The maximum number of pods that one reconciliation creates or deletes (upstream's
 /// `BurstReplicas`).
 const BURST_REPLICAS: usize = 250;
@@ -44,32 +42,31 @@ const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 
 struct DaemonSetController {
-    sets: Informer<DaemonSet>,
-    pods: Informer<Pod>,
+    sets: CachedClient<DaemonSet>,
+    pods: CachedClient<Pod>,
     nodes: Informer<NodeView>,
     history: RevisionHistory,
-    client: Client,
     recorder: EventRecorder,
     pod_control: PodControl,
-    expectations: DeletionExpectations,
     throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
     backoffs: Mutex<FailedPodBackoffs>,
 }
 
 fn daemonsets() -> &'static Resource {
-    catalogue::by_name("apps", "v1", "daemonsets").expect("the resource is in the catalogue")
+    builtin_resource("apps", "v1", "daemonsets")
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let sets = context.informer::<DaemonSet>(daemonsets());
-    let pods = context.informer::<Pod>(known::pods());
+    let sets = context.cached_client::<DaemonSet>(daemonsets(), FIELD_MANAGER);
+    let pods = context.cached_client::<Pod>(known::pods(), FIELD_MANAGER);
     let nodes = context.informer::<NodeView>(known::nodes());
     add_pod_indexers(&pods);
-    let expectations = DeletionExpectations::new(&pods);
+    let recorder = context.recorder("daemonset-controller");
+    let pod_control = PodControl::new(&pods, recorder.clone());
     let queue = queue_of_keys(&sets);
-    enqueue_owners_on_change(&pods, &queue, daemonsets(), &sets, DaemonSet::selector);
+    enqueue_owners_on_change(&pods, &queue, &sets, DaemonSet::selector);
     let (q, s) = (queue.clone(), sets.clone());
     nodes.add_event_handler(move |e| {
         if let InformerEvent::Updated { old, new } = e
@@ -82,27 +79,18 @@ pub fn start(context: &ControllerContext) {
             q.add(key_of(&set.metadata));
         }
     });
-    let client = context.client_with_field_manager("daemon-set-controller");
-    let recorder = context.recorder("daemonset-controller");
     let controller = DaemonSetController {
-        pod_control: PodControl::new(
-            &pods,
-            client.clone(),
-            recorder.clone(),
-            expectations.clone(),
-        ),
-        history: RevisionHistory::new(context, &client, REVISION_HASH_LABEL),
+        pod_control,
+        history: RevisionHistory::new(context, FIELD_MANAGER, REVISION_HASH_LABEL),
         sets,
         pods,
         nodes,
-        client,
         recorder,
-        expectations,
         throttle: ReconcileThrottle::default(),
         context: context.clone(),
         backoffs: Mutex::default(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -125,7 +113,8 @@ impl Reconciler<ControllerKey> for DaemonSetController {
             return Ok(Action::AwaitChange);
         };
         let owner = Owner::new(daemonsets(), &set.metadata);
-        if set.selector().is_everything() {
+        let selector = set.selector();
+        if selector.is_everything() {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
             self.recorder
                 .warning(owner.object_ref(), "SelectingAll", text);
@@ -134,7 +123,7 @@ impl Reconciler<ControllerKey> for DaemonSetController {
         if set.metadata.is_deleting() {
             return Ok(Action::AwaitChange);
         }
-        let mut revisions = self.history.claim_revisions(owner, &set.selector()).await?;
+        let mut revisions = self.history.claim_revisions(owner, &selector).await?;
         let mut collision_count = set.status.collision_count.unwrap_or(0);
         let current = self
             .history
@@ -142,12 +131,14 @@ impl Reconciler<ControllerKey> for DaemonSetController {
             .await?;
         let hash = current.metadata.labels.get(REVISION_HASH_LABEL);
         let hash = hash.cloned().unwrap_or_default();
-        let pods = self.claim_pods(&set).await?;
+        let pods = ControllerRefManager::new(owner, &self.pods)
+            .claim_pods(|p| selector.matches(&p.metadata.labels))
+            .await?;
         let mut plan = {
             let observed = ObservedDaemonSet {
                 nodes: &self.nodes.list(),
                 pods: &pods,
-                expected_deletions: &self.expectations.pending_uids(),
+                expected_deletions: &self.pod_control.expected_deletions(),
                 template_hash: &hash,
                 remaining_backoff: &|node| {
                     self.backoffs
@@ -162,8 +153,7 @@ impl Reconciler<ControllerKey> for DaemonSetController {
         }
         let result = self.execute(&set, &hash, &plan).await;
         if plan.status != set.status {
-            let (r, patch) = (daemonsets(), json!({ "status": plan.status }));
-            patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
+            self.sets.patch_status(&set, &plan.status).await?;
         }
         match result {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),
@@ -185,28 +175,15 @@ impl Reconciler<ControllerKey> for DaemonSetController {
         }));
         let limit = set.spec.revision_history_limit.unwrap_or(i32::MAX);
         self.history.truncate(&revisions, &live, limit).await?;
-        Ok(plan
-            .requeue_after
-            .map_or(Action::AwaitChange, Action::RequeueAfter))
+        Ok(Action::from(plan.requeue_after))
     }
 }
 
 impl DaemonSetController {
-    /// The pods of a DaemonSet, after adoption and release.
-    async fn claim_pods(&self, set: &DaemonSet) -> Result<Vec<Arc<Pod>>, CallError> {
-        let selector = set.selector();
-        let mut candidates = pods_controlled_by(&self.pods, &set.metadata.uid);
-        candidates.extend(orphan_pods(&self.pods, &set.metadata.namespace));
-        let owner = Owner::new(daemonsets(), &set.metadata);
-        let refs = ControllerRefManager::new(owner, &self.client, known::pods(), &self.pods);
-        refs.claim(candidates, |p| selector.matches(&p.metadata.labels))
-            .await
-    }
-
     /// Reports a terminated pod that is replaced, and starts the backoff of its node if it has
     /// failed.
     fn report_terminated(&self, set: &DaemonSet, pod: &Pod) {
-        let object_ref = Owner::new(daemonsets(), &set.metadata).object_ref();
+        let object_ref = self.sets.object_ref(set);
         // `target_node` is the pod's node or, before the pod is bound, the only node that its
         // affinity allows.
         let (m, node) = (&pod.metadata, pod.target_node());

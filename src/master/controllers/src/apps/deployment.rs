@@ -18,41 +18,40 @@ use kontiki_api::object;
 use kontiki_json::{Value, json};
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
-    NO_SUBRESOURCE, ObjectRef, Reconciler, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::{
-    ControllerRefManager, Owner, add_pod_indexers, enqueue_owners_on_change, pods_controlled_by,
+    ControllerRefManager, Owner, add_pod_indexers, controlled_by, enqueue_owners_on_change,
 };
 use crate::views::{Deployment, Pod, ReplicaSet};
-use crate::writes::{is_namespace_terminating, patch_if_unchanged};
+use crate::writes::is_namespace_terminating;
 
 use annotations::REVISION;
 pub use plan::{DeploymentCommand, DeploymentPlan, plan};
 use revision::{POD_TEMPLATE_HASH, find_new_replica_set, replica_set_name};
 
 const WORKERS: usize = 5;
+const NAME: &str = "deployment-controller";
 
 struct DeploymentController {
-    deployments: Informer<Deployment>,
-    sets: Informer<ReplicaSet>,
+    deployments: CachedClient<Deployment>,
+    sets: CachedClient<ReplicaSet>,
     pods: Informer<Pod>,
-    client: Client,
     recorder: EventRecorder,
     context: ControllerContext,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let deployments = context.informer::<Deployment>(known::deployments());
-    let sets = context.informer::<ReplicaSet>(known::replicasets());
+    let deployments = context.cached_client::<Deployment>(known::deployments(), NAME);
+    let sets = context.cached_client::<ReplicaSet>(known::replicasets(), NAME);
     let pods = context.informer::<Pod>(known::pods());
     add_pod_indexers(&pods);
     let queue = queue_of_keys(&deployments);
-    let r = known::deployments();
-    enqueue_owners_on_change(&sets, &queue, r, &deployments, Deployment::selector);
+    enqueue_owners_on_change(&sets, &queue, &deployments, Deployment::selector);
     // With the strategy `Recreate`, new pods are created when the last old pod has terminated.
     let (q, s) = (queue.clone(), sets.clone());
     pods.add_event_handler(move |e| {
@@ -70,11 +69,10 @@ pub fn start(context: &ControllerContext) {
         deployments,
         sets,
         pods,
-        client: context.client_with_field_manager("deployment-controller"),
-        recorder: context.recorder("deployment-controller"),
+        recorder: context.recorder(NAME),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -93,7 +91,7 @@ impl Reconciler<ControllerKey> for DeploymentController {
             return Ok(Action::AwaitChange);
         };
         if deployment.selector().is_everything() {
-            let object_ref = ObjectRef::new(known::deployments(), &deployment.metadata);
+            let object_ref = self.deployments.object_ref(&deployment);
             let text = "This deployment is selecting all pods. A non-empty selector is required.";
             self.recorder.warning(object_ref, "SelectingAll", text);
             return Ok(Action::AwaitChange);
@@ -121,9 +119,9 @@ impl DeploymentController {
         &self,
         deployment: &Deployment,
     ) -> Result<Vec<Arc<ReplicaSet>>, CallError> {
-        let (selector, r) = (deployment.selector(), known::replicasets());
+        let selector = deployment.selector();
         let owner = Owner::new(known::deployments(), &deployment.metadata);
-        let refs = ControllerRefManager::new(owner, &self.client, r, &self.sets);
+        let refs = ControllerRefManager::new(owner, &self.sets);
         let candidates = self.sets.in_namespace(&deployment.metadata.namespace);
         refs.claim(candidates, |s| selector.matches(&s.metadata.labels))
             .await
@@ -133,7 +131,7 @@ impl DeploymentController {
     fn has_old_pods(&self, sets: &[Arc<ReplicaSet>], new: Option<&ReplicaSet>) -> bool {
         let is_old = |s: &ReplicaSet| new.is_none_or(|n| n.metadata.uid != s.metadata.uid);
         let has_pods = |s: &ReplicaSet| {
-            let pods = pods_controlled_by(&self.pods, &s.metadata.uid);
+            let pods = controlled_by(&self.pods, &s.metadata.uid);
             s.status.replicas > 0 || pods.iter().any(|p| !p.is_terminated())
         };
         sets.iter().any(|s| is_old(s) && has_pods(s))
@@ -160,7 +158,7 @@ impl DeploymentController {
             } => {
                 let metadata = json!({ "annotations": annotations });
                 let patch = json!({"metadata": metadata, "spec": {"replicas": replicas}});
-                self.patch_replica_set(&set, patch).await?;
+                self.sets.patch(&set, patch).await?;
                 if replicas != set.replicas() {
                     self.record_scaling(deployment, &set.metadata.name, set.replicas(), replicas);
                 }
@@ -170,18 +168,9 @@ impl DeploymentController {
                 let metadata = json!({ "annotations": annotations });
                 let spec = json!({"minReadySeconds": deployment.spec.min_ready_seconds});
                 let patch = json!({"metadata": metadata, "spec": spec});
-                self.patch_replica_set(&set, patch).await
+                self.sets.patch(&set, patch).await
             }
-            DeploymentCommand::DeleteReplicaSet(set) => {
-                let m = &set.metadata;
-                let options =
-                    DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
-                let r = known::replicasets();
-                match self.client.delete(r, &m.namespace, &m.name, &options).await {
-                    Err(e) if !e.is_not_found() => Err(e),
-                    _ => Ok(()),
-                }
-            }
+            DeploymentCommand::DeleteReplicaSet(set) => self.sets.delete_if_unchanged(&set).await,
             DeploymentCommand::SetRevision(revision) => {
                 let patch = json!({"metadata": {"annotations": {REVISION: revision}}});
                 self.patch_deployment(deployment, NO_SUBRESOURCE, patch)
@@ -202,13 +191,8 @@ impl DeploymentController {
         annotations: &BTreeMap<String, String>,
     ) -> Result<(), CallError> {
         let set = new_replica_set(deployment, hash, replicas, annotations);
-        match self
-            .client
-            .create(known::replicasets(), &deployment.metadata.namespace, &set)
-            .await
-        {
+        match self.sets.create(&deployment.metadata.namespace, &set).await {
             Ok(created) => {
-                self.sets.cache_write_response(&created);
                 if replicas > 0 {
                     self.record_scaling(deployment, object::name(&created), 0, replicas);
                 }
@@ -220,7 +204,7 @@ impl DeploymentController {
             }
             Err(e) if is_namespace_terminating(&e) => Ok(()),
             Err(e) => {
-                let object_ref = ObjectRef::new(known::deployments(), &deployment.metadata);
+                let object_ref = self.deployments.object_ref(deployment);
                 let text = format!(
                     "Failed to create new replica set {:?}: {e}",
                     object::name(&set)
@@ -242,6 +226,7 @@ impl DeploymentController {
         error: CallError,
     ) -> Result<(), CallError> {
         let existing: Value = self
+            .sets
             .client
             .get(known::replicasets(), &deployment.metadata.namespace, name)
             .await?;
@@ -259,13 +244,6 @@ impl DeploymentController {
         Err(error)
     }
 
-    async fn patch_replica_set(&self, set: &ReplicaSet, patch: Value) -> Result<(), CallError> {
-        let r = known::replicasets();
-        patch_if_unchanged(&self.client, &self.sets, r, set, NO_SUBRESOURCE, patch)
-            .await
-            .map(drop)
-    }
-
     /// Patches a Deployment and updates the resourceVersion of the local copy, so that further
     /// patches do not conflict.
     async fn patch_deployment(
@@ -274,10 +252,10 @@ impl DeploymentController {
         subresource: &'static str,
         patch: Value,
     ) -> Result<(), CallError> {
-        let (informer, r) = (&self.deployments, known::deployments());
-        let written =
-            patch_if_unchanged(&self.client, informer, r, &*deployment, subresource, patch).await?;
-        if let Some(written) = written {
+        let written = self
+            .deployments
+            .patch_subresource(deployment, subresource, patch);
+        if let Some(written) = written.await? {
             metadata(&written)
                 .resource_version()
                 .get()
@@ -289,11 +267,8 @@ impl DeploymentController {
     fn record_scaling(&self, deployment: &Deployment, set: &str, from: i32, to: i32) {
         let direction = if to > from { "up" } else { "down" };
         let text = format!("Scaled {direction} replica set {set} from {from} to {to}");
-        self.recorder.normal(
-            ObjectRef::new(known::deployments(), &deployment.metadata),
-            "ScalingReplicaSet",
-            text,
-        );
+        let object_ref = self.deployments.object_ref(deployment);
+        self.recorder.normal(object_ref, "ScalingReplicaSet", text);
     }
 }
 

@@ -13,18 +13,17 @@ use futures::future::join_all;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
-use kontiki_json::json;
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
+use kontiki_reconcile::{Action, CallError, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::workload_conditions;
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
-    add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template, pods_controlled_by,
-    slow_start_batch,
+    ControllerRefManager, Owner, PodControl, ReconcileThrottle, add_pod_indexers, controlled_by,
+    enqueue_owners_on_change, orphan_pods, pod_from_template, slow_start_batch,
 };
 use crate::views::{Condition, Pod, ReplicaSet};
-use crate::writes::{is_namespace_terminating, patch_if_unchanged};
+use crate::writes::is_namespace_terminating;
 
 pub use plan::{ObservedPods, ReplicaSetCommand, ReplicaSetPlan, plan};
 
@@ -45,11 +44,9 @@ pub(crate) struct ReplicaKind {
 
 struct ReplicaSetController {
     kind: ReplicaKind,
-    sets: Informer<ReplicaSet>,
-    pods: Informer<Pod>,
-    client: Client,
+    sets: CachedClient<ReplicaSet>,
+    pods: CachedClient<Pod>,
     pod_control: PodControl,
-    expectations: DeletionExpectations,
     throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
@@ -67,25 +64,21 @@ pub fn start(context: &ControllerContext) {
 
 /// Starts the controller for one of the two kinds.
 pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
-    let sets = context.informer::<ReplicaSet>(kind.resource);
-    let pods = context.informer::<Pod>(known::pods());
+    let sets = context.cached_client::<ReplicaSet>(kind.resource, kind.field_manager);
+    let pods = context.cached_client::<Pod>(known::pods(), kind.field_manager);
     add_pod_indexers(&pods);
-    let expectations = DeletionExpectations::new(&pods);
+    let pod_control = PodControl::new(&pods, context.recorder(kind.event_component));
     let queue = queue_of_keys(&sets);
-    enqueue_owners_on_change(&pods, &queue, kind.resource, &sets, ReplicaSet::selector);
-    let client = context.client_with_field_manager(kind.field_manager);
-    let recorder = context.recorder(kind.event_component);
+    enqueue_owners_on_change(&pods, &queue, &sets, ReplicaSet::selector);
     let controller = ReplicaSetController {
         kind,
-        pod_control: PodControl::new(&pods, client.clone(), recorder, expectations.clone()),
+        pod_control,
         sets,
         pods,
-        client,
-        expectations,
         throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -102,7 +95,7 @@ impl Reconciler<ControllerKey> for ReplicaSetController {
         let Some(set) = self.sets.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
-        let owned = pods_controlled_by(&self.pods, &set.metadata.uid);
+        let owned = controlled_by(&self.pods, &set.metadata.uid);
         let orphans = orphan_pods(&self.pods, &key.0);
         let related = self.related_pods(&set);
         let plan = {
@@ -110,7 +103,7 @@ impl Reconciler<ControllerKey> for ReplicaSetController {
                 owned: &owned,
                 orphans: &orphans,
                 related: &related,
-                expected_deletions: &self.expectations.pending_uids(),
+                expected_deletions: &self.pod_control.expected_deletions(),
             };
             plan(&set, &observed, self.context.clock.now())
         };
@@ -129,9 +122,7 @@ impl Reconciler<ControllerKey> for ReplicaSetController {
         if !reaches_burst_limit || namespace_terminates {
             self.throttle.delay_next_reconcile(key, owned.len());
         }
-        Ok(plan
-            .requeue_after
-            .map_or(Action::AwaitChange, Action::RequeueAfter))
+        Ok(Action::from(plan.requeue_after))
     }
 }
 
@@ -147,7 +138,7 @@ impl ReplicaSetController {
                 && s.metadata.controller().is_some_and(|o| o.uid == owner.uid)
         });
         related
-            .flat_map(|s| pods_controlled_by(&self.pods, &s.metadata.uid))
+            .flat_map(|s| controlled_by(&self.pods, &s.metadata.uid))
             .collect()
     }
 
@@ -157,7 +148,7 @@ impl ReplicaSetController {
         commands: Vec<ReplicaSetCommand>,
     ) -> Result<(), CallError> {
         let owner = Owner::new(self.kind.resource, &set.metadata);
-        let refs = ControllerRefManager::new(owner, &self.client, known::pods(), &self.pods);
+        let refs = ControllerRefManager::new(owner, &self.pods);
         for command in commands {
             match command {
                 ReplicaSetCommand::Adopt(pod) => drop(refs.adopt(&pod).await?),
@@ -181,9 +172,9 @@ impl ReplicaSetController {
         set: &ReplicaSet,
         failure: Option<&CallError>,
     ) -> Result<(), CallError> {
-        let owned = pods_controlled_by(&self.pods, &set.metadata.uid);
+        let owned = controlled_by(&self.pods, &set.metadata.uid);
         let now = self.context.clock.now();
-        let mut status = plan::status(set, &owned, &self.expectations.pending_uids(), now);
+        let mut status = plan::status(set, &owned, &self.pod_control.expected_deletions(), now);
         if !std::ptr::eq(self.kind.resource, known::replicasets()) {
             // ReplicationControllers do not have this field.
             status.terminating_replicas = None;
@@ -203,8 +194,7 @@ impl ReplicaSetController {
         if status == set.status {
             return Ok(());
         }
-        let (r, patch) = (self.kind.resource, json!({ "status": status }));
-        match patch_if_unchanged(&self.client, &self.sets, r, set, "status", patch).await {
+        match self.sets.patch_status(set, &status).await {
             // The change that caused the conflict enqueues the key again.
             Err(e) if !e.is_conflict() => Err(e),
             _ => Ok(()),

@@ -14,58 +14,50 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_api::catalogue::{self, known};
-use kontiki_api::{Resource, object};
+use kontiki_api::catalogue::known;
+use kontiki_api::object;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    Reconciler, run,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, InformerEvent, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
-    RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pods_controlled_by,
-    slow_start_batch,
+    ControllerRefManager, Owner, PodControl, ReconcileThrottle, RevisionHistory, add_pod_indexers,
+    enqueue_owners_on_change, slow_start_batch,
 };
 use crate::views::{ControllerRevision, PersistentVolumeClaim, Pod, StatefulSet};
-use crate::writes::patch_if_unchanged;
 
 use identity::{ordinal, owns_claim, revision_of, statefulsets};
 pub use plan::{ObservedStatefulSet, StatefulSetCommand, StatefulSetPlan, is_parallel, plan};
 pub use retention::ClaimOwnerChange;
 
 const WORKERS: usize = 5;
+const NAME: &str = "statefulset-controller";
 /// The label with the hash of a revision's template.
 const REVISION_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 
 struct StatefulSetController {
-    sets: Informer<StatefulSet>,
-    pods: Informer<Pod>,
-    claims: Informer<PersistentVolumeClaim>,
+    sets: CachedClient<StatefulSet>,
+    pods: CachedClient<Pod>,
+    claims: CachedClient<PersistentVolumeClaim>,
     history: RevisionHistory,
-    client: Client,
     recorder: EventRecorder,
     pod_control: PodControl,
-    expectations: DeletionExpectations,
     throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
 
-fn persistentvolumeclaims() -> &'static Resource {
-    catalogue::by_name("", "v1", "persistentvolumeclaims")
-        .expect("the resource is in the catalogue")
-}
-
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let sets = context.informer::<StatefulSet>(statefulsets());
-    let pods = context.informer::<Pod>(known::pods());
+    let sets = context.cached_client::<StatefulSet>(statefulsets(), NAME);
+    let pods = context.cached_client::<Pod>(known::pods(), NAME);
     add_pod_indexers(&pods);
-    let expectations = DeletionExpectations::new(&pods);
+    let recorder = context.recorder(NAME);
+    let pod_control = PodControl::new(&pods, recorder.clone());
     let queue = queue_of_keys(&sets);
-    enqueue_owners_on_change(&pods, &queue, statefulsets(), &sets, StatefulSet::selector);
-    let claims = context.informer::<PersistentVolumeClaim>(persistentvolumeclaims());
+    enqueue_owners_on_change(&pods, &queue, &sets, StatefulSet::selector);
+    let claims =
+        context.cached_client::<PersistentVolumeClaim>(known::persistentvolumeclaims(), NAME);
     // A pod may wait for the deletion of an earlier claim.
     let (q, s) = (queue.clone(), sets.clone());
     claims.add_event_handler(move |e| {
@@ -80,26 +72,17 @@ pub fn start(context: &ControllerContext) {
             }
         }
     });
-    let client = context.client_with_field_manager("statefulset-controller");
-    let recorder = context.recorder("statefulset-controller");
     let controller = StatefulSetController {
-        pod_control: PodControl::new(
-            &pods,
-            client.clone(),
-            recorder.clone(),
-            expectations.clone(),
-        ),
+        pod_control,
         claims,
-        history: RevisionHistory::new(context, &client, REVISION_HASH_LABEL),
+        history: RevisionHistory::new(context, NAME, REVISION_HASH_LABEL),
         sets,
         pods,
-        client,
         recorder,
-        expectations,
         throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -122,12 +105,9 @@ impl Reconciler<ControllerKey> for StatefulSetController {
             return Ok(Action::AwaitChange);
         };
         if let Err(reason) = size::BUDGET.check_object(size::size(&set)) {
-            let object = ObjectRef::new(statefulsets(), &set.metadata);
-            self.recorder.warning(
-                object,
-                "TooLarge",
-                format!("its pods are not managed: {reason}"),
-            );
+            let text = format!("its pods are not managed: {reason}");
+            self.recorder
+                .warning(self.sets.object_ref(&set), "TooLarge", text);
             return Ok(Action::AwaitChange);
         }
         let owner = Owner::new(statefulsets(), &set.metadata);
@@ -145,7 +125,7 @@ impl Reconciler<ControllerKey> for StatefulSetController {
         let plan = {
             let observed = ObservedStatefulSet {
                 pods: &pods,
-                expected_deletions: &self.expectations.pending_uids(),
+                expected_deletions: &self.pod_control.expected_deletions(),
                 get_claim: &|name| self.claims.get(&key.0, name),
                 current_revision: &current,
                 update_revision: &update,
@@ -156,8 +136,7 @@ impl Reconciler<ControllerKey> for StatefulSetController {
         let result = self.execute_all(&set, &plan.commands).await;
         let status = plan.status;
         if status != set.status {
-            let (r, patch) = (statefulsets(), json!({ "status": status }));
-            patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
+            self.sets.patch_status(&set, &status).await?;
         }
         result?;
         self.throttle.delay_next_reconcile(key, pods.len());
@@ -184,11 +163,9 @@ impl StatefulSetController {
         let is_member = |p: &Pod| {
             selector.matches(&p.metadata.labels) && ordinal(&set.metadata, &p.metadata).is_some()
         };
-        let mut candidates = pods_controlled_by(&self.pods, &set.metadata.uid);
-        candidates.extend(orphan_pods(&self.pods, &set.metadata.namespace));
         let owner = Owner::new(statefulsets(), &set.metadata);
-        let refs = ControllerRefManager::new(owner, &self.client, known::pods(), &self.pods);
-        refs.claim(candidates, is_member).await
+        let refs = ControllerRefManager::new(owner, &self.pods);
+        refs.claim_pods(is_member).await
     }
 
     async fn execute_all(
@@ -216,8 +193,8 @@ impl StatefulSetController {
                 let name = object::name(pod);
                 let created = match self.create_claims(owner, name, claims).await {
                     Ok(()) => self
-                        .pod_control
-                        .create_without_event(&owner.metadata.namespace, pod)
+                        .pods
+                        .create(&set.metadata.namespace, pod)
                         .await
                         .map(drop),
                     Err(e) => Err(e),
@@ -242,17 +219,11 @@ impl StatefulSetController {
                         .warning(owner.object_ref(), "ConflictingController", text);
                 }
                 let patch = json!({"metadata": {"ownerReferences": change.owners}});
-                let (informer, r) = (&self.claims, persistentvolumeclaims());
-                patch_if_unchanged(&self.client, informer, r, &**claim, NO_SUBRESOURCE, patch)
-                    .await
-                    .map(drop)
+                self.claims.patch(claim, patch).await
             }
             StatefulSetCommand::SetIdentityLabels(pod, labels) => {
-                let (r, patch) = (known::pods(), json!({"metadata": {"labels": labels}}));
-                let written =
-                    patch_if_unchanged(&self.client, &self.pods, r, &**pod, NO_SUBRESOURCE, patch)
-                        .await
-                        .map(drop);
+                let patch = json!({"metadata": {"labels": labels}});
+                let written = self.pods.patch(pod, patch).await;
                 self.record_pod_event(owner, "Update", &pod.metadata.name, written.as_ref().err());
                 written
             }
@@ -271,11 +242,9 @@ impl StatefulSetController {
         claims: &[Value],
     ) -> Result<(), CallError> {
         for claim in claims {
-            let (r, namespace) = (persistentvolumeclaims(), &owner.metadata.namespace);
             let (name, set) = (object::name(claim), &owner.metadata.name);
-            match self.client.create(r, namespace, claim).await {
-                Ok(created) => {
-                    self.claims.cache_write_response(&created);
+            match self.claims.create(&owner.metadata.namespace, claim).await {
+                Ok(_) => {
                     let text =
                         format!("Create Claim {name} Pod {pod} in StatefulSet {set} success");
                     self.recorder

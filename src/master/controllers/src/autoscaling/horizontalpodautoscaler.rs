@@ -11,26 +11,26 @@ mod proposal;
 pub(crate) mod scale_target;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::Resource;
-use kontiki_api::catalogue::{self, known};
+use kontiki_api::catalogue::known;
 use kontiki_api::labels::Selector;
 use kontiki_base::error_chain;
 use kontiki_json::Value;
 use kontiki_model::autoscaling_v2::{MetricSourceType, MetricSpec};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ListParams, ObjectRef,
-    Reconciler, WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ListParams, Reconciler,
+    WorkQueue,
 };
 use parking_lot::Mutex;
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::custom_resources::{self, CustomResourceDefinition};
+use crate::monitored_resources::builtin_resource;
 use crate::views::HorizontalPodAutoscaler;
-use crate::writes::patch_if_unchanged;
 use behavior::ScalingHistory;
 use measurements::MetricsReader;
 use plan::{ScalingBasis, ScalingPlan, SelectorError, TargetMeasurements};
@@ -38,6 +38,7 @@ use pods::MeasuredPod;
 use scale_target::Scale;
 
 const WORKERS: usize = 5;
+const NAME: &str = "horizontal-pod-autoscaler";
 /// How often each autoscaler is evaluated (upstream's `--horizontal-pod-autoscaler-sync-period`).
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
@@ -49,8 +50,7 @@ struct TargetState {
 }
 
 struct HorizontalController {
-    resource: &'static Resource,
-    hpas: Informer<HorizontalPodAutoscaler>,
+    hpas: CachedClient<HorizontalPodAutoscaler>,
     definitions: Informer<CustomResourceDefinition>,
     client: Client,
     recorder: EventRecorder,
@@ -60,9 +60,8 @@ struct HorizontalController {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = catalogue::by_name("autoscaling", "v2", "horizontalpodautoscalers");
-    let resource = resource.expect("the resource is in the catalogue");
-    let hpas = context.informer::<HorizontalPodAutoscaler>(resource);
+    let resource = builtin_resource("autoscaling", "v2", "horizontalpodautoscalers");
+    let hpas = context.cached_client::<HorizontalPodAutoscaler>(resource, NAME);
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     hpas.add_event_handler(move |e| {
@@ -73,15 +72,14 @@ pub fn start(context: &ControllerContext) {
         }
     });
     let controller = HorizontalController {
-        resource,
         hpas,
         definitions: custom_resources::crd_informer(context),
-        client: context.client_with_field_manager("horizontal-pod-autoscaler"),
-        recorder: context.recorder("horizontal-pod-autoscaler"),
+        client: context.client_with_field_manager(NAME),
+        recorder: context.recorder(NAME),
         context: context.clone(),
         targets: Mutex::default(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -107,7 +105,7 @@ impl Reconciler<ControllerKey> for HorizontalController {
             };
             _ = reader.fetch_resource_metrics().await;
         } else if let Err(e) = self.autoscale(key, &hpa).await {
-            let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
+            let object_ref = self.hpas.object_ref(&hpa);
             let why = e.to_string();
             self.recorder.warning(object_ref, "FailedUpdateStatus", why);
             let error = error_chain(&e);
@@ -157,7 +155,7 @@ impl HorizontalController {
         let mut plan = plan.decide(hpa, replicas, measured, &mut history);
         if let Some(rescale) = plan.rescale.take() {
             let (size, reason) = (rescale.replicas, rescale.reason);
-            let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
+            let object_ref = self.hpas.object_ref(hpa);
             let target = (&*key.0, &*hpa.spec.scale_target_ref.name);
             match scale.write(&self.client, target, size).await {
                 Ok(()) => {
@@ -279,22 +277,13 @@ impl HorizontalController {
         plan: &ScalingPlan,
     ) -> Result<(), CallError> {
         for (reason, message) in &plan.warnings {
-            let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
+            let object_ref = self.hpas.object_ref(hpa);
             self.recorder.warning(object_ref, reason, message.as_str());
         }
-        let Some(patch) = plan.status_patch(hpa) else {
-            return Ok(());
-        };
-        patch_if_unchanged(
-            &self.client,
-            &self.hpas,
-            self.resource,
-            hpa,
-            "status",
-            patch,
-        )
-        .await
-        .map(drop)
+        if let Some(patch) = plan.status_patch(hpa) {
+            self.hpas.patch_subresource(hpa, "status", patch).await?;
+        }
+        Ok(())
     }
 }
 

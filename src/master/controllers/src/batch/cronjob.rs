@@ -3,8 +3,6 @@
 
 mod plan;
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
@@ -12,61 +10,40 @@ use kontiki_api::object::{self, time_text};
 use kontiki_json::{Value, json};
 use kontiki_model::batch_v1;
 use kontiki_model::{metadata, metadata_mut};
-use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent, ObjectRef,
-    Reconciler, run,
-};
+use kontiki_reconcile::{Action, CallError, DeleteOptions, EventRecorder, ObjectRef, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
-use crate::controller_utils::Owner;
+use crate::controller_utils::{Owner, add_controller_indexer, controlled_by, enqueue_controllers};
 use crate::views::{ActiveJob, CronJob, Job};
-use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 5;
 const NAME: &str = "cronjob-controller";
 /// The annotation of a Job with the time that it was scheduled for.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// The index of Jobs by the uid of their CronJob.
-const BY_CONTROLLER: &str = "controller";
 
 struct CronJobController {
-    cron_jobs: Informer<CronJob>,
-    jobs: Informer<Job>,
-    client: Client,
+    cron_jobs: CachedClient<CronJob>,
+    jobs: CachedClient<Job>,
     recorder: EventRecorder,
     context: ControllerContext,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let cron_jobs = context.informer::<CronJob>(known::cronjobs());
-    let jobs = context.informer::<Job>(known::jobs());
-    jobs.add_indexer(BY_CONTROLLER, |j| {
-        let controller = j.metadata.controller();
-        controller.map(|o| o.uid.clone()).into_iter().collect()
-    });
+    let cron_jobs = context.cached_client::<CronJob>(known::cronjobs(), NAME);
+    let jobs = context.cached_client::<Job>(known::jobs(), NAME);
+    add_controller_indexer(&jobs);
     let queue = queue_of_keys(&cron_jobs);
     let q = queue.clone();
-    jobs.add_event_handler(move |e| {
-        let old = match e {
-            InformerEvent::Updated { old, .. } => Some(old),
-            _ => None,
-        };
-        for job in old.into_iter().chain([e.object()]) {
-            let m = &job.metadata;
-            if let Some(owner) = m.controller().filter(|o| o.kind == "CronJob") {
-                q.add((m.namespace.clone(), owner.name.clone()));
-            }
-        }
-    });
+    jobs.add_event_handler(move |e| enqueue_controllers(&q, known::cronjobs(), e));
     let controller = CronJobController {
         cron_jobs,
         jobs,
-        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -80,7 +57,7 @@ impl Reconciler<ControllerKey> for CronJobController {
         let Some(cron_job) = self.cron_jobs.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
-        let jobs = self.jobs.by_index(BY_CONTROLLER, &cron_job.metadata.uid);
+        let jobs = controlled_by(&self.jobs, &cron_job.metadata.uid);
         let mut plan = plan::plan(&cron_job, &jobs, self.context.clock.now());
         let object_ref = || ObjectRef::new(known::cronjobs(), &cron_job.metadata);
         for (event_type, reason, message) in std::mem::take(&mut plan.events) {
@@ -96,21 +73,9 @@ impl Reconciler<ControllerKey> for CronJobController {
             plan.status.last_schedule_time = Some(time_text(scheduled));
         }
         if plan.status != cron_job.status {
-            let (resource, patch) = (known::cronjobs(), json!({ "status": plan.status }));
-            let informer = &self.cron_jobs;
-            patch_if_unchanged(
-                &self.client,
-                informer,
-                resource,
-                &*cron_job,
-                "status",
-                patch,
-            )
-            .await?;
+            self.cron_jobs.patch_status(&cron_job, &plan.status).await?;
         }
-        Ok(plan
-            .requeue_after
-            .map_or(Action::AwaitChange, Action::RequeueAfter))
+        Ok(Action::from(plan.requeue_after))
     }
 }
 
@@ -122,16 +87,13 @@ impl CronJobController {
             ..DeleteOptions::for_uid(&m.uid)
         };
         let object_ref = ObjectRef::new(known::cronjobs(), &cron_job.metadata);
-        let deleted = self
-            .client
-            .delete(known::jobs(), &m.namespace, &m.name, &options);
-        match deleted.await {
-            Err(e) if !e.is_not_found() => {
+        match self.jobs.delete(job, &options).await {
+            Err(e) => {
                 let message = format!("Deleted job: {e}");
                 self.recorder.warning(object_ref, "FailedDelete", message);
                 Err(e)
             }
-            _ => {
+            Ok(_) => {
                 let message = format!("Deleted job {}", m.name);
                 self.recorder
                     .normal(object_ref, "SuccessfulDelete", message);
@@ -151,7 +113,8 @@ impl CronJobController {
         let namespace = &cron_job.metadata.namespace;
         let job = new_job(cron_job, scheduled);
         let name = object::name(&job).to_owned();
-        let job: Value = match self.client.create(known::jobs(), namespace, &job).await {
+        let client = &self.jobs.client;
+        let job: Value = match client.create(known::jobs(), namespace, &job).await {
             Ok(created) => {
                 let message = format!("Created job {name}");
                 self.recorder
@@ -159,9 +122,7 @@ impl CronJobController {
                 created
             }
             // The controller was stopped before it could write the status.
-            Err(e) if e.is_already_exists() => {
-                self.client.get(known::jobs(), namespace, &name).await?
-            }
+            Err(e) if e.is_already_exists() => client.get(known::jobs(), namespace, &name).await?,
             Err(e) => {
                 let message = format!("Error creating job: {e}");
                 self.recorder.warning(object_ref, "FailedCreate", message);

@@ -20,21 +20,19 @@ use kontiki_api::names::GENERATE_NAME_BYTES_MAX;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Container, PodTemplateSpec};
 use kontiki_model::{FieldMut, metadata_mut};
-use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler, run,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
-    add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template, pods_controlled_by,
-    slow_start_batch,
+    ControllerRefManager, Owner, PodControl, ReconcileThrottle, add_pod_indexers, controlled_by,
+    enqueue_owners_on_change, pod_from_template, slow_start_batch,
 };
 use crate::views::job::{
     COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, TRACKING_FINALIZER,
 };
 use crate::views::{Job, Pod};
-use crate::writes::{is_namespace_terminating, patch_if_unchanged};
+use crate::writes::{is_namespace_terminating, remove_finalizers_patch};
 use plan::{IndexFailures, JobCommand, JobOutcome, JobStatusUpdate, NewPod};
 use pods::JobPods;
 
@@ -44,12 +42,10 @@ const NAME: &str = "job-controller";
 const COMPLETION_INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 struct JobController {
-    jobs: Informer<Job>,
-    pods: Informer<Pod>,
-    client: Client,
+    jobs: CachedClient<Job>,
+    pods: CachedClient<Pod>,
     recorder: EventRecorder,
     pod_control: PodControl,
-    expectations: DeletionExpectations,
     /// Keeps an interval between the reconciliations of a Job with many pods. The interval grows
     /// with the number of pods.
     throttle: ReconcileThrottle<ControllerKey>,
@@ -58,31 +54,23 @@ struct JobController {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let jobs = context.informer::<Job>(known::jobs());
-    let pods = context.informer::<Pod>(known::pods());
+    let jobs = context.cached_client::<Job>(known::jobs(), NAME);
+    let pods = context.cached_client::<Pod>(known::pods(), NAME);
     add_pod_indexers(&pods);
-    let client = context.client_with_field_manager(NAME);
-    orphans::start(context, &jobs, &pods, &client);
+    orphans::start(context, &jobs, &pods);
     let queue = queue_of_keys(&jobs);
-    enqueue_owners_on_change(&pods, &queue, known::jobs(), &jobs, Job::selector);
+    enqueue_owners_on_change(&pods, &queue, &jobs, Job::selector);
     let recorder = context.recorder(NAME);
-    let expectations = DeletionExpectations::new(&pods);
+    let pod_control = PodControl::new(&pods, recorder.clone());
     let controller = JobController {
-        pod_control: PodControl::new(
-            &pods,
-            client.clone(),
-            recorder.clone(),
-            expectations.clone(),
-        ),
+        pod_control,
         jobs,
         pods,
-        client,
         recorder,
-        expectations,
         throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -134,9 +122,7 @@ impl Reconciler<ControllerKey> for JobController {
         if !reaches_burst_limit || namespace_terminates {
             self.throttle.delay_next_reconcile(key, pod_count);
         }
-        Ok(plan
-            .requeue_after
-            .map_or(Action::AwaitChange, Action::RequeueAfter))
+        Ok(Action::from(plan.requeue_after))
     }
 }
 
@@ -144,14 +130,12 @@ impl JobController {
     /// Adopts pods that match the selector, and releases pods that no longer match it. Returns the
     /// number of the Job's pods.
     async fn claim_pods(&self, job: &Job) -> Result<usize, CallError> {
-        let mut candidates = pods_controlled_by(&self.pods, &job.metadata.uid);
-        candidates.extend(orphan_pods(&self.pods, &job.metadata.namespace));
         let owner = Owner::new(known::jobs(), &job.metadata);
-        let refs = ControllerRefManager::new(owner, &self.client, known::pods(), &self.pods)
+        let refs = ControllerRefManager::new(owner, &self.pods)
             .with_finalizer_on_adoption(TRACKING_FINALIZER);
         let selector = job.selector();
         let matches = |p: &Pod| selector.matches(&p.metadata.labels);
-        let owned = refs.claim(candidates, matches).await?;
+        let owned = refs.claim_pods(matches).await?;
         Ok(owned.len())
     }
 
@@ -161,8 +145,8 @@ impl JobController {
         job: &Job,
         decide: impl Fn(&JobPods<'_>, Option<&JobOutcome>) -> T,
     ) -> T {
-        let pods = pods_controlled_by(&self.pods, &job.metadata.uid);
-        let deleted = self.expectations.pending_uids();
+        let pods = controlled_by(&self.pods, &job.metadata.uid);
+        let deleted = self.pod_control.expected_deletions();
         let pods = JobPods::new(job, &pods, &deleted);
         let outcome = plan::outcome(&pods, self.context.clock.now());
         decide(&pods, outcome.as_ref())
@@ -186,7 +170,7 @@ impl JobController {
             JobCommand::DeleteUncounted(pods) => {
                 let deletions = pods.iter().map(|p| async move {
                     // Without the tracking finalizer, the deleted pod is not counted as failed.
-                    remove_tracking_finalizer(&self.client, &self.pods, p).await?;
+                    remove_tracking_finalizer(&self.pods, p).await?;
                     self.pod_control.delete(owner, p).await
                 });
                 join_all(deletions).await.into_iter().collect()
@@ -206,9 +190,7 @@ impl JobController {
                 .with_pods_and_outcome(&job, |pods, outcome| plan::plan_status(pods, outcome, now));
             if update.status != job.status {
                 let patch = json!({ "status": update.status });
-                let resource = known::jobs();
-                let written =
-                    patch_if_unchanged(&self.client, &self.jobs, resource, &*job, "status", patch);
+                let written = self.jobs.patch_subresource(&job, "status", patch);
                 let m = &job.metadata;
                 let current = match written.await? {
                     Some(_) => self.jobs.get(&m.namespace, &m.name),
@@ -224,7 +206,7 @@ impl JobController {
                 return Ok(Some(job));
             }
             let pods = update.finalizers_to_remove.iter();
-            let removals = pods.map(|p| remove_tracking_finalizer(&self.client, &self.pods, p));
+            let removals = pods.map(|p| remove_tracking_finalizer(&self.pods, p));
             let results = join_all(removals).await;
             results.into_iter().collect::<Result<(), _>>()?;
         }
@@ -263,11 +245,7 @@ impl JobController {
 }
 
 /// Removes the finalizer of a pod that its Job has counted, or will not count.
-async fn remove_tracking_finalizer(
-    client: &Client,
-    pods: &Informer<Pod>,
-    pod: &Pod,
-) -> Result<(), CallError> {
+async fn remove_tracking_finalizer(pods: &CachedClient<Pod>, pod: &Pod) -> Result<(), CallError> {
     // The kubelet may have written the status since the pod was observed.
     let m = &pod.metadata;
     let current = pods.get(&m.namespace, &m.name);
@@ -275,12 +253,8 @@ async fn remove_tracking_finalizer(
     else {
         return Ok(());
     };
-    let finalizers = pod.metadata.finalizers.iter();
-    let others: Vec<&String> = finalizers.filter(|f| *f != TRACKING_FINALIZER).collect();
-    let patch = json!({"metadata": {"finalizers": others}});
-    patch_if_unchanged(client, pods, known::pods(), &*pod, NO_SUBRESOURCE, patch)
-        .await
-        .map(drop)
+    let patch = remove_finalizers_patch(&pod.metadata, &[TRACKING_FINALIZER]);
+    pods.patch(&pod, patch).await
 }
 
 /// The template of the pods of a Job.

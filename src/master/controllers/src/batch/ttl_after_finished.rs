@@ -1,44 +1,36 @@
 //! The TTL-after-finished controller: deletes Jobs when `spec.ttlSecondsAfterFinished` has passed
 //! since they finished.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Informer, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, DeleteOptions, Reconciler};
 
-use crate::context::{ControllerContext, ControllerKey, key_of};
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, ControllerKey, key_of, queue_of};
 use crate::views::Job;
 
 const WORKERS: usize = 2;
 
 struct TtlController {
-    jobs: Informer<Job>,
-    client: Client,
+    jobs: CachedClient<Job>,
     context: ControllerContext,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let jobs = context.informer::<Job>(known::jobs());
-    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
-    let q = queue.clone();
-    jobs.add_event_handler(move |e| {
-        let job = e.object();
-        if job.spec.ttl_seconds_after_finished.is_some() && job.finished_condition().is_some() {
-            q.add(key_of(&job.metadata));
-        }
+    let jobs = context.cached_client::<Job>(known::jobs(), "ttl-after-finished-controller");
+    let queue = queue_of(&jobs, |job| {
+        let has_ttl = job.spec.ttl_seconds_after_finished.is_some();
+        (has_ttl && job.finished_condition().is_some()).then(|| key_of(&job.metadata))
     });
     let controller = TtlController {
         jobs,
-        client: context.client_with_field_manager("ttl-after-finished-controller"),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The time until a Job expires, if it does.
@@ -63,22 +55,16 @@ impl Reconciler<ControllerKey> for TtlController {
             return Ok(Action::AwaitChange);
         };
         match time_left(&job, self.context.clock.now()) {
-            None => Ok(Action::AwaitChange),
             Some(Duration::ZERO) => {
                 let m = &job.metadata;
                 // The precondition protects a Job whose TTL was changed in the meantime.
                 let mut options =
                     DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
                 options.propagation_policy = Some("Foreground");
-                let deleted = self
-                    .client
-                    .delete(known::jobs(), &m.namespace, &m.name, &options);
-                match deleted.await {
-                    Err(e) if !e.is_not_found() => Err(e),
-                    _ => Ok(Action::AwaitChange),
-                }
+                self.jobs.delete(&job, &options).await?;
+                Ok(Action::AwaitChange)
             }
-            Some(delay) => Ok(Action::RequeueAfter(delay)),
+            delay => Ok(Action::from(delay)),
         }
     }
 }

@@ -13,21 +13,19 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::time_text;
 use kontiki_base::Clock;
 use kontiki_json::json;
 use kontiki_model::authorization_v1::SubjectAccessReview;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
-    WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
 };
 
+use crate::cached_client::CachedClient;
 use crate::certificates::signers::{NODE_USER_PREFIX, Signer};
-use crate::context::ControllerContext;
-use crate::views::{CertificateSigningRequest, Condition, CsrState, EndpointSlice, NodeView};
-use crate::writes::patch_if_unchanged;
+use crate::context::{ControllerContext, queue_of_names};
+use crate::views::{CertificateSigningRequest, CsrState, EndpointSlice, NodeView};
 use serving::ServingDecision;
 
 const WORKERS: usize = 1;
@@ -37,11 +35,10 @@ const WORKERS: usize = 1;
 pub type FindMasters = Arc<dyn Fn() -> BoxFuture<'static, Option<SubjectAltNames>> + Send + Sync>;
 
 struct CsrApprovingController {
-    requests: Informer<CertificateSigningRequest>,
+    requests: CachedClient<CertificateSigningRequest>,
     nodes: Informer<NodeView>,
     slices: Informer<EndpointSlice>,
     find_masters: Option<FindMasters>,
-    client: Client,
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
     reserved_names: SubjectAltNames,
@@ -54,12 +51,12 @@ pub fn start(
     reserved_names: SubjectAltNames,
     find_masters: Option<FindMasters>,
 ) {
-    let requests =
-        context.informer::<CertificateSigningRequest>(known::certificatesigningrequests());
+    let requests = context.cached_client::<CertificateSigningRequest>(
+        known::certificatesigningrequests(),
+        "csrapproving",
+    );
     let nodes = context.informer::<NodeView>(known::nodes());
-    let queue: WorkQueue<String> = WorkQueue::default();
-    let q = queue.clone();
-    requests.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
+    let queue = queue_of_names(&requests);
     let (q, r) = (queue.clone(), requests.clone());
     // A kubelet requests its serving certificate before it reports the addresses of its node.
     nodes.add_event_handler(move |e| {
@@ -83,12 +80,11 @@ pub fn start(
         nodes,
         slices: context.informer::<EndpointSlice>(known::endpointslices()),
         find_masters,
-        client: context.client_with_field_manager("csrapproving"),
         recorder: context.recorder("csrapproving"),
         clock: context.clock.clone(),
         reserved_names,
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// A permission that allows automatic approval: a subresource of `certificatesigningrequests` that
@@ -252,7 +248,7 @@ impl CsrApprovingController {
         }
         let r = known::subjectaccessreviews();
         let review = json!({"apiVersion": r.api_version(), "kind": r.kind, "spec": spec});
-        let response = self.client.create(r, "", &review).await?;
+        let response = self.requests.client.create(r, "", &review).await?;
         Ok(SubjectAccessReview::of(&response).status().allowed().get())
     }
 
@@ -263,20 +259,11 @@ impl CsrApprovingController {
         reason: &str,
         message: &str,
     ) -> Result<Action, CallError> {
-        let time = Some(time_text(self.clock.now()));
-        let mut conditions = csr.status.conditions.clone();
-        conditions.push(Condition {
-            kind: kind.to_owned(),
-            status: "True".to_owned(),
-            reason: reason.to_owned(),
-            message: message.to_owned(),
-            last_update_time: time.clone(),
-            last_transition_time: time,
-            ..Condition::default()
-        });
-        let patch = json!({"status": {"conditions": conditions}});
-        let r = known::certificatesigningrequests();
-        patch_if_unchanged(&self.client, &self.requests, r, csr, "approval", patch).await?;
+        let status = csr.status_with_condition(kind, reason, message, self.clock.now());
+        let patch = json!({"status": status});
+        self.requests
+            .patch_subresource(csr, "approval", patch)
+            .await?;
         Ok(Action::AwaitChange)
     }
 }

@@ -9,11 +9,11 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_base::Clock;
 use kontiki_pki::rotation::Validity;
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
+use kontiki_reconcile::{Action, CallError, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of_names};
 use crate::views::{CertificateSigningRequest, CsrState};
-use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 1;
 /// How long a request is kept after it was approved, denied or failed.
@@ -25,22 +25,22 @@ const PENDING_TTL: Duration = Duration::from_secs(24 * 3600);
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 struct CsrCleaner {
-    requests: Informer<CertificateSigningRequest>,
-    client: Client,
+    requests: CachedClient<CertificateSigningRequest>,
     clock: Arc<dyn Clock>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let requests =
-        context.informer::<CertificateSigningRequest>(known::certificatesigningrequests());
+    let requests = context.cached_client::<CertificateSigningRequest>(
+        known::certificatesigningrequests(),
+        "csrcleaner",
+    );
     let queue = queue_of_names(&requests);
     let controller = CsrCleaner {
         requests,
-        client: context.client_with_field_manager("csrcleaner"),
         clock: context.clock.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// When a request may be deleted. `None` if the request lacks the timestamp from which its TTL
@@ -91,8 +91,7 @@ impl Reconciler<String> for CsrCleaner {
         if !remaining.is_zero() {
             return Ok(Action::RequeueAfter(remaining.min(RECHECK_INTERVAL_MAX)));
         }
-        let r = known::certificatesigningrequests();
-        delete_if_same_uid(&self.client, r, &csr.metadata).await?;
+        self.requests.delete_if_same_uid(&csr).await?;
         Ok(Action::AwaitChange)
     }
 }

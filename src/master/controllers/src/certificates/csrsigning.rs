@@ -8,17 +8,16 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
-use kontiki_api::object::time_text;
 use kontiki_base::{Clock, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
 use kontiki_pki::{Ca, MACHINE_API_DNS_NAME};
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
+use kontiki_reconcile::{Action, CallError, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::certificates::signers::Signer;
 use crate::context::{ControllerContext, queue_of_names};
-use crate::views::{CertificateSigningRequest, Condition, CsrState};
-use crate::writes::patch_if_unchanged;
+use crate::views::{CertificateSigningRequest, CsrState};
 
 const WORKERS: usize = 1;
 /// Certificates become valid this long before they are signed, for machines whose clocks are
@@ -30,8 +29,7 @@ const CERTIFICATE_DURATION_MIN: Duration = Duration::from_secs(10 * 60);
 const BACKDATED_DURATION_MIN: Duration = Duration::from_secs(8 * 3600);
 
 struct CsrSigningController {
-    requests: Informer<CertificateSigningRequest>,
-    client: Client,
+    requests: CachedClient<CertificateSigningRequest>,
     clock: Arc<dyn Clock>,
     ca: Arc<Ca>,
     duration: Duration,
@@ -39,17 +37,18 @@ struct CsrSigningController {
 
 /// Starts the controller. `duration` is the longest validity of certificates.
 pub fn start(context: &ControllerContext, ca: Arc<Ca>, duration: Duration) {
-    let requests =
-        context.informer::<CertificateSigningRequest>(known::certificatesigningrequests());
+    let requests = context.cached_client::<CertificateSigningRequest>(
+        known::certificatesigningrequests(),
+        "csrsigning",
+    );
     let queue = queue_of_names(&requests);
     let controller = CsrSigningController {
         requests,
-        client: context.client_with_field_manager("csrsigning"),
         clock: context.clock.clone(),
         ca,
         duration,
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The action for a CertificateSigningRequest.
@@ -106,6 +105,10 @@ fn requested_duration(requested_seconds: Option<i64>, longest: Duration) -> Dura
     }
 }
 
+fn failed_status(csr: &CertificateSigningRequest, why: &str, now: Timestamp) -> Value {
+    csr.status_with_condition("Failed", "SignerValidationFailure", why, now)
+}
+
 fn validity(lifetime: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
     // A validity below `CERTIFICATE_DURATION_MIN` only occurs if the cluster is configured with
     // one. Then the backdating is limited to half of that validity.
@@ -139,13 +142,11 @@ impl Reconciler<String> for CsrSigningController {
             None => return Ok(Action::AwaitChange),
             Some(CsrSigningCommand::Sign(policy)) => match sign(&self.ca, &csr, &policy) {
                 Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
-                Err(e) => failed_status(&csr, error_chain(&e), now),
+                Err(e) => failed_status(&csr, &error_chain(&e), now),
             },
-            Some(CsrSigningCommand::Fail(why)) => failed_status(&csr, why, now),
+            Some(CsrSigningCommand::Fail(why)) => failed_status(&csr, &why, now),
         };
-        let patch = json!({"status": status});
-        let r = known::certificatesigningrequests();
-        patch_if_unchanged(&self.client, &self.requests, r, &*csr, "status", patch).await?;
+        self.requests.patch_status(&csr, &status).await?;
         Ok(Action::AwaitChange)
     }
 }
@@ -170,21 +171,6 @@ fn sign(
     }
 }
 
-fn failed_status(csr: &CertificateSigningRequest, why: String, now: Timestamp) -> Value {
-    let mut conditions = csr.status.conditions.clone();
-    let time = Some(time_text(now));
-    conditions.push(Condition {
-        kind: "Failed".into(),
-        status: "True".into(),
-        reason: "SignerValidationFailure".into(),
-        message: why,
-        last_update_time: time.clone(),
-        last_transition_time: time,
-        ..Condition::default()
-    });
-    json!({"conditions": conditions})
-}
-
 #[cfg(test)]
 mod tests {
     use kontiki_pki::{CertificateProfile, tls};
@@ -194,6 +180,7 @@ mod tests {
     use kontiki_base::testing::Wait;
 
     use super::*;
+    use crate::views::Condition;
     use crate::views::csr::tests::csr;
 
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -245,7 +232,7 @@ mod tests {
             panic!("it is refused")
         };
         assert!(why.contains("usages did not match"), "{why}");
-        let status = failed_status(&csr, why, now());
+        let status = failed_status(&csr, &why, now());
         csr.status.conditions =
             kontiki_json::from_value(status["conditions"].clone()).expect("conditions");
         assert_eq!(csr.status.conditions.len(), 2);

@@ -63,26 +63,14 @@ impl Signer {
                 if !request.addresses.is_empty() {
                     return Err("IP subjectAltNames are not allowed".into());
                 }
-                check_usages(
-                    csr,
-                    [
-                        CertificateUsage::DigitalSignature,
-                        CertificateUsage::ClientAuth,
-                    ],
-                )
+                check_usages(csr, CertificateUsage::ClientAuth)
             }
             Signer::KubeletServing => {
                 check_node_subject(request)?;
                 if request.dns_names.is_empty() && request.addresses.is_empty() {
                     return Err("DNS or IP subjectAltName is required".into());
                 }
-                check_usages(
-                    csr,
-                    [
-                        CertificateUsage::DigitalSignature,
-                        CertificateUsage::ServerAuth,
-                    ],
-                )
+                check_usages(csr, CertificateUsage::ServerAuth)
             }
         }
     }
@@ -104,10 +92,8 @@ fn check_node_subject(request: &Pkcs10Request) -> Result<(), String> {
     Ok(())
 }
 
-fn check_usages(
-    csr: &CertificateSigningRequest,
-    required: [CertificateUsage; 2],
-) -> Result<(), String> {
+fn check_usages(csr: &CertificateSigningRequest, purpose: CertificateUsage) -> Result<(), String> {
+    let required = [CertificateUsage::DigitalSignature, purpose];
     // The request has exactly these usages, and optionally `key encipherment`.
     if csr.has_usages(required) {
         return Ok(());

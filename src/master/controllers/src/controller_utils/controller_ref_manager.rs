@@ -8,13 +8,14 @@ use kontiki_api::{ObjectMeta, OwnerReference, Resource};
 use kontiki_json::json;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
-    CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
+    CallError, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
 };
 use tokio::sync::OnceCell;
 
+use super::pod_index::{controlled_by, orphan_pods};
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerKey, key_of};
-use crate::views::PartialObjectMetadata;
-use crate::writes::patch_if_unchanged;
+use crate::views::{PartialObjectMetadata, Pod};
 
 /// An object that controls others: its resource and its metadata.
 #[derive(Clone, Copy, Debug)]
@@ -87,27 +88,21 @@ pub(crate) fn plan_ownership<V: View>(
 /// Writes the owner references of the objects that a controller adopts and releases.
 pub(crate) struct ControllerRefManager<'a, V> {
     owner: Owner<'a>,
-    client: &'a Client,
-    resource: &'static Resource,
-    informer: &'a Informer<V>,
+    objects: &'a CachedClient<V>,
     can_adopt: OnceCell<bool>,
     /// Objects have this finalizer as long as the owner controls them.
     finalizer: Option<&'static str>,
 }
 
 impl<'a, V: View> ControllerRefManager<'a, V> {
-    /// A manager of the references that objects of `resource` have to `owner`.
+    /// A manager of the references that these objects have to `owner`.
     pub(crate) fn new(
         owner: Owner<'a>,
-        client: &'a Client,
-        resource: &'static Resource,
-        informer: &'a Informer<V>,
+        objects: &'a CachedClient<V>,
     ) -> ControllerRefManager<'a, V> {
         ControllerRefManager {
             owner,
-            client,
-            resource,
-            informer,
+            objects,
             can_adopt: OnceCell::new(),
             finalizer: None,
         }
@@ -135,7 +130,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         for object in &claims.adopt {
             if self.adopt(object).await? {
                 let m = object.metadata();
-                owned.extend(self.informer.get(&m.namespace, &m.name));
+                owned.extend(self.objects.get(&m.namespace, &m.name));
             }
         }
         Ok(owned)
@@ -168,6 +163,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
     async fn read_can_adopt(&self) -> Result<bool, CallError> {
         let m = self.owner.metadata;
         let current: PartialObjectMetadata = self
+            .objects
             .client
             .get(self.owner.resource, &m.namespace, &m.name)
             .await?;
@@ -188,16 +184,41 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
             let finalizers: Vec<&str> = others.filter(|f| *f != managed).chain(finalizer).collect();
             metadata_mut(&mut patch).finalizers().set_json(finalizers);
         }
-        let written = patch_if_unchanged(
-            self.client,
-            self.informer,
-            self.resource,
-            object,
-            NO_SUBRESOURCE,
-            patch,
-        )
-        .await?;
-        Ok(written.is_some())
+        let written = self
+            .objects
+            .patch_subresource(object, NO_SUBRESOURCE, patch);
+        Ok(written.await?.is_some())
+    }
+}
+
+impl ControllerRefManager<'_, Pod> {
+    /// [`ControllerRefManager::claim`] for the owner's pods and the orphans of its namespace.
+    pub(crate) async fn claim_pods(
+        &self,
+        matches: impl Fn(&Pod) -> bool,
+    ) -> Result<Vec<Arc<Pod>>, CallError> {
+        let owner = self.owner.metadata;
+        let mut candidates = controlled_by(self.objects, &owner.uid);
+        candidates.extend(orphan_pods(self.objects, &owner.namespace));
+        self.claim(candidates, matches).await
+    }
+}
+
+/// Enqueues the objects of a resource that control the object before or after an event.
+pub(crate) fn enqueue_controllers<V: View>(
+    queue: &WorkQueue<ControllerKey>,
+    resource: &Resource,
+    event: &InformerEvent<V>,
+) {
+    let m = event.object().metadata();
+    let old_owner = match event {
+        InformerEvent::Updated { old, .. } => old.metadata().controller(),
+        _ => None,
+    };
+    for owner in old_owner.into_iter().chain(m.controller()) {
+        if owner.kind == resource.kind {
+            queue.add((m.namespace.clone(), owner.name.clone()));
+        }
     }
 }
 
@@ -206,22 +227,14 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
 pub(crate) fn enqueue_owners_on_change<V: View, C: View>(
     objects: &Informer<V>,
     queue: &WorkQueue<ControllerKey>,
-    resource: &'static Resource,
-    controllers: &Informer<C>,
+    controllers: &CachedClient<C>,
     selector: fn(&C) -> Selector,
 ) {
-    let (queue, controllers) = (queue.clone(), controllers.clone());
+    let (queue, resource) = (queue.clone(), controllers.resource);
+    let controllers = controllers.informer.clone();
     objects.add_event_handler(move |event| {
+        enqueue_controllers(&queue, resource, event);
         let m = event.object().metadata();
-        let old_owner = match event {
-            InformerEvent::Updated { old, .. } => old.metadata().controller(),
-            _ => None,
-        };
-        for owner in old_owner.into_iter().chain(m.controller()) {
-            if owner.kind == resource.kind {
-                queue.add((m.namespace.clone(), owner.name.clone()));
-            }
-        }
         let is_orphan = m.controller().is_none() && !matches!(event, InformerEvent::Deleted(_));
         if is_orphan && !m.labels.is_empty() {
             for controller in controllers.in_namespace(&m.namespace) {

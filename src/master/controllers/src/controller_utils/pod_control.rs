@@ -1,46 +1,56 @@
 //! [`PodControl`]: creates and deletes the pods of workloads, and reports both as events.
 
+use std::collections::HashSet;
 use std::future::Future;
+use std::sync::Arc;
 
 use futures::future::join_all;
-use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{CallError, Client, DeleteOptions, EventRecorder, Informer};
+use kontiki_reconcile::{CallError, DeleteOptions, EventRecorder, InformerEvent};
+use parking_lot::{Mutex, MutexGuard};
 
-use super::{DeletionExpectations, Owner};
+use super::Owner;
+use crate::cached_client::CachedClient;
 use crate::views::Pod;
 use crate::writes::is_namespace_terminating;
 
 /// Creates and deletes pods (upstream's `RealPodControl`).
 pub(crate) struct PodControl {
-    pods: Informer<Pod>,
-    client: Client,
+    pods: CachedClient<Pod>,
     recorder: EventRecorder,
-    expectations: DeletionExpectations,
+    /// Upstream's `UIDTrackingControllerExpectations`. Creations need no expectations, because the
+    /// informer shows a created pod at once.
+    expected_deletions: Arc<Mutex<HashSet<String>>>,
 }
 
 impl PodControl {
-    /// Writes pods with `client`. `pods` shows creations at once; `expectations` tracks deletions
-    /// until the informer shows them.
-    pub(crate) fn new(
-        pods: &Informer<Pod>,
-        client: Client,
-        recorder: EventRecorder,
-        expectations: DeletionExpectations,
-    ) -> PodControl {
+    /// Writes these pods, and tracks each deletion until their informer shows it.
+    pub(crate) fn new(pods: &CachedClient<Pod>, recorder: EventRecorder) -> PodControl {
+        let expected_deletions: Arc<Mutex<HashSet<String>>> = Arc::default();
+        let expected = expected_deletions.clone();
+        pods.add_change_handler(move |event| {
+            let m = &event.object().metadata;
+            if m.is_deleting() || matches!(event, InformerEvent::Deleted(_)) {
+                expected.lock().remove(&m.uid);
+            }
+        });
         PodControl {
             pods: pods.clone(),
-            client,
             recorder,
-            expectations,
+            expected_deletions,
         }
+    }
+
+    /// The uids of pods that the controller has deleted and that the informer still shows as
+    /// running.
+    pub(crate) fn expected_deletions(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.expected_deletions.lock()
     }
 
     /// Creates a pod for its owner. Events and errors follow upstream's `CreatePods`.
     pub(crate) async fn create(&self, owner: Owner<'_>, pod: &Value) -> Result<(), CallError> {
-        let namespace = &owner.metadata.namespace;
-        match self.create_without_event(namespace, pod).await {
+        match self.pods.create(&owner.metadata.namespace, pod).await {
             Ok(created) => {
                 let text = format!("Created pod: {}", object::name(&created));
                 let object_ref = owner.object_ref();
@@ -56,17 +66,6 @@ impl PodControl {
                 Err(e)
             }
         }
-    }
-
-    /// Creates a pod without an event.
-    pub(crate) async fn create_without_event(
-        &self,
-        namespace: &str,
-        pod: &Value,
-    ) -> Result<Value, CallError> {
-        let created = self.client.create(known::pods(), namespace, pod).await?;
-        self.pods.cache_write_response(&created);
-        Ok(created)
     }
 
     /// Deletes a pod of this owner. Events follow upstream's `DeletePod`.
@@ -92,20 +91,16 @@ impl PodControl {
     pub(crate) async fn delete_without_event(&self, pod: &Pod) -> Result<bool, CallError> {
         let m = &pod.metadata;
         let options = DeleteOptions::for_uid(&m.uid);
-        self.expectations.expect_deletion(pod);
-        let deleted = self
-            .client
-            .delete(known::pods(), &m.namespace, &m.name, &options);
-        match deleted.await {
-            Err(e) if !e.is_not_found() => {
-                self.expectations.cancel(pod);
-                Err(e)
-            }
-            result => {
-                self.expectations.fulfil_if_informer_shows_deletion(pod);
-                Ok(result.is_ok())
-            }
+        self.expected_deletions().insert(m.uid.clone());
+        let deleted = self.pods.delete(pod, &options).await;
+        // No event will fulfil the expectation of a deletion that failed, or that the informer
+        // shows already.
+        let shows_deletion = |p: Arc<Pod>| p.metadata.is_deleting() || p.metadata.uid != m.uid;
+        let current = || self.pods.get(&m.namespace, &m.name);
+        if deleted.is_err() || current().is_none_or(shows_deletion) {
+            self.expected_deletions().remove(&m.uid);
         }
+        deleted
     }
 }
 

@@ -1,12 +1,12 @@
-//! Informer indexes of pods by controller, node and PersistentVolumeClaim.
+//! Informer indexes of objects by controller, and of pods by node and PersistentVolumeClaim.
 
 use std::sync::Arc;
 
-use kontiki_reconcile::Informer;
+use kontiki_reconcile::{Informer, View};
 
 use crate::views::Pod;
 
-/// Pods by the uid of their controller.
+/// Objects by the uid of their controller.
 const BY_CONTROLLER: &str = "controller";
 /// Pods without a controller, by namespace.
 const ORPHANS: &str = "orphans";
@@ -15,21 +15,25 @@ const BY_NODE: &str = "node";
 /// Pods by the namespaces and names of their claims.
 const BY_CLAIM: &str = "claim";
 
-/// Adds the indexes that [`pods_controlled_by`] and [`orphan_pods`] read.
+/// Adds the indexes that [`controlled_by`] and [`orphan_pods`] read.
 pub(crate) fn add_pod_indexers(pods: &Informer<Pod>) {
-    pods.add_indexer(BY_CONTROLLER, |p| {
-        let controller = p.metadata.controller();
-        controller.map(|o| o.uid.clone()).into_iter().collect()
-    });
+    add_controller_indexer(pods);
     pods.add_indexer(ORPHANS, |p| match p.metadata.controller() {
         None => vec![p.metadata.namespace.clone()],
         Some(_) => Vec::new(),
     });
 }
 
-/// The pods whose controller has this uid.
-pub(crate) fn pods_controlled_by(pods: &Informer<Pod>, uid: &str) -> Vec<Arc<Pod>> {
-    pods.by_index(BY_CONTROLLER, uid)
+/// Adds the index that [`controlled_by`] reads.
+pub(crate) fn add_controller_indexer<V: View>(objects: &Informer<V>) {
+    objects.add_indexer(BY_CONTROLLER, |object| {
+        Vec::from_iter(object.metadata().controller().map(|o| o.uid.clone()))
+    });
+}
+
+/// The objects whose controller has this uid.
+pub(crate) fn controlled_by<V: View>(objects: &Informer<V>, uid: &str) -> Vec<Arc<V>> {
+    objects.by_index(BY_CONTROLLER, uid)
 }
 
 /// The pods of a namespace that have no controller.

@@ -5,26 +5,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
-use kontiki_api::{Resource, catalogue};
 use kontiki_json::{Value, json};
 use kontiki_model::metadata;
-use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
+use kontiki_reconcile::CallError;
 
 use super::{ControllerRefManager, Owner, name_suffix_hash};
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
+use crate::monitored_resources::builtin_resource;
 use crate::views::ControllerRevision;
-use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 /// The longest prefix of a revision's name, which leaves space for the hash.
 const NAME_PREFIX_CHARS_MAX: usize = 223;
 
 /// Reads and writes the revisions of workloads.
 pub(crate) struct RevisionHistory {
-    resource: &'static Resource,
     /// The label with the hash of a revision's template.
     hash_label: &'static str,
-    revisions: Informer<ControllerRevision>,
-    client: Client,
+    revisions: CachedClient<ControllerRevision>,
 }
 
 /// The step that yields a revision with the current template.
@@ -57,16 +55,13 @@ fn template_patch(mut template: Value) -> Value {
 impl RevisionHistory {
     pub(crate) fn new(
         context: &ControllerContext,
-        client: &Client,
+        field_manager: &'static str,
         hash_label: &'static str,
     ) -> RevisionHistory {
-        let resource = catalogue::by_name("apps", "v1", "controllerrevisions");
-        let resource = resource.expect("the resource is in the catalogue");
+        let resource = builtin_resource("apps", "v1", "controllerrevisions");
         RevisionHistory {
-            resource,
             hash_label,
-            revisions: context.informer(resource),
-            client: client.clone(),
+            revisions: context.cached_client(resource, field_manager),
         }
     }
 
@@ -82,7 +77,7 @@ impl RevisionHistory {
         selector: &Selector,
     ) -> Result<Vec<Arc<ControllerRevision>>, CallError> {
         let candidates = self.revisions.in_namespace(&owner.metadata.namespace);
-        let refs = ControllerRefManager::new(owner, &self.client, self.resource, &self.revisions);
+        let refs = ControllerRefManager::new(owner, &self.revisions);
         let matches = |r: &ControllerRevision| selector.matches(&r.metadata.labels);
         let mut owned = refs.claim(candidates, matches).await?;
         owned.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
@@ -106,8 +101,7 @@ impl RevisionHistory {
             RevisionStep::Renumber(older, number) => {
                 let old = revisions.remove(older);
                 let patch = json!({ "revision": number });
-                let (informer, r) = (&self.revisions, self.resource);
-                patch_if_unchanged(&self.client, informer, r, &*old, NO_SUBRESOURCE, patch).await?;
+                self.revisions.patch(&old, patch).await?;
                 let renumbered = Arc::new(ControllerRevision {
                     revision: number,
                     ..(*old).clone()
@@ -118,6 +112,7 @@ impl RevisionHistory {
             RevisionStep::Create(number) => number,
         };
         let text = data.to_string();
+        let (client, resource) = (&self.revisions.client, self.revisions.resource);
         loop {
             let hash = name_suffix_hash(&text, Some(*collision_count));
             let prefix: String = owner
@@ -130,7 +125,7 @@ impl RevisionHistory {
             let mut labels = labels.clone();
             labels[self.hash_label] = hash.into();
             let object = json!({
-                "apiVersion": self.resource.api_version(), "kind": self.resource.kind,
+                "apiVersion": resource.api_version(), "kind": resource.kind,
                 "metadata": {
                     "name": name, "namespace": owner.metadata.namespace, "labels": labels,
                     "annotations": owner.metadata.annotations, "ownerReferences": [owner.controller_ref()],
@@ -138,11 +133,9 @@ impl RevisionHistory {
                 "data": data, "revision": number,
             });
             let namespace = &owner.metadata.namespace;
-            let stored = match self.client.create(self.resource, namespace, &object).await {
+            let stored = match client.create(resource, namespace, &object).await {
                 Ok(created) => created,
-                Err(e) if e.is_already_exists() => {
-                    self.client.get(self.resource, namespace, &name).await?
-                }
+                Err(e) if e.is_already_exists() => client.get(resource, namespace, &name).await?,
                 Err(e) => return Err(e),
             };
             let revision: ControllerRevision = kontiki_json::from_value(stored.clone())
@@ -172,7 +165,7 @@ impl RevisionHistory {
             return Ok(());
         };
         for revision in &old[..old.len().saturating_sub(limit)] {
-            delete_if_same_uid(&self.client, self.resource, &revision.metadata).await?;
+            self.revisions.delete_if_same_uid(revision).await?;
         }
         Ok(())
     }

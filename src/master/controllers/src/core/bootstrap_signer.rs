@@ -7,35 +7,22 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, view};
 use kontiki_base::Clock;
 use kontiki_json::{Map, Value, json};
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
 };
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, Selection, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Informer, Reconciler, Selection};
 
-use crate::context::ControllerContext;
-use crate::views::BootstrapTokenSecret;
-use crate::writes::patch_if_unchanged;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
+use crate::views::{BootstrapTokenSecret, ConfigMap};
 
 const WORKERS: usize = 1;
 
-/// The ConfigMap `cluster-info`.
-#[view]
-struct ClusterInfo {
-    metadata: ObjectMeta,
-    data: BTreeMap<String, String>,
-}
-
-kontiki_reconcile::impl_view!(ClusterInfo);
-
 struct BootstrapSigner {
-    cluster_info: Informer<ClusterInfo>,
+    cluster_info: CachedClient<ConfigMap>,
     tokens: Informer<BootstrapTokenSecret>,
-    client: Client,
     clock: Arc<dyn Clock>,
 }
 
@@ -46,23 +33,24 @@ pub fn start(context: &ControllerContext) {
         field_selector: format!("metadata.name={CLUSTER_INFO_NAME}"),
         ..Selection::default()
     };
-    let info = context.filtered_informer::<ClusterInfo>(known::configmaps(), selection);
+    let info = context.filtered_cached_client::<ConfigMap>(
+        known::configmaps(),
+        selection,
+        "bootstrap-signer",
+    );
     let tokens = context.filtered_informer::<BootstrapTokenSecret>(
         known::secrets(),
         BootstrapTokenSecret::selection(),
     );
-    let queue: WorkQueue<()> = WorkQueue::default();
-    let q = queue.clone();
-    info.add_event_handler(move |_| q.add(()));
+    let queue = queue_of(&info, |_| Some(()));
     let q = queue.clone();
     tokens.add_event_handler(move |_| q.add(()));
     let controller = BootstrapSigner {
         cluster_info: info,
         tokens,
-        client: context.client_with_field_manager("bootstrap-signer"),
         clock: context.clock.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Returns the merge patch of the ConfigMap's data: it sets missing or wrong signatures, and
@@ -110,19 +98,10 @@ impl Reconciler<()> for BootstrapSigner {
         };
         let tokens = self.tokens.list();
         let changes = plan(&info.data, tokens.iter().map(|t| &**t), self.clock.now());
-        if changes.is_empty() {
-            return Ok(Action::AwaitChange);
+        if !changes.is_empty() {
+            let patch = json!({ "data": changes });
+            self.cluster_info.patch(&info, patch).await?;
         }
-        let (r, patch) = (known::configmaps(), json!({ "data": changes }));
-        patch_if_unchanged(
-            &self.client,
-            &self.cluster_info,
-            r,
-            &*info,
-            NO_SUBRESOURCE,
-            patch,
-        )
-        .await?;
         Ok(Action::AwaitChange)
     }
 }

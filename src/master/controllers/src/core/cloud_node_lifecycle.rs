@@ -7,14 +7,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
-use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, ObjectRef, Reconciler,
-    WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
-use crate::context::ControllerContext;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
 use crate::views::NodeView;
 
+const NAME: &str = "cloud-node-lifecycle-controller";
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the instance of a Node, given by its name and its provider ID, was deleted. The error
@@ -23,30 +22,24 @@ pub type IsInstanceDeleted =
     Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<bool, String>> + Send + Sync>;
 
 struct CloudNodeLifecycleController {
-    nodes: Informer<NodeView>,
+    nodes: CachedClient<NodeView>,
     is_deleted: IsInstanceDeleted,
-    client: Client,
     recorder: EventRecorder,
 }
 
 /// Starts the controller, if there is a cloud to ask.
 pub fn start(context: &ControllerContext, is_deleted: Option<IsInstanceDeleted>) {
-    let nodes = context.informer::<NodeView>(known::nodes());
+    let nodes = context.cached_client::<NodeView>(known::nodes(), NAME);
     let Some(is_deleted) = is_deleted else { return };
-    let queue: WorkQueue<String> = WorkQueue::default();
-    let q = queue.clone();
-    nodes.add_event_handler(move |e| {
-        if is_silent_instance(e.object()) {
-            q.add(e.object().metadata.name.clone());
-        }
+    let queue = queue_of(&nodes, |node| {
+        is_silent_instance(node).then(|| node.metadata.name.clone())
     });
     let controller = CloudNodeLifecycleController {
         nodes,
         is_deleted,
-        client: context.client_with_field_manager("cloud-node-lifecycle-controller"),
-        recorder: context.recorder("cloud-node-lifecycle-controller"),
+        recorder: context.recorder(NAME),
     };
-    run(&context.tasks, &queue, 1, Arc::new(controller));
+    context.run(&queue, 1, controller);
 }
 
 fn is_silent_instance(node: &NodeView) -> bool {
@@ -81,11 +74,7 @@ impl Reconciler<String> for CloudNodeLifecycleController {
             format!("Deleting node {name} because it does not exist in the cloud provider");
         self.recorder
             .normal(ObjectRef::node(name), "DeletingNode", message);
-        let options = DeleteOptions::for_uid(&node.metadata.uid)
-            .with_resource_version(&node.metadata.resource_version);
-        match self.client.delete(known::nodes(), "", name, &options).await {
-            Err(e) if !e.is_not_found() => Err(e),
-            _ => Ok(Action::AwaitChange),
-        }
+        self.nodes.delete_if_unchanged(&node).await?;
+        Ok(Action::AwaitChange)
     }
 }

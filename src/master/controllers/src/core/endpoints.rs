@@ -7,8 +7,9 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, run};
+use kontiki_reconcile::{Action, CallError, Informer, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::ReconcileThrottle;
 use crate::discovery::endpoint_utils::{
@@ -17,7 +18,7 @@ use crate::discovery::endpoint_utils::{
 use crate::discovery::endpointslice::plan::group_endpoints_by_ports;
 use crate::discovery::silent_nodes::{FindSilentNodes, SilentNodes};
 use crate::views::{Endpoint, EndpointPort, Endpoints, Pod, Service};
-use crate::writes::{delete_if_same_uid, is_namespace_terminating, patch_if_unchanged};
+use crate::writes::{is_namespace_terminating, replace_map_patch};
 
 const WORKERS: usize = 5;
 /// The maximum number of addresses in an Endpoints object (upstream's `maxCapacity`). Further
@@ -31,8 +32,7 @@ const MANAGER: &str = "endpoint-controller";
 struct EndpointsController {
     services: Informer<Service>,
     pods: Informer<Pod>,
-    endpoints: Informer<Endpoints>,
-    client: Client,
+    endpoints: CachedClient<Endpoints>,
     throttle: ReconcileThrottle<ControllerKey>,
     silent_nodes: SilentNodes,
 }
@@ -41,7 +41,7 @@ struct EndpointsController {
 pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNodes>) {
     let services = context.informer::<Service>(known::services());
     let pods = context.informer::<Pod>(known::pods());
-    let endpoints = context.informer::<Endpoints>(known::endpoints());
+    let endpoints = context.cached_client::<Endpoints>(known::endpoints(), MANAGER);
     let queue = queue_of_keys(&services);
     let q = queue.clone();
     endpoints.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
@@ -50,11 +50,10 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
         services,
         pods,
         endpoints,
-        client: context.client_with_field_manager(MANAGER),
         throttle: ReconcileThrottle::default(),
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The subsets for a Service with these pods, and whether addresses were left out.
@@ -124,14 +123,13 @@ impl Reconciler<ControllerKey> for EndpointsController {
             return Ok(Action::RequeueAfter(delay));
         }
         let current = self.endpoints.get(&key.0, &key.1);
-        let r = known::endpoints();
         let Some(service) = self.services.get(&key.0, &key.1) else {
             let is_managed = |e: &Endpoints| {
                 let manager = e.metadata.labels.get(MANAGED_BY);
                 manager.is_some_and(|m| m == MANAGER)
             };
             if let Some(e) = current.filter(|e| is_managed(e)) {
-                delete_if_same_uid(&self.client, r, &e.metadata).await?;
+                self.endpoints.delete_if_same_uid(&e).await?;
             }
             return Ok(Action::AwaitChange);
         };
@@ -156,9 +154,8 @@ impl Reconciler<ControllerKey> for EndpointsController {
                 if let Some(value) = over_capacity {
                     metadata["annotations"] = json!({OVER_CAPACITY: value});
                 }
-                let body = json!({"apiVersion": "v1", "kind": r.kind, "metadata": metadata, "subsets": subsets});
-                let created = self.client.create(r, &key.0, &body).await;
-                created.map(|created| self.endpoints.cache_write_response(&created))
+                let body = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets});
+                self.endpoints.create(&key.0, &body).await.map(drop)
             }
             Some(e) => {
                 let m = &e.metadata;
@@ -166,16 +163,11 @@ impl Reconciler<ControllerKey> for EndpointsController {
                 if e.subsets == subsets && m.labels == labels && annotation == over_capacity {
                     return Ok(Action::AwaitChange);
                 }
-                let mut label_patch = json!(labels);
-                for removed in m.labels.keys().filter(|k| !labels.contains_key(*k)) {
-                    label_patch[removed] = Value::Null;
-                }
+                let label_patch = replace_map_patch(m.labels.keys(), json!(labels));
                 let annotations = json!({OVER_CAPACITY: over_capacity});
                 let metadata = json!({"labels": label_patch, "annotations": annotations});
                 let patch = json!({"metadata": metadata, "subsets": subsets});
-                patch_if_unchanged(&self.client, &self.endpoints, r, &*e, NO_SUBRESOURCE, patch)
-                    .await
-                    .map(drop)
+                self.endpoints.patch(&e, patch).await
             }
         };
         match written {

@@ -13,12 +13,11 @@ use futures::future::join_all;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource, catalogue};
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
-    NO_SUBRESOURCE, ObjectRef, PatchKind, Reconciler, WorkQueue, run,
+    Action, AnyInformer, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
+    MetadataEvent, NO_SUBRESOURCE, ObjectRef, OwnershipView, PatchKind, Reconciler, Selection,
+    WorkQueue, if_exists,
 };
-use kontiki_reconcile::{AnyInformer, MetadataEvent};
 use parking_lot::Mutex;
 
 use crate::context::ControllerContext;
@@ -62,20 +61,17 @@ type ServedVersions = BTreeMap<(&'static str, &'static str), Vec<&'static Resour
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let (graph, queue): (Arc<Mutex<OwnerGraph>>, WorkQueue<String>) = Default::default();
+    let builder = GraphBuilder {
+        context: context.clone(),
+        graph: Arc::default(),
+        queue: WorkQueue::default(),
+    };
     // A pod that is added before its owner has to be checked.
     let mut resources = Vec::from_iter(monitored_resources());
     resources.sort_by_key(|r| r.plural == "pods");
-    let informers = resources
-        .into_iter()
-        .map(|r| (r, monitor(context, r, &graph, &queue)));
+    let informers = resources.into_iter().map(|r| (r, builder.monitor(r)));
     let informers: Informers = Arc::new(Mutex::new(informers.collect()));
-    let (monitored, g, q, cx) = (
-        informers.clone(),
-        graph.clone(),
-        queue.clone(),
-        context.clone(),
-    );
+    let (monitored, crd_builder) = (informers.clone(), builder.clone());
     let watched = WatchedVersions::default();
     custom_resources::crd_informer(context).add_event_handler(move |e| {
         if matches!(e, InformerEvent::Deleted(_)) {
@@ -84,98 +80,91 @@ pub fn start(context: &ControllerContext) {
         let served = e.object().served_version_resources();
         // The informer stays when the definition is deleted, and is empty then.
         if let Some(r) = watched.choose_new_version_to_watch(&served) {
-            let informer = monitor(&cx, r, &g, &q);
+            let informer = crd_builder.monitor(r);
             let mut monitored = monitored.lock();
             monitored.retain(|(other, _)| (other.group, other.plural) != (r.group, r.plural));
             monitored.push((r, informer));
         }
-        let affected = g.lock().set_served_versions(&served);
-        affected.into_iter().for_each(|uid| q.add(uid));
+        crd_builder.set_served_versions(&served);
     });
-    monitor_extensions(context, &graph, &queue);
+    let extensions = builder.clone().monitor_extensions();
+    context
+        .tasks
+        .spawn_transient("extension resources", extensions);
     let controller = GarbageCollector {
         informers,
-        graph,
-        queue: queue.clone(),
+        graph: builder.graph,
+        queue: builder.queue.clone(),
         client: context.client_with_field_manager("generic-garbage-collector"),
         recorder: context.recorder("garbage-collector-controller"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&builder.queue, WORKERS, controller);
 }
 
-/// Monitors the resources of extension API servers. The collector does not wait for their
-/// informers, because an unavailable server would block it.
-fn monitor_extensions(
-    context: &ControllerContext,
-    graph: &Arc<Mutex<OwnerGraph>>,
-    queue: &WorkQueue<String>,
-) {
-    let (context, graph, queue) = (context.clone(), graph.clone(), queue.clone());
-    let tasks = context.tasks.clone();
-    tasks.spawn_transient("extension resources", async move {
+/// Keeps the graph current, and enqueues the objects that its changes affect.
+#[derive(Clone)]
+struct GraphBuilder {
+    context: ControllerContext,
+    graph: Arc<Mutex<OwnerGraph>>,
+    queue: WorkQueue<String>,
+}
+
+impl GraphBuilder {
+    /// Monitors the resources of extension API servers. The collector does not wait for their
+    /// informers, because an unavailable server would block it.
+    async fn monitor_extensions(self) {
+        let (tasks, api) = (&self.context.tasks, &self.context.api);
         let watched = WatchedVersions::default();
         let mut previous = ServedVersions::new();
-        while !context.tasks.token().is_cancelled() {
+        while !tasks.token().is_cancelled() {
             let mut discovered = ServedVersions::new();
-            let resources = context.api.extension_resources().resources.into_iter();
+            let resources = api.extension_resources().resources.into_iter();
             for r in resources.filter(|r| is_monitored(r)) {
                 discovered.entry((r.group, r.plural)).or_default().push(r);
             }
             for (name, served) in &discovered {
                 if let Some(r) = watched.choose_new_version_to_watch(served) {
                     let informer = Informer::<OwnershipView>::default();
-                    feed_graph(&context, &informer, r, &graph, &queue);
-                    informer.run(
-                        &context.tasks,
-                        &context.api,
-                        r,
-                        kontiki_reconcile::Selection::tolerating_unserved(),
-                    );
+                    self.feed_graph(&informer, r);
+                    informer.run(tasks, api, r, Selection::tolerating_unserved());
                 }
                 if previous.get(name) != Some(served) {
-                    let affected = graph.lock().set_served_versions(served);
-                    affected.into_iter().for_each(|uid| queue.add(uid));
+                    self.set_served_versions(served);
                 }
             }
             previous = discovered;
             tokio::select! {
-                () = context.tasks.token().cancelled() => return,
+                () = tasks.token().cancelled() => return,
                 () = tokio::time::sleep(EXTENSION_DISCOVERY_INTERVAL) => {}
             }
         }
-    });
-}
+    }
 
-/// Keeps the objects of a resource in the graph.
-fn monitor(
-    context: &ControllerContext,
-    resource: &'static Resource,
-    graph: &Arc<Mutex<OwnerGraph>>,
-    queue: &WorkQueue<String>,
-) -> Arc<dyn AnyInformer> {
-    let informer = context.informers.metadata(resource);
-    feed_graph(context, &*informer, resource, graph, queue);
-    informer
-}
+    fn set_served_versions(&self, served: &[&'static Resource]) {
+        let affected = self.graph.lock().set_served_versions(served);
+        affected.into_iter().for_each(|uid| self.queue.add(uid));
+    }
 
-fn feed_graph(
-    context: &ControllerContext,
-    informer: &dyn AnyInformer,
-    resource: &'static Resource,
-    graph: &Arc<Mutex<OwnerGraph>>,
-    queue: &WorkQueue<String>,
-) {
-    let (g, q) = (graph.clone(), queue.clone());
-    let handler = move |event: MetadataEvent<'_>| {
-        let affected = match event {
-            MetadataEvent::Deleted(object) => g.lock().remove(&object.uid),
-            MetadataEvent::Added(object) | MetadataEvent::Updated(object) => {
-                g.lock().upsert(object_node(resource, object))
-            }
+    /// Keeps the objects of a resource in the graph.
+    fn monitor(&self, resource: &'static Resource) -> Arc<dyn AnyInformer> {
+        let informer = self.context.informers.metadata(resource);
+        self.feed_graph(&*informer, resource);
+        informer
+    }
+
+    fn feed_graph(&self, informer: &dyn AnyInformer, resource: &'static Resource) {
+        let (g, q) = (self.graph.clone(), self.queue.clone());
+        let handler = move |event: MetadataEvent<'_>| {
+            let affected = match event {
+                MetadataEvent::Deleted(object) => g.lock().remove(&object.uid),
+                MetadataEvent::Added(object) | MetadataEvent::Updated(object) => {
+                    g.lock().upsert(object_node(resource, object))
+                }
+            };
+            affected.into_iter().for_each(|uid| q.add(uid));
         };
-        affected.into_iter().for_each(|uid| q.add(uid));
-    };
-    informer.add_metadata_handler(context.tasks.token(), Box::new(handler));
+        informer.add_metadata_handler(self.context.tasks.token(), Box::new(handler));
+    }
 }
 
 fn reference_to(node: &ObjectNode) -> ObjectRef {
@@ -313,15 +302,9 @@ impl GarbageCollector {
         } else {
             ""
         };
-        match self
-            .client
-            .get::<PartialObjectMetadata>(r, namespace, &owner.name)
-            .await
-        {
-            Ok(m) => Ok(m.metadata.uid == owner.uid),
-            Err(e) if e.is_not_found() => Ok(false),
-            Err(e) => Err(e),
-        }
+        let found: Option<PartialObjectMetadata> =
+            self.client.get_opt(r, namespace, &owner.name).await?;
+        Ok(found.is_some_and(|m| m.metadata.uid == owner.uid))
     }
 
     async fn execute(
@@ -412,14 +395,10 @@ impl GarbageCollector {
 
     /// Reads the current metadata of an object from the API; `None` if the object no longer exists.
     async fn current_metadata(&self, node: &ObjectNode) -> Result<Option<ObjectMeta>, CallError> {
-        let current =
-            self.client
-                .get::<PartialObjectMetadata>(node.resource, &node.namespace, &node.name);
-        match current.await {
-            Ok(m) => Ok(Some(m.metadata).filter(|m| m.uid == node.uid)),
-            Err(e) if e.is_not_found() => Ok(None),
-            Err(e) => Err(e),
-        }
+        let (r, namespace, name) = (node.resource, &node.namespace, &node.name);
+        let current: Option<PartialObjectMetadata> =
+            self.client.get_opt(r, namespace, name).await?;
+        Ok(current.map(|m| m.metadata).filter(|m| m.uid == node.uid))
     }
 
     async fn patch_metadata(
@@ -452,9 +431,6 @@ impl GarbageCollector {
                 "failed to patch the metadata of an object"
             );
         }
-        match result {
-            Err(e) if !e.is_not_found() => Err(e),
-            _ => Ok(()),
-        }
+        if_exists(result).map(drop)
     }
 }

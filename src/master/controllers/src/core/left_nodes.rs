@@ -5,40 +5,26 @@
 //! that restrict it. For the same reason, a Node that has any stays until an administrator deletes
 //! it.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::NODE_LEFT_ANNOTATION;
-use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Informer, Preconditions, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Reconciler};
 
-use crate::context::ControllerContext;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
 use crate::views::NodeView;
 
 struct LeftNodesController {
-    nodes: Informer<NodeView>,
-    client: Client,
+    nodes: CachedClient<NodeView>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let nodes = context.informer::<NodeView>(known::nodes());
-    let queue: WorkQueue<String> = WorkQueue::default();
-    let q = queue.clone();
-    nodes.add_event_handler(move |e| {
-        if may_be_deleted(e.object()) {
-            q.add(e.object().metadata.name.clone());
-        }
+    let nodes = context.cached_client::<NodeView>(known::nodes(), "left-node-controller");
+    let queue = queue_of(&nodes, |node| {
+        may_be_deleted(node).then(|| node.metadata.name.clone())
     });
-    let client = context.client_with_field_manager("left-node-controller");
-    run(
-        &context.tasks,
-        &queue,
-        1,
-        Arc::new(LeftNodesController { nodes, client }),
-    );
+    context.run(&queue, 1, LeftNodesController { nodes });
 }
 
 fn may_be_deleted(node: &NodeView) -> bool {
@@ -60,20 +46,10 @@ impl Reconciler<String> for LeftNodesController {
     }
 
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
-        let Some(node) = self.nodes.get("", name).filter(|node| may_be_deleted(node)) else {
-            return Ok(Action::AwaitChange);
-        };
-        let options = DeleteOptions {
-            preconditions: Some(Preconditions {
-                uid: Some(node.metadata.uid.clone()),
-                resource_version: Some(node.metadata.resource_version.clone()),
-            }),
-            ..DeleteOptions::default()
-        };
-        match self.client.delete(known::nodes(), "", name, &options).await {
-            Err(e) if !e.is_not_found() => Err(e),
-            _ => Ok(Action::AwaitChange),
+        if let Some(node) = self.nodes.get("", name).filter(|node| may_be_deleted(node)) {
+            self.nodes.delete_if_unchanged(&node).await?;
         }
+        Ok(Action::AwaitChange)
     }
 }
 

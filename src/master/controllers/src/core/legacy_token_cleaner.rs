@@ -15,13 +15,11 @@ use kontiki_base::Clock;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::pod_references::referenced_objects;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, ListParams, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Informer, ListParams, Reconciler, WorkQueue};
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
-use crate::core::serviceaccount_token::{Account, TokenSecret, token_secret_informer};
-use crate::writes::{delete_if_same_uid, patch_if_unchanged};
+use crate::core::serviceaccount_token::{Account, TokenSecret, token_secrets};
 
 const WORKERS: usize = 1;
 /// How often all Secrets are checked (upstream's `DefaultCleanerSyncInterval`).
@@ -36,23 +34,21 @@ const TRACKING_CONFIG_MAP: (&str, &str) = (
 );
 
 struct LegacyTokenCleaner {
-    secrets: Informer<TokenSecret>,
+    secrets: CachedClient<TokenSecret>,
     accounts: Informer<Account>,
-    client: Client,
     clock: Arc<dyn Clock>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let controller = LegacyTokenCleaner {
-        secrets: token_secret_informer(context),
+        secrets: token_secrets(context, "legacy-service-account-token-cleaner"),
         accounts: context.informer::<Account>(known::serviceaccounts()),
-        client: context.client_with_field_manager("legacy-service-account-token-cleaner"),
         clock: context.clock.clone(),
     };
     let queue: WorkQueue<()> = WorkQueue::default();
     queue.add(());
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The action for a token Secret.
@@ -103,10 +99,10 @@ impl Reconciler<()> for LegacyTokenCleaner {
         let now = self.clock.now();
         let cutoff_date = date_of(now - CLEAN_UP_PERIOD);
         let (namespace, name) = TRACKING_CONFIG_MAP;
-        let tracking: Value = match self.client.get(known::configmaps(), namespace, name).await {
-            Ok(map) => map,
-            Err(e) if e.is_not_found() => return requeue,
-            Err(e) => return Err(e),
+        let client = &self.secrets.client;
+        let tracking = client.get_opt::<Value>(known::configmaps(), namespace, name);
+        let Some(tracking) = tracking.await? else {
+            return requeue;
         };
         // A token only counts as unused if uses have been recorded for the whole clean-up period.
         let since = ConfigMap::of(&tracking).data().entry("since").get();
@@ -127,20 +123,11 @@ impl Reconciler<()> for LegacyTokenCleaner {
                 ?command,
                 "the auto-generated service account token has not been used for a year"
             );
-            let r = known::secrets();
             if command == LegacyTokenCommand::Delete {
-                delete_if_same_uid(&self.client, r, m).await?;
+                self.secrets.delete_if_same_uid(&secret).await?;
             } else {
                 let patch = json!({"metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}}});
-                patch_if_unchanged(
-                    &self.client,
-                    &self.secrets,
-                    r,
-                    &*secret,
-                    NO_SUBRESOURCE,
-                    patch,
-                )
-                .await?;
+                self.secrets.patch(&secret, patch).await?;
             }
         }
         requeue
@@ -154,7 +141,7 @@ impl LegacyTokenCleaner {
             namespace: namespace.to_owned(),
             ..ListParams::default()
         };
-        let pods: Vec<Value> = self.client.list(known::pods(), params).await?;
+        let pods: Vec<Value> = self.secrets.client.list(known::pods(), params).await?;
         let reference = format!("secrets/{secret}");
         let refers = |pod: &Value| referenced_objects(pod).contains(&reference);
         Ok(pods.iter().any(refers))

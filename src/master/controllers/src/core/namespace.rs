@@ -2,7 +2,6 @@
 //! removes its finalizer.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,18 +16,19 @@ use kontiki_model::core_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, Informer, InformerEvent, ListParams, Reconciler,
-    WorkQueue, run,
+    if_exists,
 };
 use parking_lot::Mutex;
 
-use crate::context::ControllerContext;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::monitored_resources::builtin_resources_in_one_version;
 use crate::views::{Condition, Namespace, PartialObjectMetadata, Pod};
-use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 10;
+const FIELD_MANAGER: &str = "namespace-controller";
 /// The maximum number of concurrent deletions in a namespace. The store batches them into few log
 /// entries.
 const DELETIONS_MAX: usize = 256;
@@ -40,7 +40,7 @@ const RECHECK_DELAY_INITIAL: Duration = Duration::from_millis(100);
 const RECHECK_DELAY_MAX: Duration = Duration::from_secs(15);
 
 struct NamespaceController {
-    namespaces: Informer<Namespace>,
+    namespaces: CachedClient<Namespace>,
     definitions: Informer<CustomResourceDefinition>,
     client: Client,
     context: ControllerContext,
@@ -53,13 +53,9 @@ struct NamespaceController {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let namespaces = context.informer::<Namespace>(known::namespaces());
-    let queue: WorkQueue<String> = WorkQueue::default();
-    let q = queue.clone();
-    namespaces.add_event_handler(move |e| {
-        if e.object().metadata.is_deleting() {
-            q.add(e.object().metadata.name.clone());
-        }
+    let namespaces = context.cached_client::<Namespace>(known::namespaces(), FIELD_MANAGER);
+    let queue = queue_of(&namespaces, |ns| {
+        ns.metadata.is_deleting().then(|| ns.metadata.name.clone())
     });
     // The other objects are deleted only after the last pod is gone.
     let (q, namespace_cache) = (queue.clone(), namespaces.clone());
@@ -75,12 +71,12 @@ pub fn start(context: &ControllerContext) {
     let controller = NamespaceController {
         namespaces,
         definitions: custom_resources::crd_informer(context),
-        client: context.client_with_field_manager("namespace-controller"),
+        client: context.client_with_field_manager(FIELD_MANAGER),
         context: context.clone(),
         backoffs: Mutex::default(),
         throttle: ReconcileThrottle::default(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The resources whose objects are deleted with their namespace.
@@ -229,11 +225,9 @@ impl Reconciler<String> for NamespaceController {
         );
         let mut observed = ns.metadata.clone();
         if conditions != ns.status.conditions {
-            let (informer, r) = (&self.namespaces, known::namespaces());
             let patch = json!({"status": {"conditions": conditions}});
-            let written =
-                patch_if_unchanged(&self.client, informer, r, &*ns, "status", patch).await?;
-            let Some(written) = written else {
+            let written = self.namespaces.patch_subresource(&ns, "status", patch);
+            let Some(written) = written.await? else {
                 return Ok(Action::AwaitChange);
             };
             metadata(&written)
@@ -273,11 +267,8 @@ impl Reconciler<String> for NamespaceController {
                 .update(known::namespaces(), object_key, "finalize", &body)
                 .await
         };
-        match finalize.await {
-            Ok(_) => Ok(Action::AwaitChange),
-            Err(e) if e.is_not_found() => Ok(Action::AwaitChange),
-            Err(e) => Err(e),
-        }
+        if_exists(finalize.await)?;
+        Ok(Action::AwaitChange)
     }
 }
 
@@ -319,32 +310,24 @@ impl NamespaceController {
         namespace: &str,
         remaining_content: &mut RemainingContent,
     ) {
+        let failure = |e: CallError| format!("{}: {e}", r.group_resource());
         let found = match self.list(r, namespace).await {
             Ok(found) if found.is_empty() => return,
             Ok(found) => found,
-            Err(e) => {
-                return remaining_content
-                    .failures
-                    .push(format!("{}: {e}", r.group_resource()));
-            }
+            Err(e) => return remaining_content.failures.push(failure(e)),
         };
         let undeleted: Vec<&ObjectMeta> = found.iter().filter(|m| !m.is_deleting()).collect();
         for batch in undeleted.chunks(DELETIONS_MAX) {
             let deletions = batch.iter().map(|m| self.delete(r, m));
             let results = join_all(deletions).await;
             let errors = results.into_iter().filter_map(Result::err);
-            let failures = errors.map(|e| format!("{}: {e}", r.group_resource()));
-            remaining_content.failures.extend(failures);
+            remaining_content.failures.extend(errors.map(failure));
         }
         // Objects with finalizers and pods in their grace period still exist.
         let remaining = match self.list(r, namespace).await {
             Ok(remaining) if remaining.is_empty() => return,
             Ok(remaining) => remaining,
-            Err(e) => {
-                return remaining_content
-                    .failures
-                    .push(format!("{}: {e}", r.group_resource()));
-            }
+            Err(e) => return remaining_content.failures.push(failure(e)),
         };
         let resource = format!("{}.{}", r.plural, r.group);
         remaining_content
@@ -386,16 +369,10 @@ impl NamespaceController {
             namespace: namespace.to_owned(),
             ..ListParams::default()
         };
-        match self
-            .client
-            .list::<PartialObjectMetadata>(resource, params)
-            .await
-        {
-            Ok(all) => Ok(all.into_iter().map(|m| m.metadata).collect()),
-            // The server does not serve every built-in resource.
-            Err(e) if e.is_not_found() => Ok(Vec::new()),
-            Err(e) => Err(e),
-        }
+        let listed = self.client.list::<PartialObjectMetadata>(resource, params);
+        // The server does not serve every built-in resource.
+        let all = if_exists(listed.await)?.unwrap_or_default();
+        Ok(all.into_iter().map(|m| m.metadata).collect())
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,13 +12,12 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
 use kontiki_json::json;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
 use crate::views::NodeView;
-use crate::writes::patch_if_unchanged;
 
 /// One worker, so that no range is allocated twice.
 const WORKERS: usize = 1;
@@ -33,8 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const DELAY_PER_NODE: Duration = Duration::from_micros(50);
 
 struct NodeIpamController {
-    nodes: Informer<NodeView>,
-    client: Client,
+    nodes: CachedClient<NodeView>,
     recorder: EventRecorder,
     cluster_cidr: DualStack<IpNet>,
 }
@@ -49,10 +46,10 @@ fn node_mask(family: IpFamily) -> u8 {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
-    let nodes = context.informer::<NodeView>(known::nodes());
+    let nodes = context.cached_client::<NodeView>(known::nodes(), "node-ipam-controller");
     // One reconciliation handles all nodes, because it has to read the ranges of all nodes anyway.
     let queue: WorkQueue<()> = WorkQueue::default();
-    let (q, all) = (queue.clone(), nodes.clone());
+    let (q, all) = (queue.clone(), nodes.informer.clone());
     nodes.add_event_handler(move |e| {
         if needs_reconcile(e, cluster_cidr) {
             q.add_after(
@@ -63,11 +60,10 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
     });
     let controller = NodeIpamController {
         nodes,
-        client: context.client_with_field_manager("node-ipam-controller"),
         recorder: context.recorder("cidrAllocator"),
         cluster_cidr,
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Whether a node needs a range, or has released one. Further updates of a waiting node are
@@ -195,10 +191,7 @@ impl NodeIpamController {
         let mut ranges = node.spec.pod_cidrs.clone();
         ranges.extend(new.iter().map(ToString::to_string));
         let spec = json!({"podCIDR": ranges.first(), "podCIDRs": ranges});
-        let (r, patch) = (known::nodes(), json!({ "spec": spec }));
-        patch_if_unchanged(&self.client, &self.nodes, r, node, NO_SUBRESOURCE, patch)
-            .await
-            .map(drop)
+        self.nodes.patch(node, json!({ "spec": spec })).await
     }
 }
 

@@ -16,16 +16,16 @@ use kontiki_api::object;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, ConditionStatus, PodConditionType};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    PatchKind, Reconciler, Selection, WorkQueue, run,
+    Action, CallError, EventRecorder, InformerEvent, ObjectRef, Reconciler, Selection, WorkQueue,
+    if_exists,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
 use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::views::{Lease, NodeView, Pod};
-use crate::writes::patch_if_unchanged;
 
 use plan::is_eviction_taint;
 use zones::Zones;
@@ -33,6 +33,7 @@ use zones::Zones;
 pub use plan::{NODE_MONITOR_GRACE_PERIOD, conditions_without_heartbeat, desired_taints};
 
 const WORKERS: usize = 4;
+const FIELD_MANAGER: &str = "node-lifecycle-controller";
 /// How often a node that is not ready is checked (upstream's `nodeMonitorPeriod`).
 const NODE_MONITOR_PERIOD: Duration = Duration::from_secs(5);
 /// The namespace of the Leases that kubelets renew.
@@ -86,10 +87,9 @@ impl NodeHealth {
 }
 
 struct NodeLifecycleController {
-    nodes: Informer<NodeView>,
-    leases: Informer<Lease>,
-    pods: Informer<Pod>,
-    client: Client,
+    nodes: CachedClient<NodeView>,
+    leases: CachedClient<Lease>,
+    pods: CachedClient<Pod>,
     recorder: EventRecorder,
     context: ControllerContext,
     health: Arc<Mutex<NodeHealth>>,
@@ -97,13 +97,13 @@ struct NodeLifecycleController {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let nodes = context.informer::<NodeView>(known::nodes());
-    let pods = context.informer::<Pod>(known::pods());
+    let nodes = context.cached_client::<NodeView>(known::nodes(), FIELD_MANAGER);
+    let pods = context.cached_client::<Pod>(known::pods(), FIELD_MANAGER);
     let selection = Selection {
         namespace: LEASE_NAMESPACE.into(),
         ..Selection::default()
     };
-    let leases = context.filtered_informer::<Lease>(known::leases(), selection);
+    let leases = context.filtered_cached_client::<Lease>(known::leases(), selection, FIELD_MANAGER);
     add_node_indexer(&pods);
     let queue: WorkQueue<String> = WorkQueue::default();
     let health: Arc<Mutex<NodeHealth>> = Arc::default();
@@ -129,12 +129,11 @@ pub fn start(context: &ControllerContext) {
         nodes,
         leases,
         pods,
-        client: context.client_with_field_manager("node-lifecycle-controller"),
         recorder,
         context: context.clone(),
         health,
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Records that a node was added or deleted.
@@ -182,8 +181,8 @@ impl Reconciler<String> for NodeLifecycleController {
             if self.has_unobserved_renewal(key).await? {
                 return Ok(Action::RequeueAfter(NODE_MONITOR_PERIOD));
             }
-            let patch = json!({"status": {"conditions": conditions}});
-            self.patch_node(&node, "status", patch).await?;
+            let status = json!({"conditions": conditions});
+            self.nodes.patch_status(&node, &status).await?;
             self.recorder.normal(
                 ObjectRef::new(known::nodes(), &node.metadata),
                 "NodeNotReady",
@@ -202,7 +201,7 @@ impl Reconciler<String> for NodeLifecycleController {
         let may_evict = self.health.lock().may_evict(&node);
         if let Some(taints) = desired_taints(&node, may_evict, now) {
             let patch = json!({"spec": {"taints": taints}});
-            self.patch_node(&node, NO_SUBRESOURCE, patch).await?;
+            self.nodes.patch(&node, patch).await?;
         }
         if node.is_ready() {
             return Ok(Action::RequeueAfter(grace_left));
@@ -216,27 +215,10 @@ impl NodeLifecycleController {
     /// Whether the store has a newer Lease than the informer, which lags on a busy master.
     async fn has_unobserved_renewal(&self, node: &str) -> Result<bool, CallError> {
         let observed = self.leases.get(LEASE_NAMESPACE, node);
-        match self
-            .client
-            .get::<Lease>(known::leases(), LEASE_NAMESPACE, node)
-            .await
-        {
-            Ok(stored) => Ok(observed.is_none_or(|l| l.spec.renew_time != stored.spec.renew_time)),
-            Err(e) if e.is_not_found() => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-
-    async fn patch_node(
-        &self,
-        node: &NodeView,
-        subresource: &'static str,
-        patch: Value,
-    ) -> Result<(), CallError> {
-        let (informer, r) = (&self.nodes, known::nodes());
-        patch_if_unchanged(&self.client, informer, r, node, subresource, patch)
-            .await
-            .map(drop)
+        let Some(stored) = self.leases.fetch(LEASE_NAMESPACE, node).await? else {
+            return Ok(false);
+        };
+        Ok(observed.is_none_or(|l| l.spec.renew_time != stored.spec.renew_time))
     }
 
     /// Sets the `Ready` condition of a node's pods to false, so that Services do not route to them.
@@ -244,11 +226,11 @@ impl NodeLifecycleController {
         let pods = pods_on_node(&self.pods, &node.metadata.name);
         for pod in pods.iter().filter(|p| p.ready) {
             let pod_key = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
-            let mut current: Value =
-                match self.client.get(known::pods(), pod_key.0, pod_key.1).await {
-                    Err(e) if e.is_not_found() => continue,
-                    result => result?,
-                };
+            let client = &self.pods.client;
+            let current = client.get_opt::<Value>(known::pods(), pod_key.0, pod_key.1);
+            let Some(mut current) = current.await? else {
+                continue;
+            };
             if !core_v1::Pod::of(&current).has_condition(PodConditionType::Ready) {
                 continue;
             }
@@ -272,20 +254,11 @@ impl NodeLifecycleController {
             );
             let patch = json!({"metadata": {"uid": uid, "resourceVersion": version},
                 "status": {"conditions": current.status().conditions().items()}});
-            match self
-                .client
-                .patch(known::pods(), pod_key, "status", PatchKind::Merge, &patch)
-                .await
-            {
-                Ok(written) => self.pods.cache_write_response(&written),
-                Err(e) if e.is_not_found() => continue,
-                Err(e) => return Err(e),
+            if if_exists(self.pods.patch_by_name(pod_key, "status", &patch).await)?.is_some() {
+                let pod_ref = self.pods.object_ref(pod);
+                self.recorder
+                    .warning(pod_ref, "NodeNotReady", "Node is not ready");
             }
-            self.recorder.warning(
-                ObjectRef::new(known::pods(), &pod.metadata),
-                "NodeNotReady",
-                "Node is not ready",
-            );
         }
         Ok(())
     }

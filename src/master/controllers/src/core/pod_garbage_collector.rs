@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
 use kontiki_json::json;
-use kontiki_reconcile::{Client, DeleteOptions};
+use kontiki_reconcile::{Client, DeleteOptions, if_exists};
 
 use crate::context::ControllerContext;
 use crate::views::{NodeView, Pod};
@@ -136,12 +136,8 @@ async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timest
             let mut status = json!({"phase": "Failed", "observedGeneration": m.generation});
             if is_orphaned {
                 let message = "PodGC: node no longer exists";
-                status["conditions"] = json!([disruption_target_condition(
-                    m,
-                    "DeletionByPodGC",
-                    message,
-                    now
-                )]);
+                let condition = disruption_target_condition(m, "DeletionByPodGC", message, now);
+                status["conditions"] = json!([condition]);
             }
             merge_pod_status(client, m, &status).await?;
         }
@@ -149,15 +145,12 @@ async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timest
             .delete(known::pods(), &m.namespace, &m.name, &options)
             .await
     };
-    match fail_and_delete.await {
-        Err(e) if !e.is_not_found() => {
-            tracing::warn!(
-                pod = m.key(),
-                error = error_chain(&e),
-                "a pod cannot be garbage collected, trying again"
-            );
-        }
-        _ => {}
+    if let Err(e) = if_exists(fail_and_delete.await) {
+        tracing::warn!(
+            pod = m.key(),
+            error = error_chain(&e),
+            "a pod cannot be garbage collected, trying again"
+        );
     }
 }
 

@@ -1,16 +1,14 @@
 //! The ReplicationController controller: the ReplicaSet controller for the older kind, which
 //! selects pods by plain labels.
 
-use kontiki_api::catalogue;
-
 use crate::apps::replicaset::{ReplicaKind, start_for_kind};
 use crate::context::ControllerContext;
+use crate::monitored_resources::builtin_resource;
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = catalogue::by_name("", "v1", "replicationcontrollers");
     let kind = ReplicaKind {
-        resource: resource.expect("the resource is in the catalogue"),
+        resource: builtin_resource("", "v1", "replicationcontrollers"),
         controller_name: "replicationcontroller",
         field_manager: "replicationcontroller-controller",
         event_component: "replication-controller",

@@ -4,30 +4,27 @@
 //! The API server charges quotas when objects are created. This controller recounts when a quota is
 //! new or its spec changes, and when objects are deleted.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_api::catalogue::{self, known};
+use kontiki_api::catalogue::known;
 use kontiki_api::{Quantity, Resource};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{ResourceQuotaSpec, ResourceQuotaStatus};
 use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_model::resource_list::{self, ResourceList};
-use kontiki_model::{Field, Map};
-use kontiki_reconcile::MetadataEvent;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, ListParams, PatchKind, Reconciler,
-    WorkQueue, run,
+    Action, CallError, Client, Informer, InformerEvent, ListParams, MetadataEvent, PatchKind,
+    Reconciler, WorkQueue, if_exists,
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
-use crate::monitored_resources::monitored_resources;
+use crate::monitored_resources::{builtin_resource, monitored_resources};
 use crate::views::{Pod, ResourceQuota};
-use crate::writes::uid_and_version_precondition;
+use crate::writes::{replace_map_patch, uid_and_version_precondition};
 
 const WORKERS: usize = 5;
 /// How often a quota is recounted without an event: a terminating pod stops counting when its grace
@@ -57,8 +54,7 @@ fn counted_resources(definitions: &Informer<CustomResourceDefinition>) -> Vec<&'
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource =
-        catalogue::by_name("", "v1", "resourcequotas").expect("the resource is in the catalogue");
+    let resource = builtin_resource("", "v1", "resourcequotas");
     let quotas = context.informer::<ResourceQuota>(resource);
     let definitions = custom_resources::crd_informer(context);
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
@@ -126,7 +122,7 @@ pub fn start(context: &ControllerContext) {
         definitions,
         throttle: ReconcileThrottle::default(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Whether the objects of a resource use quota beyond their count, such as CPU or storage. Such
@@ -208,10 +204,10 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
         }
         // The quota is read before the objects: if one is created in the meantime, the API server
         // changes the quota, and the patch below conflicts.
-        let quota: ResourceQuota = match self.client.get(self.resource, &key.0, &key.1).await {
-            Ok(q) => q,
-            Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
-            Err(e) => return Err(e),
+        let quota: Option<ResourceQuota> =
+            self.client.get_opt(self.resource, &key.0, &key.1).await?;
+        let Some(quota) = quota else {
+            return Ok(Action::AwaitChange);
         };
         let hard = ResourceQuotaSpec::of(&quota.spec).hard().amounts();
         let mut used = ResourceQuotaStatus::of(&quota.status).used().amounts();
@@ -225,17 +221,16 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
         let is_new = old.hard().amounts() != hard || !old.hard().is_set();
         if is_new || old.used().amounts() != used {
             let status = json!({
-                "hard": map_patch(old.hard(), &hard),
-                "used": map_patch(old.used(), &used),
+                "hard": replace_map_patch(old.hard().keys(), resource_list::to_json(&hard)),
+                "used": replace_map_patch(old.used().keys(), resource_list::to_json(&used)),
             });
             let patch = json!({"metadata": uid_and_version_precondition(&quota.metadata), "status": status});
             let quota_key = (key.0.as_str(), key.1.as_str());
             let written =
                 self.client
                     .patch(self.resource, quota_key, "status", PatchKind::Merge, &patch);
-            match written.await {
-                Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
-                result => drop(result?),
+            if if_exists(written.await)?.is_none() {
+                return Ok(Action::AwaitChange);
             }
         }
         failure.map_or(Ok(()), Err)?;
@@ -245,17 +240,6 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
             RECOUNT_INTERVAL
         }))
     }
-}
-
-/// The merge patch that replaces a map of the status.
-fn map_patch(old: Field<'_, Map<Quantity>>, new: &ResourceList) -> Value {
-    let mut patch = resource_list::to_json(new);
-    for old_name in old.keys() {
-        if !new.contains_key(old_name) {
-            patch[old_name] = Value::Null;
-        }
-    }
-    patch
 }
 
 impl ResourceQuotaController {
@@ -334,8 +318,6 @@ impl ResourceQuotaController {
         namespace: &str,
         claims: &[Value],
     ) -> Result<ExtendedResourceUsageInputs, CallError> {
-        let classes = catalogue::by_name("resource.k8s.io", "v1", "deviceclasses");
-        let classes = classes.expect("the resource is in the catalogue");
         let has_pod = |c: &&Value| quota::owner_of_extended_resource_claim(c).is_some();
         let claims: Vec<Value> = claims.iter().filter(has_pod).cloned().collect();
         let mut pods = Vec::new();
@@ -347,7 +329,9 @@ impl ResourceQuotaController {
             pods = self.list(known::pods(), params).await?;
         }
         Ok(ExtendedResourceUsageInputs {
-            classes: self.list(classes, ListParams::default()).await?,
+            classes: self
+                .list(known::deviceclasses(), ListParams::default())
+                .await?,
             claims,
             pods,
         })
@@ -359,9 +343,6 @@ impl ResourceQuotaController {
         resource: &'static Resource,
         params: ListParams,
     ) -> Result<Vec<T>, CallError> {
-        match self.client.list(resource, params).await {
-            Err(e) if e.is_not_found() => Ok(Vec::new()),
-            listed => listed,
-        }
+        Ok(if_exists(self.client.list(resource, params).await)?.unwrap_or_default())
     }
 }

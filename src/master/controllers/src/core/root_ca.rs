@@ -1,20 +1,18 @@
 //! The root CA certificate publisher: keeps the ConfigMap `kube-root-ca.crt` in every namespace,
 //! which pods mount with their token.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, NO_SUBRESOURCE, PatchKind, Reconciler, Selection, run,
-};
+use kontiki_reconcile::{Action, CallError, Informer, NO_SUBRESOURCE, Reconciler, Selection};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of_names};
 use crate::views::{ConfigMap, Namespace};
-use crate::writes::{is_namespace_terminating, uid_and_version_precondition};
+use crate::writes::{is_namespace_terminating, replace_map_patch, uid_and_version_precondition};
 
 const WORKERS: usize = 1;
+const FIELD_MANAGER: &str = "root-ca-cert-publisher";
 /// The name of the ConfigMap.
 pub const CONFIG_MAP_NAME: &str = "kube-root-ca.crt";
 /// The key of the CA certificate in the ConfigMap.
@@ -26,8 +24,7 @@ const DESCRIPTION_TEXT: &str = "Contains a CA bundle that can be used to verify 
 
 struct RootCaPublisher {
     namespaces: Informer<Namespace>,
-    maps: Informer<ConfigMap>,
-    client: Client,
+    maps: CachedClient<ConfigMap>,
     ca_pem: String,
 }
 
@@ -38,22 +35,17 @@ pub fn start(context: &ControllerContext, ca_pem: &str) {
         field_selector: format!("metadata.name={CONFIG_MAP_NAME}"),
         ..Selection::default()
     };
-    let maps = context.filtered_informer::<ConfigMap>(known::configmaps(), selection);
+    let maps =
+        context.filtered_cached_client::<ConfigMap>(known::configmaps(), selection, FIELD_MANAGER);
     let queue = queue_of_names(&namespaces);
     let q = queue.clone();
     maps.add_event_handler(move |e| q.add(e.object().metadata.namespace.clone()));
-    let client = context.client_with_field_manager("root-ca-cert-publisher");
-    run(
-        &context.tasks,
-        &queue,
-        WORKERS,
-        Arc::new(RootCaPublisher {
-            namespaces,
-            maps,
-            client,
-            ca_pem: ca_pem.to_owned(),
-        }),
-    );
+    let controller = RootCaPublisher {
+        namespaces,
+        maps,
+        ca_pem: ca_pem.to_owned(),
+    };
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The write for one namespace.
@@ -73,21 +65,13 @@ pub fn plan(
 ) -> Option<RootCaCommand> {
     let data = json!({ CA_KEY: ca_pem });
     match map {
-        _ if namespace
-            .is_none_or(|n| n.metadata.is_deleting() || n.status.phase == "Terminating") =>
-        {
-            None
-        }
+        _ if !namespace.is_some_and(Namespace::is_active) => None,
         None => Some(RootCaCommand::Create(data)),
         Some(m) if json!(m.data) == data => None,
-        Some(m) => {
-            // A merge patch removes other keys with null.
-            let mut data = data;
-            for k in m.data.keys().filter(|k| *k != CA_KEY) {
-                data[k] = Value::Null;
-            }
-            Some(RootCaCommand::Update(data))
-        }
+        Some(m) => Some(RootCaCommand::Update(replace_map_patch(
+            m.data.keys(),
+            data,
+        ))),
     }
 }
 
@@ -109,33 +93,22 @@ impl Reconciler<String> for RootCaPublisher {
             Some(RootCaCommand::Create(data)) => {
                 let metadata = json!({"namespace": key, "name": CONFIG_MAP_NAME, "annotations": {DESCRIPTION: DESCRIPTION_TEXT}});
                 let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-                self.client.create(known::configmaps(), key, &body).await
+                self.maps.create(key, &body).await
             }
             Some(RootCaCommand::Update(data)) => {
                 let metadata = map
                     .map(|m| uid_and_version_precondition(&m.metadata))
                     .unwrap_or_default();
                 let patch = json!({"metadata": metadata, "data": data});
-                self.client
-                    .patch(
-                        known::configmaps(),
-                        (key, CONFIG_MAP_NAME),
-                        NO_SUBRESOURCE,
-                        PatchKind::Merge,
-                        &patch,
-                    )
+                let map_key = (key.as_str(), CONFIG_MAP_NAME);
+                self.maps
+                    .patch_by_name(map_key, NO_SUBRESOURCE, &patch)
                     .await
             }
         };
         match result {
-            Ok(written) => {
-                self.maps.cache_write_response(&written);
-                Ok(Action::AwaitChange)
-            }
-            Err(e) if e.is_already_exists() || is_namespace_terminating(&e) => {
-                Ok(Action::AwaitChange)
-            }
-            Err(e) => Err(e),
+            Err(e) if !e.is_already_exists() && !is_namespace_terminating(&e) => Err(e),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }

@@ -7,25 +7,24 @@
 //! neighbour solicitations for it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
-use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, EXCLUDE_FROM_LOAD_BALANCERS};
+use kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION;
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    PatchKind, Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
+    Reconciler, WorkQueue,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::discovery::endpointslice::plan::MANAGED_BY_VALUE;
 use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
-use crate::views::NodeView;
-use crate::views::Service;
+use crate::views::{NodeView, Service};
 use crate::writes::uid_and_version_precondition;
 
 pub mod plan;
@@ -34,6 +33,7 @@ use plan::{IngressNode, LoadBalancerCluster, LoadBalancerPlan};
 
 /// One worker, so that no address is assigned twice.
 const WORKERS: usize = 1;
+const NAME: &str = "service-lb-controller";
 
 /// The source of load balancer addresses.
 #[derive(Clone, Debug, Default)]
@@ -47,29 +47,27 @@ pub struct LoadBalancerConfig {
 }
 
 struct ServiceLbController {
-    services: Informer<Service>,
+    services: CachedClient<Service>,
     nodes: Informer<NodeView>,
     slices: ManagedEndpointSlices,
-    client: Client,
     recorder: EventRecorder,
     config: LoadBalancerConfig,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
-    let services = context.informer::<Service>(known::services());
+    let services = context.cached_client::<Service>(known::services(), NAME);
     let nodes = context.informer::<NodeView>(known::nodes());
-    let client = context.client_with_field_manager("service-lb-controller");
-    let slices = ManagedEndpointSlices::new(context, MANAGED_BY_VALUE, &client);
+    let slices = ManagedEndpointSlices::managed_by(context, MANAGED_BY_VALUE, NAME);
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
-    let (q, s) = (queue.clone(), services.clone());
+    let (q, s) = (queue.clone(), services.informer.clone());
     services.add_event_handler(move |e| {
         q.add(key_of(&e.object().metadata));
         if affects_other_services(e) {
             enqueue_all(&q, &s);
         }
     });
-    let (q, s) = (queue.clone(), services.clone());
+    let (q, s) = (queue.clone(), services.informer.clone());
     nodes.add_event_handler(move |e| {
         if let InformerEvent::Updated { old, new } = e
             && (ingress_node(old), used_ports(old)) == (ingress_node(new), used_ports(new))
@@ -78,7 +76,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         }
         enqueue_all(&q, &s);
     });
-    let (q, s) = (queue.clone(), services.clone());
+    let (q, s) = (queue.clone(), services.informer.clone());
     // Called with the key of a Service whenever one of its EndpointSlices changes.
     slices.add_slice_change_handler(move |key| {
         let service = s.get(&key.0, &key.1);
@@ -90,11 +88,10 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         services,
         nodes,
         slices,
-        client,
-        recorder: context.recorder("service-lb-controller"),
+        recorder: context.recorder(NAME),
         config,
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Whether the Service may have released or claimed an address or port that another Service wants.
@@ -127,12 +124,7 @@ fn used_ports(node: &NodeView) -> BTreeSet<u16> {
 /// Returns the node with its external (or else internal) address in each family, if it can accept
 /// external traffic.
 fn ingress_node(node: &NodeView) -> Option<IngressNode> {
-    let is_ready = node.condition("Ready").is_some_and(|c| c.status == "True");
-    let is_excluded = node
-        .metadata
-        .labels
-        .contains_key(EXCLUDE_FROM_LOAD_BALANCERS);
-    if !is_ready || is_excluded || node.metadata.is_deleting() {
+    if !node.is_ready() || node.is_excluded_from_load_balancers() || node.metadata.is_deleting() {
         return None;
     }
     let address = |family: IpFamily| {
@@ -200,7 +192,6 @@ impl ServiceLbController {
     }
 
     async fn execute(&self, service: &Service, plan: &LoadBalancerPlan) -> Result<(), CallError> {
-        let resource = known::services();
         let service_meta = &service.metadata;
         let service_key = (service_meta.namespace.as_str(), service_meta.name.as_str());
         let mut metadata = uid_and_version_precondition(service_meta);
@@ -212,17 +203,10 @@ impl ServiceLbController {
             changed["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: plan.announced_by});
             let patch = json!({"metadata": changed});
             let written = self
-                .client
-                .patch(
-                    resource,
-                    service_key,
-                    NO_SUBRESOURCE,
-                    PatchKind::Merge,
-                    &patch,
-                )
+                .services
+                .patch_by_name(service_key, NO_SUBRESOURCE, &patch)
                 .await?;
             metadata["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
-            self.services.cache_write_response(&written);
         }
         if plan::ingress_addresses(service) == plan.ingress {
             return Ok(());
@@ -232,23 +216,19 @@ impl ServiceLbController {
             .iter()
             .map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"}))
             .collect();
-        let status = if ingress.is_empty() {
-            json!({"ingress": null})
-        } else {
-            json!({"ingress": ingress})
-        };
+        let status = json!({"ingress": Some(ingress).filter(|i| !i.is_empty())});
         let patch = json!({"metadata": metadata, "status": {"loadBalancer": status}});
-        let written = self
-            .client
-            .patch(resource, service_key, "status", PatchKind::Merge, &patch)
+        self.services
+            .patch_by_name(service_key, "status", &patch)
             .await?;
-        self.services.cache_write_response(&written);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     fn service(kind: &str, deleted_at: Option<&str>) -> Arc<Service> {

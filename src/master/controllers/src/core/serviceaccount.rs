@@ -1,37 +1,23 @@
 //! The service accounts controller: keeps a ServiceAccount named `default` in every namespace.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_json::json;
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, Selection, View, run};
-use serde::Deserialize;
+use kontiki_reconcile::{Action, CallError, Informer, Reconciler, Selection};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of_names};
-use crate::views::Namespace;
+use crate::views::{Namespace, PartialObjectMetadata};
 use crate::writes::is_namespace_terminating;
 
 const WORKERS: usize = 1;
+const FIELD_MANAGER: &str = "service-account-controller";
 /// The ServiceAccount of pods that do not specify one.
 pub const ACCOUNT_NAME: &str = "default";
 
-/// A ServiceAccount named `default`.
-#[derive(Debug, Default, Deserialize)]
-struct DefaultAccount {
-    metadata: kontiki_api::ObjectMeta,
-}
-
-impl View for DefaultAccount {
-    fn metadata(&self) -> &kontiki_api::ObjectMeta {
-        &self.metadata
-    }
-}
-
 struct ServiceAccountsController {
     namespaces: Informer<Namespace>,
-    accounts: Informer<DefaultAccount>,
-    client: Client,
+    accounts: CachedClient<PartialObjectMetadata>,
 }
 
 /// Starts the controller.
@@ -41,16 +27,16 @@ pub fn start(context: &ControllerContext) {
         field_selector: format!("metadata.name={ACCOUNT_NAME}"),
         ..Selection::default()
     };
-    let accounts = context.filtered_informer::<DefaultAccount>(known::serviceaccounts(), selection);
+    let accounts: CachedClient<PartialObjectMetadata> =
+        context.filtered_cached_client(known::serviceaccounts(), selection, FIELD_MANAGER);
     let queue = queue_of_names(&namespaces);
     let q = queue.clone();
     accounts.add_event_handler(move |e| q.add(e.object().metadata.namespace.clone()));
     let controller = ServiceAccountsController {
         namespaces,
         accounts,
-        client: context.client_with_field_manager("service-account-controller"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Whether the account has to be created in a namespace.
@@ -75,19 +61,9 @@ impl Reconciler<String> for ServiceAccountsController {
             return Ok(Action::AwaitChange);
         }
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"namespace": key, "name": ACCOUNT_NAME}});
-        match self
-            .client
-            .create(known::serviceaccounts(), key, &account)
-            .await
-        {
-            Ok(created) => {
-                self.accounts.cache_write_response(&created);
-                Ok(Action::AwaitChange)
-            }
-            Err(e) if e.is_already_exists() || is_namespace_terminating(&e) => {
-                Ok(Action::AwaitChange)
-            }
-            Err(e) => Err(e),
+        match self.accounts.ensure(key, &account).await {
+            Err(e) if !is_namespace_terminating(&e) => Err(e),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }

@@ -12,14 +12,13 @@ use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use kontiki_api::{ApiError, ObjectMeta, view};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ObjectReference;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, Selection, run,
-};
+use kontiki_reconcile::{Action, CallError, InformerEvent, Reconciler, Selection};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 const WORKERS: usize = 5;
+const FIELD_MANAGER: &str = "serviceaccount-token-controller";
 const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
 /// A Secret and the ServiceAccount that its token is for.
@@ -50,9 +49,7 @@ pub(crate) struct Account {
     secrets: Vec<Value>,
 }
 
-kontiki_reconcile::impl_view!(TokenSecret);
-
-kontiki_reconcile::impl_view!(Account);
+kontiki_reconcile::impl_view!(TokenSecret, Account);
 
 impl TokenSecret {
     /// The name of the Secret's ServiceAccount.
@@ -79,27 +76,29 @@ impl Account {
     }
 }
 
-/// The informer for Secrets with tokens.
-pub(crate) fn token_secret_informer(context: &ControllerContext) -> Informer<TokenSecret> {
+/// The Secrets with tokens.
+pub(crate) fn token_secrets(
+    context: &ControllerContext,
+    field_manager: &'static str,
+) -> CachedClient<TokenSecret> {
     let selection = Selection {
         field_selector: "type=kubernetes.io/service-account-token".into(),
         ..Selection::default()
     };
-    context.filtered_informer::<TokenSecret>(known::secrets(), selection)
+    context.filtered_cached_client(known::secrets(), selection, field_manager)
 }
 
 struct TokensController {
-    secrets: Informer<TokenSecret>,
-    accounts: Informer<Account>,
-    client: Client,
+    secrets: CachedClient<TokenSecret>,
+    accounts: CachedClient<Account>,
     ca_pem: String,
     sign: TokenSigner,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
-    let secrets = token_secret_informer(context);
-    let accounts = context.informer::<Account>(known::serviceaccounts());
+    let secrets = token_secrets(context, FIELD_MANAGER);
+    let accounts = context.cached_client::<Account>(known::serviceaccounts(), FIELD_MANAGER);
     let queue = queue_of_keys(&secrets);
     let (q, s) = (queue.clone(), secrets.clone());
     accounts.add_event_handler(move |e| {
@@ -114,11 +113,10 @@ pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
     let controller = TokensController {
         secrets,
         accounts,
-        client: context.client_with_field_manager("serviceaccount-token-controller"),
         ca_pem: ca_pem.to_owned(),
         sign,
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -138,29 +136,12 @@ impl Reconciler<ControllerKey> for TokensController {
         }
         // The account is read from the API, because the informer may not yet show an account that
         // was created just before its Secret.
-        let account: Option<Account> = match self
-            .client
-            .get(known::serviceaccounts(), &key.0, secret.account_name())
-            .await
-        {
-            Ok(a) => Some(a),
-            Err(e) if e.is_not_found() => None,
-            Err(e) => return Err(e),
-        };
-        let r = known::secrets();
+        let account = self.accounts.fetch(&key.0, secret.account_name()).await?;
         match account.filter(|a| secret.accepts_uid_of(a)) {
-            None => delete_if_same_uid(&self.client, r, &secret.metadata).await?,
+            None => self.secrets.delete_if_same_uid(&secret).await?,
             Some(account) => {
                 if let Some(patch) = self.missing_data(&secret, &account)? {
-                    patch_if_unchanged(
-                        &self.client,
-                        &self.secrets,
-                        r,
-                        &*secret,
-                        NO_SUBRESOURCE,
-                        patch,
-                    )
-                    .await?;
+                    self.secrets.patch(&secret, patch).await?;
                 }
             }
         }
@@ -215,16 +196,8 @@ impl TokensController {
                 continue;
             }
             let remaining: Vec<&Value> = account.secrets.iter().filter(|s| !is_secret(s)).collect();
-            let (r, patch) = (known::serviceaccounts(), json!({ "secrets": remaining }));
-            patch_if_unchanged(
-                &self.client,
-                &self.accounts,
-                r,
-                &*account,
-                NO_SUBRESOURCE,
-                patch,
-            )
-            .await?;
+            let patch = json!({ "secrets": remaining });
+            self.accounts.patch(&account, patch).await?;
         }
         Ok(())
     }

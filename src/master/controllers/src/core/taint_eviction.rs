@@ -12,22 +12,22 @@ use kontiki_api::catalogue::known;
 use kontiki_api::taints::{NO_EXECUTE, Taint};
 use kontiki_json::json;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
-    WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
 use parking_lot::Mutex;
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::views::{NodeView, Pod};
-use crate::writes::{delete_if_same_uid, disruption_target_condition, merge_pod_status};
+use crate::writes::{disruption_target_condition, merge_pod_status};
 
 const WORKERS: usize = 4;
+const NAME: &str = "taint-eviction-controller";
 
 struct TaintEvictionController {
     nodes: Informer<NodeView>,
-    pods: Informer<Pod>,
-    client: Client,
+    pods: CachedClient<Pod>,
     recorder: EventRecorder,
     context: ControllerContext,
     /// When the taints on each pod's node were first observed. Taints that users add have no
@@ -47,7 +47,7 @@ fn taint_key(taint: &Taint) -> (String, String) {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let nodes = context.informer::<NodeView>(known::nodes());
-    let pods = context.informer::<Pod>(known::pods());
+    let pods = context.cached_client::<Pod>(known::pods(), NAME);
     add_node_indexer(&pods);
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, p) = (queue.clone(), pods.clone());
@@ -77,13 +77,12 @@ pub fn start(context: &ControllerContext) {
     let controller = TaintEvictionController {
         nodes,
         pods,
-        client: context.client_with_field_manager("taint-eviction-controller"),
-        recorder: context.recorder("taint-eviction-controller"),
+        recorder: context.recorder(NAME),
         context: context.clone(),
         tainted_since: Mutex::default(),
         scheduled_evictions: Mutex::default(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// When a pod is evicted from its node.
@@ -206,11 +205,11 @@ impl Reconciler<ControllerKey> for TaintEvictionController {
                     now,
                 );
                 let status = json!({"conditions": [condition]});
-                merge_pod_status(&self.client, &pod.metadata, &status).await?;
+                merge_pod_status(&self.pods.client, &pod.metadata, &status).await?;
                 let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("Marking for deletion Pod {}/{}", key.0, key.1);
                 self.recorder.normal(pod_ref, "TaintManagerEviction", text);
-                delete_if_same_uid(&self.client, known::pods(), &pod.metadata).await?;
+                self.pods.delete_if_same_uid(&pod).await?;
                 self.tainted_since.lock().remove(key);
                 Ok(Action::AwaitChange)
             }

@@ -8,35 +8,32 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_base::Clock;
 use kontiki_pki::bootstrap::NAMESPACE;
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
+use kontiki_reconcile::{Action, CallError, Reconciler};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of_names};
 use crate::views::{BootstrapTokenSecret, Expiration};
-use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 1;
 /// Tokens with a later expiration are checked again after this time, as the clock may be adjusted.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 struct TokenCleaner {
-    tokens: Informer<BootstrapTokenSecret>,
-    client: Client,
+    tokens: CachedClient<BootstrapTokenSecret>,
     clock: Arc<dyn Clock>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let tokens = context.filtered_informer::<BootstrapTokenSecret>(
-        known::secrets(),
-        BootstrapTokenSecret::selection(),
-    );
+    let selection = BootstrapTokenSecret::selection();
+    let tokens: CachedClient<BootstrapTokenSecret> =
+        context.filtered_cached_client(known::secrets(), selection, "token-cleaner");
     let queue = queue_of_names(&tokens);
     let controller = TokenCleaner {
         tokens,
-        client: context.client_with_field_manager("token-cleaner"),
         clock: context.clock.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The action for a token.
@@ -75,7 +72,7 @@ impl Reconciler<String> for TokenCleaner {
             BootstrapTokenCommand::RecheckAfter(delay) => return Ok(Action::RequeueAfter(delay)),
             BootstrapTokenCommand::Delete => {}
         }
-        delete_if_same_uid(&self.client, known::secrets(), &token.metadata).await?;
+        self.tokens.delete_if_same_uid(&token).await?;
         Ok(Action::AwaitChange)
     }
 }

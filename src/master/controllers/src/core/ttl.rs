@@ -6,14 +6,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_json::json;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, InformerEvent, Reconciler, WorkQueue};
 use parking_lot::Mutex;
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
 use crate::views::NodeView;
-use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 5;
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
@@ -69,14 +67,13 @@ impl ClusterSize {
 }
 
 struct TtlController {
-    nodes: Informer<NodeView>,
-    client: Client,
+    nodes: CachedClient<NodeView>,
     size: Arc<Mutex<ClusterSize>>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let nodes = context.informer::<NodeView>(known::nodes());
+    let nodes = context.cached_client::<NodeView>(known::nodes(), "ttl-controller");
     let queue: WorkQueue<String> = WorkQueue::default();
     let size: Arc<Mutex<ClusterSize>> = Arc::default();
     let (q, s) = (queue.clone(), size.clone());
@@ -97,12 +94,8 @@ pub fn start(context: &ControllerContext) {
             q.add(e.object().metadata.name.clone());
         }
     });
-    let controller = TtlController {
-        nodes,
-        client: context.client_with_field_manager("ttl-controller"),
-        size,
-    };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    let controller = TtlController { nodes, size };
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -121,8 +114,7 @@ impl Reconciler<String> for TtlController {
         };
         if let Some(ttl) = ttl {
             let patch = json!({"metadata": {"annotations": {ANNOTATION: ttl}}});
-            let r = known::nodes();
-            patch_if_unchanged(&self.client, &self.nodes, r, &*node, NO_SUBRESOURCE, patch).await?;
+            self.nodes.patch(&node, patch).await?;
         }
         Ok(Action::AwaitChange)
     }

@@ -4,14 +4,12 @@
 pub mod plan;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_json::{Value, json};
+use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
-    run,
 };
 use parking_lot::Mutex;
 
@@ -24,12 +22,13 @@ use crate::discovery::endpoint_utils::{
 use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
 use crate::discovery::silent_nodes::{FindSilentNodes, SilentNodes};
 use crate::views::{NodeView, Pod, Service};
-use crate::writes::is_namespace_terminating;
+use crate::writes::{is_namespace_terminating, replace_map_patch};
 
 use plan::topology::HintResults;
 use plan::{EndpointSliceCommand, MANAGED_BY_VALUE, node_zone, slice_labels};
 
 const WORKERS: usize = 5;
+const FIELD_MANAGER: &str = "endpointslice-controller";
 /// The index of the Services with topology aware routing. Its only value is the empty string.
 const TOPOLOGY_AWARE: &str = "topology-aware";
 
@@ -51,8 +50,7 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
     let services = context.informer::<Service>(known::services());
     let pods = context.informer::<Pod>(known::pods());
     let nodes = context.informer::<NodeView>(known::nodes());
-    let client = context.client_with_field_manager("endpointslice-controller");
-    let slices = ManagedEndpointSlices::new(context, MANAGED_BY_VALUE, &client);
+    let slices = ManagedEndpointSlices::managed_by(context, MANAGED_BY_VALUE, FIELD_MANAGER);
     let queue = queue_of_keys(&services);
     let q = queue.clone();
     slices.add_slice_change_handler(move |key| q.add(key));
@@ -78,7 +76,7 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
         hint_results: Mutex::default(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Queues the Services with topology aware routing when the zones' shares of the allocatable CPU
@@ -215,20 +213,15 @@ impl EndpointSliceController {
                     },
                     "addressType": address_type, "ports": ports, "endpoints": endpoints,
                 });
-                self.slices.create(&m.namespace, &slice).await
+                self.slices.create(&m.namespace, &slice).await.map(drop)
             }
             EndpointSliceCommand::Update { slice, endpoints } => {
-                let mut labels = json!(slice_labels(service));
-                for key in slice.metadata.labels.keys() {
-                    // A merge patch removes a label with null.
-                    if labels.get(key).is_none() {
-                        labels[key] = Value::Null;
-                    }
-                }
+                let old_labels = slice.metadata.labels.keys();
+                let labels = replace_map_patch(old_labels, json!(slice_labels(service)));
                 let patch = json!({"metadata": {"labels": labels}, "endpoints": endpoints});
                 self.slices.patch(&slice, patch).await
             }
-            EndpointSliceCommand::Delete(slice) => self.slices.delete(&slice).await,
+            EndpointSliceCommand::Delete(slice) => self.slices.delete_if_same_uid(&slice).await,
         }
     }
 }

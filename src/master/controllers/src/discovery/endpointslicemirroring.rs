@@ -3,12 +3,10 @@
 
 mod plan;
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_model::metadata_mut;
-use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, ObjectRef, Reconciler, run};
+use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, ObjectRef, Reconciler};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
@@ -18,6 +16,7 @@ use crate::writes::is_namespace_terminating;
 use plan::{MANAGED_BY_LABEL_VALUE, MirrorResult, MirroringCommand};
 
 const WORKERS: usize = 5;
+const FIELD_MANAGER: &str = "endpointslicemirroring-controller";
 
 struct EndpointSliceMirroringController {
     services: Informer<Service>,
@@ -30,8 +29,7 @@ struct EndpointSliceMirroringController {
 pub fn start(context: &ControllerContext) {
     let services = context.informer::<Service>(known::services());
     let endpoints = context.informer::<Endpoints>(known::endpoints());
-    let client = context.client_with_field_manager("endpointslicemirroring-controller");
-    let slices = ManagedEndpointSlices::new(context, MANAGED_BY_LABEL_VALUE, &client);
+    let slices = ManagedEndpointSlices::managed_by(context, MANAGED_BY_LABEL_VALUE, FIELD_MANAGER);
     let queue = queue_of_keys(&services);
     let q = queue.clone();
     endpoints.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
@@ -43,7 +41,7 @@ pub fn start(context: &ControllerContext) {
         slices,
         recorder: context.recorder("endpoint-slice-mirroring-controller"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -65,17 +63,14 @@ impl Reconciler<ControllerKey> for EndpointSliceMirroringController {
         });
         let Some(endpoints) = endpoints else {
             for slice in slices {
-                self.slices.delete(&slice).await?;
+                self.slices.delete_if_same_uid(&slice).await?;
             }
             return Ok(Action::AwaitChange);
         };
         if let Err(reason) = plan::BUDGET.check_object(plan::size(&endpoints)) {
             let object = ObjectRef::new(known::endpoints(), &endpoints.metadata);
-            self.recorder.warning(
-                object,
-                "TooLarge",
-                format!("its EndpointSlices are not updated: {reason}"),
-            );
+            let text = format!("its EndpointSlices are not updated: {reason}");
+            self.recorder.warning(object, "TooLarge", text);
             return Ok(Action::AwaitChange);
         }
         let mirrored = plan::mirror_subsets(&endpoints.subsets);
@@ -119,15 +114,14 @@ impl EndpointSliceMirroringController {
         command: MirroringCommand,
     ) -> Result<(), CallError> {
         match command {
-            MirroringCommand::Delete(slice) => self.slices.delete(&slice).await,
+            MirroringCommand::Delete(slice) => self.slices.delete_if_same_uid(&slice).await,
             MirroringCommand::Create(new) => {
                 let mut slice = plan::slice_object(endpoints, &new);
                 metadata_mut(&mut slice)
                     .generate_name()
                     .set(&format!("{}-", endpoints.metadata.name));
-                self.slices
-                    .create(&endpoints.metadata.namespace, &slice)
-                    .await
+                let namespace = &endpoints.metadata.namespace;
+                self.slices.create(namespace, &slice).await.map(drop)
             }
             MirroringCommand::Update(old, new) => {
                 let mut slice = plan::slice_object(endpoints, &new);

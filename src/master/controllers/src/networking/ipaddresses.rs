@@ -6,17 +6,16 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use kontiki_api::catalogue::{by_name, known};
-use kontiki_api::{ObjectMeta, Resource, view};
+use kontiki_api::catalogue::known;
+use kontiki_api::{ObjectMeta, view};
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
+use kontiki_reconcile::{Action, CallError, Informer, Reconciler, WorkQueue};
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
+use crate::monitored_resources::builtin_resource;
 use crate::views::Service;
-use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 4;
 /// The label of the IPAddresses that belong to this controller, and its value.
@@ -50,19 +49,16 @@ pub struct ParentReference {
 kontiki_reconcile::impl_view!(IpAddress);
 
 struct IpAddressController {
-    resource: &'static Resource,
     services: Informer<Service>,
-    addresses: Informer<IpAddress>,
-    client: Client,
+    addresses: CachedClient<IpAddress>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = by_name("networking.k8s.io", "v1", "ipaddresses");
-    let resource = resource.expect("the resource is in the catalogue");
+    let resource = builtin_resource("networking.k8s.io", "v1", "ipaddresses");
     let services = context.informer::<Service>(known::services());
     services.add_indexer(BY_ADDRESS, cluster_ips);
-    let addresses = context.informer::<IpAddress>(resource);
+    let addresses = context.cached_client::<IpAddress>(resource, "ipallocator-repair-controller");
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     services.add_event_handler(move |e| {
@@ -76,12 +72,10 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     addresses.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let controller = IpAddressController {
-        resource,
         services,
         addresses,
-        client: context.client_with_field_manager("ipallocator-repair-controller"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The names of the IPAddresses of a Service.
@@ -146,17 +140,10 @@ impl Reconciler<String> for IpAddressController {
         let object = self.addresses.get("", ip);
         match plan(ip, services.first().map(|s| &**s), object.as_deref()) {
             None => {}
-            Some(IpAddressCommand::Create(body)) => {
-                match self.client.create(self.resource, "", &body).await {
-                    Ok(created) => self.addresses.cache_write_response(&created),
-                    // The informer will show the object soon.
-                    Err(e) if e.is_already_exists() => {}
-                    Err(e) => return Err(e),
-                }
-            }
+            Some(IpAddressCommand::Create(body)) => self.addresses.ensure("", &body).await?,
             Some(IpAddressCommand::Delete) => {
                 let object = object.expect("a deletion is planned only for an existing IPAddress");
-                delete_if_same_uid(&self.client, self.resource, &object.metadata).await?;
+                self.addresses.delete_if_same_uid(&object).await?;
             }
         }
         Ok(Action::AwaitChange)

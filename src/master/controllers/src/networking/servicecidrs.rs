@@ -10,18 +10,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use jiff::Timestamp;
-use kontiki_api::catalogue::{by_name, known};
+use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
-use kontiki_api::{ObjectMeta, Resource, view};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_base::Clock;
 use kontiki_json::json;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Informer, InformerEvent, Reconciler, WorkQueue};
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
+use crate::monitored_resources::builtin_resource;
 use crate::views::{Condition, Service};
-use crate::writes::patch_if_unchanged;
+use crate::writes::{add_finalizer_patch, remove_finalizers_patch};
 
 const WORKERS: usize = 1;
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
@@ -57,24 +57,21 @@ impl ServiceCidr {
 }
 
 struct ServiceCidrController {
-    resource: &'static Resource,
-    cidrs: Informer<ServiceCidr>,
+    cidrs: CachedClient<ServiceCidr>,
     services: Informer<Service>,
-    client: Client,
     clock: Arc<dyn Clock>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = by_name("networking.k8s.io", "v1", "servicecidrs");
-    let resource = resource.expect("the resource is in the catalogue");
-    let cidrs = context.informer::<ServiceCidr>(resource);
+    let resource = builtin_resource("networking.k8s.io", "v1", "servicecidrs");
+    let cidrs = context.cached_client::<ServiceCidr>(resource, "service-cidr-controller");
     let services = context.informer::<Service>(known::services());
     let queue: WorkQueue<String> = WorkQueue::default();
     // A deleted range may become removable when a new range covers it, or when its last Service is
     // deleted.
     let add_deleted = {
-        let (q, cidrs) = (queue.clone(), cidrs.clone());
+        let (q, cidrs) = (queue.clone(), cidrs.informer.clone());
         move || {
             let deleted = cidrs.list().into_iter();
             let deleted = deleted.filter(|c| c.metadata.is_deleting());
@@ -94,13 +91,11 @@ pub fn start(context: &ControllerContext) {
         }
     });
     let controller = ServiceCidrController {
-        resource,
         cidrs,
         services,
-        client: context.client_with_field_manager("service-cidr-controller"),
         clock: context.clock.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The next step for a ServiceCIDR.
@@ -172,35 +167,27 @@ impl Reconciler<String> for ServiceCidrController {
         let services = self.services.list();
         let addresses = services.iter().flat_map(|s| s.cluster_ips());
         let command = plan(&cidr, &self.cidrs.list(), addresses, self.clock.now());
-        let finalizers = cidr.metadata.finalizers.iter().map(String::as_str);
-        let (subresource, patch) = match command {
-            None => return Ok(Action::AwaitChange),
+        match command {
+            None => {}
             Some(ServiceCidrCommand::RecheckAfter(delay)) => {
                 return Ok(Action::RequeueAfter(delay));
             }
             Some(ServiceCidrCommand::AddFinalizer) => {
-                let finalizers: Vec<&str> = finalizers.chain([FINALIZER]).collect();
-                (
-                    NO_SUBRESOURCE,
-                    json!({"metadata": {"finalizers": finalizers}}),
-                )
+                let patch = add_finalizer_patch(&cidr.metadata, FINALIZER);
+                self.cidrs.patch(&cidr, patch).await?;
             }
             Some(ServiceCidrCommand::RemoveFinalizer) => {
-                let finalizers: Vec<&str> = finalizers.filter(|f| *f != FINALIZER).collect();
-                (
-                    NO_SUBRESOURCE,
-                    json!({"metadata": {"finalizers": finalizers}}),
-                )
+                let patch = remove_finalizers_patch(&cidr.metadata, &[FINALIZER]);
+                self.cidrs.patch(&cidr, patch).await?;
             }
             Some(ServiceCidrCommand::SetCondition(condition)) => {
                 let mut all = cidr.status.conditions.clone();
                 all.retain(|c| c.kind != condition.kind);
                 all.push(condition);
-                ("status", json!({"status": {"conditions": all}}))
+                let status = json!({"conditions": all});
+                self.cidrs.patch_status(&cidr, &status).await?;
             }
-        };
-        let (client, cidrs) = (&self.client, &self.cidrs);
-        patch_if_unchanged(client, cidrs, self.resource, &*cidr, subresource, patch).await?;
+        }
         Ok(Action::AwaitChange)
     }
 }

@@ -11,29 +11,28 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{ObjectMeta, OwnerReference, Resource, view};
+use kontiki_api::{ObjectMeta, OwnerReference, view};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, if_exists,
 };
 use serde::Deserialize;
 
 use crate::autoscaling::horizontalpodautoscaler::scale_target::{self, Scale};
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::controller_utils::ReconcileThrottle;
+use crate::controller_utils::{ReconcileThrottle, to_i32};
 use crate::custom_resources::{self, CustomResourceDefinition};
+use crate::monitored_resources::builtin_resource;
 use crate::views::{Pod, PodDisruptionBudget};
-use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 2;
 /// When to try again if the expected number of pods could not be determined.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 struct DisruptionController {
-    resource: &'static Resource,
-    budgets: Informer<PodDisruptionBudget>,
+    budgets: CachedClient<PodDisruptionBudget>,
     pods: Informer<Pod>,
     definitions: Informer<CustomResourceDefinition>,
-    client: Client,
     recorder: EventRecorder,
     throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
@@ -57,9 +56,8 @@ type ControllerAndScale = (String, i32);
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = catalogue::by_name("policy", "v1", "poddisruptionbudgets")
-        .expect("the resource is in the catalogue");
-    let budgets = context.informer::<PodDisruptionBudget>(resource);
+    let resource = builtin_resource("policy", "v1", "poddisruptionbudgets");
+    let budgets = context.cached_client::<PodDisruptionBudget>(resource, "disruption-controller");
     let pods = context.informer::<Pod>(known::pods());
     let queue = queue_of_keys(&budgets);
     let (q, b) = (queue.clone(), budgets.clone());
@@ -85,16 +83,14 @@ pub fn start(context: &ControllerContext) {
     });
     stale_pods::start(context, &pods);
     let controller = DisruptionController {
-        resource,
         budgets,
         pods,
         definitions: custom_resources::crd_informer(context),
-        client: context.client_with_field_manager("disruption-controller"),
         recorder: context.recorder("controllermanager"),
         throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -122,9 +118,9 @@ impl Reconciler<ControllerKey> for DisruptionController {
         let expected = if plan::needs_controller_scale(&budget) {
             self.expected_pods(&budget, &pods).await?
         } else {
-            Ok(i32::try_from(pods.len()).unwrap_or(i32::MAX))
+            Ok(to_i32(pods.len()))
         };
-        let object_ref = || ObjectRef::new(self.resource, &budget.metadata);
+        let object_ref = || self.budgets.object_ref(&budget);
         let has_failed = expected.is_err();
         if let Err(reason) = &expected {
             let text = format!("Failed to calculate the number of expected pods: {reason}");
@@ -145,8 +141,9 @@ impl Reconciler<ControllerKey> for DisruptionController {
                 self.recorder
                     .normal(object_ref(), "NoPods", "No matching pods found");
             }
-            let (informer, r) = (&self.budgets, self.resource);
-            patch_if_unchanged(&self.client, informer, r, &*budget, "status", patch).await?;
+            self.budgets
+                .patch_subresource(&budget, "status", patch)
+                .await?;
         }
         Ok(match plan.requeue_after {
             Some(delay) => Action::RequeueAfter(delay),
@@ -189,7 +186,7 @@ impl DisruptionController {
             let text = "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a result, the status of the \
                         PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods \
                         please set \".spec.minAvailable\" field of the PDB to an integer value.";
-            let object_ref = ObjectRef::new(self.resource, &budget.metadata);
+            let object_ref = self.budgets.object_ref(budget);
             self.recorder.warning(object_ref, "UnmanagedPods", text);
         }
         // ReplicaSets of one Deployment share its scale, which counts once.
@@ -233,11 +230,9 @@ impl DisruptionController {
         else {
             return Ok(None);
         };
-        match Scale::read(&self.client, r, namespace, &owner.name).await {
-            Ok(scale) => Ok(Some(scale.uid_and_replicas()).filter(|(uid, _)| *uid == owner.uid)),
-            Err(e) if e.is_not_found() => Ok(None),
-            Err(e) => Err(e),
-        }
+        let scale = if_exists(Scale::read(&self.budgets.client, r, namespace, &owner.name).await)?;
+        let scale = scale.map(|scale| scale.uid_and_replicas());
+        Ok(scale.filter(|(uid, _)| *uid == owner.uid))
     }
 
     async fn scalable_object(
@@ -249,14 +244,8 @@ impl DisruptionController {
         let Some(r) = r.filter(|r| r.subresource("scale").is_some()) else {
             return Ok(None);
         };
-        match self
-            .client
-            .get::<ScalableObject>(r, namespace, &owner.name)
-            .await
-        {
-            Ok(s) => Ok(Some(s).filter(|s| s.metadata.uid == owner.uid)),
-            Err(e) if e.is_not_found() => Ok(None),
-            Err(e) => Err(e),
-        }
+        let client = &self.budgets.client;
+        let object: Option<ScalableObject> = client.get_opt(r, namespace, &owner.name).await?;
+        Ok(object.filter(|s| s.metadata.uid == owner.uid))
     }
 }

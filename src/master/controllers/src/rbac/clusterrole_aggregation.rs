@@ -1,25 +1,19 @@
 //! The ClusterRole aggregation controller: a ClusterRole with an aggregation rule gets the rules of
 //! all ClusterRoles that the rule selects, as `admin`, `edit` and `view` do.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::{ObjectMeta, Resource, catalogue, view};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Reconciler};
 
-use crate::context::ControllerContext;
-use crate::writes::patch_if_unchanged;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
+use crate::monitored_resources::builtin_resource;
 
 const WORKERS: usize = 1;
-
-static CLUSTERROLES: LazyLock<&'static Resource> = LazyLock::new(|| {
-    catalogue::by_name("rbac.authorization.k8s.io", "v1", "clusterroles")
-        .expect("the resource is in the catalogue")
-});
 
 /// The fields of a ClusterRole that aggregation depends on.
 #[view]
@@ -42,19 +36,17 @@ pub struct AggregationRule {
 kontiki_reconcile::impl_view!(ClusterRole);
 
 struct ClusterRoleAggregationController {
-    roles: Informer<ClusterRole>,
-    client: Client,
+    roles: CachedClient<ClusterRole>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let roles = context.informer::<ClusterRole>(*CLUSTERROLES);
-    let queue: WorkQueue<()> = WorkQueue::default();
-    let q = queue.clone();
-    roles.add_event_handler(move |_| q.add(()));
-    let client = context.client_with_field_manager("clusterrole-aggregation-controller");
-    let controller = ClusterRoleAggregationController { roles, client };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    let resource = builtin_resource("rbac.authorization.k8s.io", "v1", "clusterroles");
+    let roles =
+        context.cached_client::<ClusterRole>(resource, "clusterrole-aggregation-controller");
+    let queue = queue_of(&roles, |_| Some(()));
+    let controller = ClusterRoleAggregationController { roles };
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The rules that a ClusterRole should have. `None` if it has them already, or has no aggregation
@@ -89,14 +81,12 @@ impl Reconciler<()> for ClusterRoleAggregationController {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.roles.wait_for_sync().await;
-        // `patch_if_unchanged` puts each write into the informer's cache at once, so nested
-        // aggregations get the new rules in the same pass.
+        // The informer shows each write at once, so nested aggregations get the new rules in the
+        // same pass.
         for role in self.roles.list() {
-            let Some(rules) = plan(&role, &self.roles.list()) else {
-                continue;
-            };
-            let (r, patch) = (*CLUSTERROLES, json!({"rules": rules}));
-            patch_if_unchanged(&self.client, &self.roles, r, &*role, NO_SUBRESOURCE, patch).await?;
+            if let Some(rules) = plan(&role, &self.roles.list()) {
+                self.roles.patch(&role, json!({"rules": rules})).await?;
+            }
         }
         Ok(Action::AwaitChange)
     }

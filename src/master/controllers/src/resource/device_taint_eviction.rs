@@ -11,24 +11,24 @@ use kontiki_api::taints::NO_EXECUTE;
 use kontiki_json::json;
 use kontiki_reconcile::devices::{AllocatedDevice, ResourceClaim, ResourceSlice};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
-    Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind, Reconciler,
+    WorkQueue, if_exists,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::core::taint_eviction::{self, Eviction};
 use crate::views::Pod;
-use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 4;
+const NAME: &str = "device-taint-eviction-controller";
 /// The index of ResourceSlices and ResourceClaims by driver and pool.
 const BY_POOL: &str = "pool";
 
 struct DeviceTaintEvictionController {
-    pods: Informer<Pod>,
+    pods: CachedClient<Pod>,
     claims: Informer<ResourceClaim>,
     slices: Informer<ResourceSlice>,
-    client: Client,
     recorder: EventRecorder,
     context: ControllerContext,
 }
@@ -46,7 +46,7 @@ fn enqueue_consumers(queue: &WorkQueue<ControllerKey>, claim: &ResourceClaim) {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
-    let pods = context.informer::<Pod>(known::pods());
+    let pods = context.cached_client::<Pod>(known::pods(), NAME);
     let claims = context.informer::<ResourceClaim>(known::resourceclaims());
     let slices = context.informer::<ResourceSlice>(known::resourceslices());
     slices.add_indexer(BY_POOL, |s| {
@@ -87,11 +87,10 @@ pub fn start(context: &ControllerContext) {
         pods,
         claims,
         slices,
-        client: context.client_with_field_manager("device-taint-eviction-controller"),
-        recorder: context.recorder("device-taint-eviction-controller"),
+        recorder: context.recorder(NAME),
         context: context.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Decides when the pods of an allocated device are evicted. `slices` are the ResourceSlices of the
@@ -149,10 +148,7 @@ impl Reconciler<ControllerKey> for DeviceTaintEvictionController {
                 Eviction::Now => return self.evict(&pod, now).await.map(|()| Action::AwaitChange),
             }
         }
-        Ok(delays
-            .into_iter()
-            .min()
-            .map_or(Action::AwaitChange, Action::RequeueAfter))
+        Ok(Action::from(delays.into_iter().min()))
     }
 }
 
@@ -169,21 +165,10 @@ impl DeviceTaintEvictionController {
             "type": "DisruptionTarget", "status": "True", "reason": "DeletionByDeviceTaintManager",
             "message": "Device Taint manager: deleting due to NoExecute taint", "lastTransitionTime": time_text(now),
         }]}});
-        let pod_key = (m.namespace.as_str(), m.name.as_str());
-        match self
-            .client
-            .patch(
-                known::pods(),
-                pod_key,
-                "status",
-                PatchKind::Strategic,
-                &patch,
-            )
-            .await
-        {
-            Err(e) if !e.is_not_found() => Err(e),
-            _ => delete_if_same_uid(&self.client, known::pods(), m).await,
-        }
+        let (client, key) = (&self.pods.client, (m.namespace.as_str(), m.name.as_str()));
+        let written = client.patch(known::pods(), key, "status", PatchKind::Strategic, &patch);
+        if_exists(written.await)?;
+        self.pods.delete_if_same_uid(pod).await
     }
 }
 

@@ -3,32 +3,29 @@
 
 pub mod plan;
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, view};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
 
 use self::plan::{
     ClaimStep, POD_CLAIM_NAME_ANNOTATION, claim_from_template, is_pod_done, next_claim_write,
 };
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
+use crate::controller_utils::{add_controller_indexer, controlled_by};
 use crate::views::Pod;
-use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 const WORKERS: usize = 8;
+const FIELD_MANAGER: &str = "resourceclaim-controller";
 /// Indexes of pods by the namespace and name of their claims, and of the templates of claims that
 /// do not exist yet.
 const BY_CLAIM: &str = "resourceClaim";
 const BY_TEMPLATE: &str = "resourceClaimTemplate";
-/// The index of claims by the uid of their controller.
-const BY_OWNER: &str = "owner";
 
 /// A ResourceClaimTemplate.
 #[view]
@@ -46,10 +43,9 @@ enum QueueKey {
 }
 
 struct ResourceClaimController {
-    pods: Informer<Pod>,
-    claims: Informer<ResourceClaim>,
+    pods: CachedClient<Pod>,
+    claims: CachedClient<ResourceClaim>,
     templates: Informer<Template>,
-    client: Client,
     recorder: EventRecorder,
 }
 
@@ -69,8 +65,8 @@ fn add_pod_indexer(
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<QueueKey> = WorkQueue::default();
-    let pods = context.informer::<Pod>(known::pods());
-    let claims = context.informer::<ResourceClaim>(known::resourceclaims());
+    let pods = context.cached_client::<Pod>(known::pods(), FIELD_MANAGER);
+    let claims = context.cached_client::<ResourceClaim>(known::resourceclaims(), FIELD_MANAGER);
     let templates = context.informer::<Template>(known::resourceclaimtemplates());
     add_pod_indexer(&pods, BY_CLAIM, |e| e.resource_claim_name.as_ref());
     add_pod_indexer(&pods, BY_TEMPLATE, |e| {
@@ -78,14 +74,7 @@ pub fn start(context: &ControllerContext) {
             .as_ref()
             .filter(|_| e.needs_claim_creation())
     });
-    claims.add_indexer(BY_OWNER, |claim| {
-        claim
-            .metadata
-            .controller()
-            .map(|o| o.uid.clone())
-            .into_iter()
-            .collect()
-    });
+    add_controller_indexer(&claims);
     let (q, c) = (queue.clone(), claims.clone());
     pods.add_event_handler(move |e| {
         let pod = e.object();
@@ -99,7 +88,7 @@ pub fn start(context: &ControllerContext) {
             {
                 q.add(QueueKey::Claim((pod.metadata.namespace.clone(), name)));
             }
-            for claim in c.by_index(BY_OWNER, &pod.metadata.uid) {
+            for claim in controlled_by(&c, &pod.metadata.uid) {
                 q.add(QueueKey::Claim(key_of(&claim.metadata)));
             }
         } else {
@@ -127,10 +116,9 @@ pub fn start(context: &ControllerContext) {
         pods,
         claims,
         templates,
-        client: context.client_with_field_manager("resourceclaim-controller"),
         recorder: context.recorder("resource_claim"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 #[async_trait]
@@ -186,16 +174,8 @@ impl ResourceClaimController {
                         Some(claim) => json!({"name": e.name, "resourceClaimName": claim}),
                         None => json!({"name": e.name}),
                     });
-            let patch = json!({"status": {"resourceClaimStatuses": statuses.collect::<Vec<_>>()}});
-            patch_if_unchanged(
-                &self.client,
-                &self.pods,
-                known::pods(),
-                pod,
-                "status",
-                patch,
-            )
-            .await?;
+            let status = json!({"resourceClaimStatuses": statuses.collect::<Vec<_>>()});
+            self.pods.patch_status(pod, &status).await?;
         }
         Ok(())
     }
@@ -209,7 +189,7 @@ impl ResourceClaimController {
     ) -> Result<Option<String>, CallError> {
         let m = &pod.metadata;
         // An earlier attempt may have created the claim without writing the pod's status.
-        let owned = self.claims.by_index(BY_OWNER, &m.uid);
+        let owned = controlled_by(&self.claims, &m.uid);
         let is_for_entry = |c: &ObjectMeta| {
             c.namespace == m.namespace
                 && c.annotations.get(POD_CLAIM_NAME_ANNOTATION) == Some(&entry.name)
@@ -234,13 +214,9 @@ impl ResourceClaimController {
             return Ok(None);
         };
         let claim = claim_from_template(m, &entry.name, &template.spec);
-        let created = self
-            .client
-            .create(known::resourceclaims(), &m.namespace, &claim)
-            .await;
+        let created = self.claims.create(&m.namespace, &claim).await;
         let created =
             created.inspect_err(|e| report_failure(format!("create ResourceClaim: {e}")))?;
-        self.claims.cache_write_response(&created);
         Ok(Some(kontiki_api::object::name(&created).to_owned()))
     }
 
@@ -258,23 +234,16 @@ impl ResourceClaimController {
                 && claim.can_be_reserved()
                 && entry.check_owner(m, &claim.metadata).is_ok()
             {
-                let patch = json!({"status": {"reservedFor": claim.consumers_including_pod(m)}});
-                self.patch_claim(&claim, "status", patch).await?;
+                let status = json!({"reservedFor": claim.consumers_including_pod(m)});
+                self.claims.patch_status(&claim, &status).await?;
             }
         }
         Ok(())
     }
 
-    async fn patch_claim(
-        &self,
-        claim: &ResourceClaim,
-        subresource: &'static str,
-        patch: Value,
-    ) -> Result<Option<ResourceClaim>, CallError> {
-        let r = known::resourceclaims();
-        let written =
-            patch_if_unchanged(&self.client, &self.claims, r, claim, subresource, patch).await?;
-        Ok(written.and_then(|w| kontiki_json::from_value(w).ok()))
+    async fn remove_finalizer(&self, claim: &ResourceClaim) -> Result<(), CallError> {
+        let patch = plan::remove_finalizer_patch(claim);
+        self.claims.patch(claim, patch).await
     }
 
     /// Whether a consumer may still use a claim. A missing pod is confirmed with the API, because
@@ -291,15 +260,8 @@ impl ResourceClaimController {
         if let Some(pod) = cached_pod.filter(|p| p.metadata.uid == consumer.uid) {
             return Ok(!is_pod_done(&pod));
         }
-        match self
-            .client
-            .get::<Pod>(known::pods(), namespace, &consumer.name)
-            .await
-        {
-            Ok(pod) => Ok(pod.metadata.uid == consumer.uid && !is_pod_done(&pod)),
-            Err(e) if e.is_not_found() => Ok(false),
-            Err(e) => Err(e),
-        }
+        let pod = self.pods.fetch(namespace, &consumer.name).await?;
+        Ok(pod.is_some_and(|pod| pod.metadata.uid == consumer.uid && !is_pod_done(&pod)))
     }
 
     async fn sync_claim(&self, key: &ControllerKey) -> Result<(), CallError> {
@@ -326,30 +288,22 @@ impl ResourceClaimController {
             None => {}
             Some(ClaimStep::KeepConsumers(remaining)) => {
                 let remaining = Some(remaining).filter(|r| !r.is_empty());
-                self.patch_claim(
-                    &claim,
-                    "status",
-                    json!({"status": {"reservedFor": remaining}}),
-                )
-                .await?;
+                let status = json!({"reservedFor": remaining});
+                self.claims.patch_status(&claim, &status).await?;
             }
             Some(ClaimStep::Deallocate) => {
                 let status = json!({"allocation": null, "reservedFor": null, "devices": null});
-                if let Some(claim) = self
-                    .patch_claim(&claim, "status", json!({"status": status}))
+                let patch = json!({"status": status});
+                let written = self.claims.patch_subresource(&claim, "status", patch);
+                let written: Option<ResourceClaim> = written
                     .await?
-                {
-                    self.patch_claim(&claim, NO_SUBRESOURCE, plan::remove_finalizer_patch(&claim))
-                        .await?;
+                    .and_then(|w| kontiki_json::from_value(w).ok());
+                if let Some(claim) = written {
+                    self.remove_finalizer(&claim).await?;
                 }
             }
-            Some(ClaimStep::RemoveFinalizer) => {
-                self.patch_claim(&claim, NO_SUBRESOURCE, plan::remove_finalizer_patch(&claim))
-                    .await?;
-            }
-            Some(ClaimStep::Delete) => {
-                delete_if_same_uid(&self.client, known::resourceclaims(), &claim.metadata).await?;
-            }
+            Some(ClaimStep::RemoveFinalizer) => self.remove_finalizer(&claim).await?,
+            Some(ClaimStep::Delete) => self.claims.delete_if_same_uid(&claim).await?,
         }
         Ok(())
     }

@@ -13,23 +13,23 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::Resource;
-use kontiki_api::catalogue::{self, known};
+use kontiki_api::catalogue::known;
 use kontiki_base::Clock;
 use kontiki_json::json;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, ObjectRef,
-    Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, EventType, Informer, InformerEvent, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
+use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
 use crate::controller_utils::{add_node_indexer, add_pvc_indexer, pods_on_node, pods_using_pvc};
+use crate::monitored_resources::builtin_resource;
 use crate::views::{
     CsiDriver, NodeView, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
-use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 use plan::{AttachmentPlan, DesiredVolume, NodeAttachment, PlanInput, plan, unique_volume_name};
 
 const WORKERS: usize = 4;
@@ -49,23 +49,18 @@ struct NodeState {
 }
 
 struct AttachDetachController {
-    nodes: Informer<NodeView>,
+    nodes: CachedClient<NodeView>,
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
-    attachments: Informer<VolumeAttachment>,
+    attachments: CachedClient<VolumeAttachment>,
     drivers: Informer<CsiDriver>,
-    client: Client,
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
     node_states: Mutex<BTreeMap<String, NodeState>>,
     /// Held while a volume that only one node can use is attached, because the workers plan for
     /// several nodes at the same time.
     exclusive_attach: tokio::sync::Mutex<()>,
-}
-
-fn storage_resource(plural: &str) -> &'static Resource {
-    catalogue::by_name("storage.k8s.io", "v1", plural).expect("the resource is in the catalogue")
 }
 
 /// Starts the controller.
@@ -76,20 +71,20 @@ pub fn start(context: &ControllerContext) {
     add_node_indexer(&pods);
     add_pvc_indexer(&pods);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
-    let attachments = context.informer::<VolumeAttachment>(storage_resource("volumeattachments"));
+    let resource = builtin_resource("storage.k8s.io", "v1", "volumeattachments");
+    let attachments = context.cached_client::<VolumeAttachment>(resource, NAME);
     attachments.add_indexer(BY_NODE, |a| vec![a.spec.node_name.clone()]);
     attachments.add_indexer(BY_VOLUME, |a| {
         let name = a.spec.source.persistent_volume_name.clone();
         name.into_iter().collect()
     });
     let controller = Arc::new(AttachDetachController {
-        nodes: context.informer(known::nodes()),
+        nodes: context.cached_client(known::nodes(), NAME),
         pods: pods.clone(),
         claims: claims.clone(),
         volumes: context.informer(known::persistentvolumes()),
         attachments: attachments.clone(),
-        drivers: context.informer(storage_resource("csidrivers")),
-        client: context.client_with_field_manager(NAME),
+        drivers: context.informer(builtin_resource("storage.k8s.io", "v1", "csidrivers")),
         recorder: context.recorder(NAME),
         clock: context.clock.clone(),
         node_states: Mutex::default(),
@@ -299,9 +294,8 @@ impl AttachDetachController {
         desired: &[DesiredVolume],
     ) -> Result<(), CallError> {
         if let Some(node) = node.filter(|n| n.status.volumes_attached != plan.volumes_attached) {
-            let patch = json!({"status": {"volumesAttached": plan.volumes_attached}});
-            let r = known::nodes();
-            patch_if_unchanged(&self.client, &self.nodes, r, node, "status", patch).await?;
+            let status = json!({"volumesAttached": plan.volumes_attached});
+            self.nodes.patch_status(node, &status).await?;
             let listed = &node.status.volumes_attached;
             let newly_attached: BTreeSet<&str> = plan
                 .volumes_attached
@@ -330,7 +324,7 @@ impl AttachDetachController {
                 volume = a.unique_name,
                 "detaching"
             );
-            delete_if_same_uid(&self.client, storage_resource("volumeattachments"), m).await?;
+            self.attachments.delete_if_same_uid(&a.object).await?;
         }
         for desired_volume in &plan.attach {
             let is_exclusive = !desired_volume.volume.is_multi_attach_allowed();
@@ -344,7 +338,7 @@ impl AttachDetachController {
             {
                 continue;
             }
-            let r = storage_resource("volumeattachments");
+            let r = self.attachments.resource;
             let csi = desired_volume.volume.spec.csi.clone().unwrap_or_default();
             let object = json!({
                 "apiVersion": r.api_version(), "kind": r.kind,
@@ -354,11 +348,7 @@ impl AttachDetachController {
                     "source": {"persistentVolumeName": desired_volume.volume.metadata.name},
                 },
             });
-            match self.client.create(r, "", &object).await {
-                Ok(created) => self.attachments.cache_write_response(&created),
-                Err(e) if e.is_already_exists() => {}
-                Err(e) => return Err(e),
-            }
+            self.attachments.ensure("", &object).await?;
         }
         Ok(())
     }
@@ -393,13 +383,8 @@ impl AttachDetachController {
             } else {
                 format!("Volume is already used by pod(s) {}", users.join(", "))
             };
-            current.insert(
-                name,
-                (
-                    *desired_volume,
-                    format!("Multi-Attach error for volume {name:?} {why}"),
-                ),
-            );
+            let text = format!("Multi-Attach error for volume {name:?} {why}");
+            current.insert(name, (*desired_volume, text));
         }
         for desired_volume in desired {
             let name = &desired_volume.volume.metadata.name;

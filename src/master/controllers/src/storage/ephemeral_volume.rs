@@ -1,28 +1,26 @@
 //! The ephemeral volume controller: creates a PersistentVolumeClaim for each generic ephemeral
 //! volume of a pod. The pod owns the claim.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PersistentVolumeClaimTemplate};
 use kontiki_model::{Field, metadata};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
-    WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolumeClaim, Pod};
 
 const WORKERS: usize = 4;
+const FIELD_MANAGER: &str = "ephemeral-volume-controller";
 
 struct EphemeralVolumeController {
     pods: Informer<Pod>,
-    claims: Informer<PersistentVolumeClaim>,
-    client: Client,
+    claims: CachedClient<PersistentVolumeClaim>,
     recorder: EventRecorder,
 }
 
@@ -31,7 +29,8 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let pods = context.informer::<Pod>(known::pods());
     add_pvc_indexer(&pods);
-    let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
+    let claims = context
+        .cached_client::<PersistentVolumeClaim>(known::persistentvolumeclaims(), FIELD_MANAGER);
     let q = queue.clone();
     // The volumes of a pod do not change.
     pods.add_event_handler(move |e| {
@@ -53,10 +52,9 @@ pub fn start(context: &ControllerContext) {
     let controller = EphemeralVolumeController {
         pods,
         claims,
-        client: context.client_with_field_manager("ephemeral-volume-controller"),
         recorder: context.recorder("ephemeral_volume"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Whether a pod may have an ephemeral volume: the names of such claims begin with the name of the
@@ -103,13 +101,10 @@ impl Reconciler<ControllerKey> for EphemeralVolumeController {
             return Ok(Action::AwaitChange);
         }
         // The informer does not keep the templates, which few pods have.
-        let object = match self
-            .client
-            .get::<Value>(known::pods(), &key.0, &key.1)
-            .await
-        {
-            Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
-            object => object?,
+        let client = &self.claims.client;
+        let object = client.get_opt::<Value>(known::pods(), &key.0, &key.1);
+        let Some(object) = object.await? else {
+            return Ok(Action::AwaitChange);
         };
         if metadata(&object).uid().get() != pod.metadata.uid {
             return Ok(Action::AwaitChange);
@@ -136,16 +131,8 @@ impl Reconciler<ControllerKey> for EphemeralVolumeController {
                 continue;
             }
             let new = new_claim(&pod, &name, template);
-            let created = self
-                .client
-                .create(known::persistentvolumeclaims(), &key.0, &new);
-            match created.await {
-                Ok(created) => self.claims.cache_write_response(&created),
-                Err(e) => {
-                    report_failure(&format!("create PVC {name}: {e}"));
-                    return Err(e);
-                }
-            }
+            let created = self.claims.create(&key.0, &new).await;
+            created.inspect_err(|e| report_failure(&format!("create PVC {name}: {e}")))?;
         }
         Ok(Action::AwaitChange)
     }

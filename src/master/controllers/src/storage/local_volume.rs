@@ -3,24 +3,19 @@
 //! and results are Node annotations ([`kontiki_api::local_volumes`]). Patches Nodes and
 //! PersistentVolumes. A *discard* is the removal of a directory.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{COPY_SOURCE_ANNOTATION, CopyResult, VOLUME_NAME_PREFIX};
 use kontiki_json::json;
-use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
-    WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
-use crate::context::ControllerContext;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
 use crate::storage::local_volume_requests::{
     DirectoryRequests, DirectoryResults, directory_copy_request, local_volume_node,
 };
 use crate::views::{NodeView, PersistentVolume};
-use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
 const NAME: &str = "local-volume-controller";
@@ -28,39 +23,28 @@ const NAME: &str = "local-volume-controller";
 const BY_NODE: &str = "local-volume-node";
 
 struct LocalVolumeController {
-    volumes: Informer<PersistentVolume>,
-    nodes: Informer<NodeView>,
-    client: Client,
+    volumes: CachedClient<PersistentVolume>,
+    nodes: CachedClient<NodeView>,
     recorder: EventRecorder,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
+    let volumes = context.cached_client::<PersistentVolume>(known::persistentvolumes(), NAME);
     volumes.add_indexer(BY_NODE, |v| {
-        local_volume_node(v)
-            .map(str::to_owned)
-            .into_iter()
-            .collect()
+        Vec::from_iter(local_volume_node(v).map(str::to_owned))
     });
-    let nodes = context.informer::<NodeView>(known::nodes());
+    let nodes = context.cached_client::<NodeView>(known::nodes(), NAME);
     // The keys are node names.
-    let queue: WorkQueue<String> = WorkQueue::default();
-    let q = queue.clone();
-    volumes.add_event_handler(move |e| {
-        if let Some(node) = local_volume_node(e.object()) {
-            q.add(node.to_owned());
-        }
-    });
+    let queue = queue_of(&volumes, |v| local_volume_node(v).map(str::to_owned));
     let q = queue.clone();
     nodes.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let controller = LocalVolumeController {
         volumes,
         nodes,
-        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The next step for a volume.
@@ -138,20 +122,12 @@ impl Reconciler<String> for LocalVolumeController {
                     continue;
                 }
             };
-            let (r, patch) = (known::persistentvolumes(), json!({ "metadata": metadata }));
-            patch_if_unchanged(
-                &self.client,
-                &self.volumes,
-                r,
-                &*volume,
-                NO_SUBRESOURCE,
-                patch,
-            )
-            .await?;
+            let patch = json!({ "metadata": metadata });
+            self.volumes.patch(&volume, patch).await?;
         }
         if let Some(node) = node {
             requests
-                .replace_on_node_for_prefix(&self.client, &self.nodes, &node, VOLUME_NAME_PREFIX)
+                .replace_on_node_for_prefix(&self.nodes, &node, VOLUME_NAME_PREFIX)
                 .await?;
         }
         Ok(Action::AwaitChange)

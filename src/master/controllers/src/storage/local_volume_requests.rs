@@ -5,16 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
     parse_by_directory_name, parse_directory_names,
 };
 use kontiki_json::json;
-use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
+use kontiki_reconcile::{CallError, Informer};
 
+use crate::cached_client::CachedClient;
 use crate::views::{NodeView, PersistentVolume};
-use crate::writes::patch_if_unchanged;
 
 /// The maximum number of pending copies, and of pending removals, per controller and node. Further
 /// requests wait, because annotations are limited in size.
@@ -34,8 +33,7 @@ impl DirectoryRequests {
     /// Replaces the node's requests for directories whose names have this prefix.
     pub(crate) async fn replace_on_node_for_prefix(
         self,
-        client: &Client,
-        nodes: &Informer<NodeView>,
+        nodes: &CachedClient<NodeView>,
         node: &NodeView,
         prefix: &str,
     ) -> Result<(), CallError> {
@@ -68,7 +66,7 @@ impl DirectoryRequests {
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
             let patch = json!({"metadata": {"annotations": desired}});
-            patch_if_unchanged(client, nodes, known::nodes(), node, NO_SUBRESOURCE, patch).await?;
+            nodes.patch(node, patch).await?;
         }
         Ok(())
     }

@@ -16,15 +16,16 @@ use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     BUILT_IN_CLASS_NAME, PROVISIONER, SNAPSHOT_DIRECTORY_PREFIX, SNAPSHOT_GROUP,
 };
-use kontiki_api::{ObjectMeta, Quantity};
+use kontiki_api::{ObjectMeta, Quantity, Resource};
 use kontiki_base::Clock;
-use kontiki_json::{Value, json};
+use kontiki_json::json;
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    Reconciler, Selection, WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, Reconciler, Selection, View,
+    WorkQueue,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::storage::local_volume_requests::{
     DirectoryRequests, DirectoryResults, directory_copy_request,
@@ -33,7 +34,7 @@ use crate::views::{
     NodeView, PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
 };
-use crate::writes::{delete_if_same_uid, patch_if_unchanged};
+use crate::writes::{add_finalizer_patch, remove_finalizers_patch};
 use content::ContentStep;
 use snapshot::{SnapshotInput, SnapshotStep};
 
@@ -66,19 +67,13 @@ enum SnapshotKey {
     Node(String),
 }
 
-#[derive(Clone)]
-struct SnapshotInformers {
-    snapshots: Informer<VolumeSnapshot>,
-    contents: Informer<VolumeSnapshotContent>,
-    classes: Informer<VolumeSnapshotClass>,
-    claims: Informer<PersistentVolumeClaim>,
-    volumes: Informer<PersistentVolume>,
-    nodes: Informer<NodeView>,
-}
-
 struct SnapshotController {
-    informers: SnapshotInformers,
-    client: Client,
+    snapshots: CachedClient<VolumeSnapshot>,
+    contents: CachedClient<VolumeSnapshotContent>,
+    classes: Informer<VolumeSnapshotClass>,
+    claims: CachedClient<PersistentVolumeClaim>,
+    volumes: Informer<PersistentVolume>,
+    nodes: CachedClient<NodeView>,
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
 }
@@ -91,58 +86,44 @@ pub fn start(context: &ControllerContext) {
         "metadata": {"name": BUILT_IN_CLASS_NAME, "annotations": {IS_DEFAULT_CLASS: "true"}},
         "driver": PROVISIONER, "deletionPolicy": "Delete",
     });
-    let (api, tasks, select_all) = (&context.api, &context.tasks, Selection::default);
     DEFINITIONS.install(
         context.client_with_field_manager(NAME),
         (VolumeSnapshotClass::resource(), class),
-        tasks,
+        &context.tasks,
     );
-    // The informers of the snapshot resources are not shared: a master waits for all shared
-    // informers before it starts the controllers, and the definitions may not exist yet.
-    let informers = SnapshotInformers {
-        snapshots: Informer::start(tasks, api, VolumeSnapshot::resource(), select_all()),
-        contents: Informer::start(tasks, api, VolumeSnapshotContent::resource(), select_all()),
-        classes: Informer::start(tasks, api, VolumeSnapshotClass::resource(), select_all()),
-        claims: context.informer(known::persistentvolumeclaims()),
-        volumes: context.informer(known::persistentvolumes()),
-        nodes: context.informer(known::nodes()),
-    };
-    let queue = WorkQueue::default();
-    informers.add_event_handlers(&queue);
     let controller = SnapshotController {
-        informers,
-        client: context.client_with_field_manager(NAME),
+        snapshots: unshared_client(context, VolumeSnapshot::resource()),
+        contents: unshared_client(context, VolumeSnapshotContent::resource()),
+        classes: unshared_client(context, VolumeSnapshotClass::resource()).informer,
+        claims: context.cached_client(known::persistentvolumeclaims(), NAME),
+        volumes: context.informer(known::persistentvolumes()),
+        nodes: context.cached_client(known::nodes(), NAME),
         recorder: context.recorder(NAME),
         clock: context.clock.clone(),
     };
-    run(tasks, &queue, WORKERS, Arc::new(controller));
+    let queue = WorkQueue::default();
+    controller.add_event_handlers(&queue);
+    context.run(&queue, WORKERS, controller);
+}
+
+/// The informers of the snapshot resources are not shared: a master waits for all shared informers
+/// before it starts the controllers, and the definitions may not exist yet.
+fn unshared_client<V: View>(
+    context: &ControllerContext,
+    resource: &'static Resource,
+) -> CachedClient<V> {
+    CachedClient {
+        informer: Informer::start(&context.tasks, &context.api, resource, Selection::default()),
+        resource,
+        client: context.client_with_field_manager(NAME),
+    }
 }
 
 fn has_finalizer(meta: &ObjectMeta) -> bool {
     meta.finalizers.iter().any(|f| f == FINALIZER)
 }
 
-/// The patch that adds the controller's finalizer.
-fn add_finalizer_patch(meta: &ObjectMeta) -> Value {
-    let finalizers: Vec<&str> = meta
-        .finalizers
-        .iter()
-        .map(String::as_str)
-        .chain([FINALIZER])
-        .collect();
-    json!({"metadata": {"finalizers": finalizers}})
-}
-
-/// The patch that removes these finalizers.
-fn remove_finalizers_patch(meta: &ObjectMeta, removed: &[&str]) -> Value {
-    let others = meta
-        .finalizers
-        .iter()
-        .filter(|f| !removed.contains(&f.as_str()));
-    json!({"metadata": {"finalizers": others.collect::<Vec<_>>()}})
-}
-
-impl SnapshotInformers {
+impl SnapshotController {
     fn add_event_handlers(&self, queue: &WorkQueue<SnapshotKey>) {
         self.contents.add_indexer(BY_NODE, |c| {
             Vec::from_iter(c.is_local().then(|| content::node_of(c).to_owned()))
@@ -203,18 +184,17 @@ impl Reconciler<SnapshotKey> for SnapshotController {
     }
 
     async fn reconcile(&self, key: &SnapshotKey) -> Result<Action, CallError> {
-        let caches = &self.informers;
         tokio::join!(
-            caches.snapshots.wait_for_sync(),
-            caches.contents.wait_for_sync(),
-            caches.classes.wait_for_sync(),
-            caches.claims.wait_for_sync(),
-            caches.volumes.wait_for_sync(),
-            caches.nodes.wait_for_sync()
+            self.snapshots.wait_for_sync(),
+            self.contents.wait_for_sync(),
+            self.classes.wait_for_sync(),
+            self.claims.wait_for_sync(),
+            self.volumes.wait_for_sync(),
+            self.nodes.wait_for_sync()
         );
         match key {
             SnapshotKey::Snapshot((namespace, name)) => {
-                if let Some(snapshot) = caches.snapshots.get(namespace, name) {
+                if let Some(snapshot) = self.snapshots.get(namespace, name) {
                     self.sync_snapshot(&snapshot).await?;
                 }
             }
@@ -228,13 +208,13 @@ impl Reconciler<SnapshotKey> for SnapshotController {
 impl SnapshotController {
     /// Executes one step. The watch event of its write triggers the next step.
     async fn sync_snapshot(&self, snapshot: &VolumeSnapshot) -> Result<(), CallError> {
-        let (caches, client, m) = (&self.informers, &self.client, &snapshot.metadata);
+        let m = &snapshot.metadata;
         let claim = snapshot.spec.source.persistent_volume_claim_name.as_ref();
-        let claim = claim.and_then(|name| caches.claims.get(&m.namespace, name));
+        let claim = claim.and_then(|name| self.claims.get(&m.namespace, name));
         let volume = claim
             .as_ref()
-            .and_then(|c| caches.volumes.get("", &c.spec.volume_name));
-        let content = caches.contents.get("", &snapshot.content_name());
+            .and_then(|c| self.volumes.get("", &c.spec.volume_name));
+        let content = self.contents.get("", &snapshot.content_name());
         let restores_from_snapshot = |c: &Arc<PersistentVolumeClaim>| {
             let source = c.source_to_copy().filter(|s| s.is_snapshot());
             c.status.phase == "Pending" && source.is_some_and(|s| s.name == m.name)
@@ -244,47 +224,24 @@ impl SnapshotController {
             content: content.as_deref(),
             claim: claim.as_deref(),
             volume: volume.as_deref(),
-            classes: &caches.classes.list(),
+            classes: &self.classes.list(),
             is_being_restored: m.is_deleting()
-                && caches
+                && self
                     .claims
                     .in_namespace(&m.namespace)
                     .iter()
                     .any(restores_from_snapshot),
             now: self.clock.now(),
         };
-        let (snapshots, contents) = (
-            VolumeSnapshot::resource(),
-            VolumeSnapshotContent::resource(),
-        );
-        let object_ref = || ObjectRef::new(snapshots, m);
+        let object_ref = || self.snapshots.object_ref(snapshot);
         match snapshot::plan(&input) {
             None => {}
             Some(SnapshotStep::RecordWaitingEvent(reason, text)) => {
                 self.recorder.normal(object_ref(), reason, text);
             }
-            Some(SnapshotStep::Patch(patch)) => {
-                patch_if_unchanged(
-                    client,
-                    &caches.snapshots,
-                    snapshots,
-                    snapshot,
-                    NO_SUBRESOURCE,
-                    patch,
-                )
-                .await?;
-            }
+            Some(SnapshotStep::Patch(patch)) => self.snapshots.patch(snapshot, patch).await?,
             Some(SnapshotStep::SetStatus(status)) => {
-                let patch = json!({ "status": status });
-                patch_if_unchanged(
-                    client,
-                    &caches.snapshots,
-                    snapshots,
-                    snapshot,
-                    "status",
-                    patch,
-                )
-                .await?;
+                self.snapshots.patch_status(snapshot, &status).await?;
                 if let Some(why) = status["error"]["message"].as_str() {
                     self.recorder
                         .warning(object_ref(), "SnapshotCreationFailed", why);
@@ -294,33 +251,18 @@ impl SnapshotController {
                 }
             }
             Some(SnapshotStep::ProtectClaim(claim)) => {
-                let (r, patch) = (
-                    known::persistentvolumeclaims(),
-                    add_finalizer_patch(&claim.metadata),
-                );
-                patch_if_unchanged(client, &caches.claims, r, claim, NO_SUBRESOURCE, patch).await?;
+                let patch = add_finalizer_patch(&claim.metadata, FINALIZER);
+                self.claims.patch(claim, patch).await?;
             }
             Some(SnapshotStep::CreateContent(content)) => {
-                match client.create(contents, "", &content).await {
-                    Ok(created) => caches.contents.cache_write_response(&created),
-                    Err(e) if e.is_already_exists() => {}
-                    Err(e) => return Err(e),
-                }
+                self.contents.ensure("", &content).await?;
             }
             Some(SnapshotStep::BindContent(content)) => {
                 let patch = json!({"spec": {"volumeSnapshotRef": {"uid": m.uid}}});
-                patch_if_unchanged(
-                    client,
-                    &caches.contents,
-                    contents,
-                    content,
-                    NO_SUBRESOURCE,
-                    patch,
-                )
-                .await?;
+                self.contents.patch(content, patch).await?;
             }
             Some(SnapshotStep::DeleteContent(content)) => {
-                delete_if_same_uid(client, contents, &content.metadata).await?;
+                self.contents.delete_if_same_uid(content).await?;
             }
         }
         Ok(())
@@ -328,8 +270,7 @@ impl SnapshotController {
 
     /// Removes the finalizer of a claim that has no pending snapshot.
     async fn sync_claim(&self, namespace: &str, name: &str) -> Result<(), CallError> {
-        let caches = &self.informers;
-        let Some(claim) = caches
+        let Some(claim) = self
             .claims
             .get(namespace, name)
             .filter(|c| has_finalizer(&c.metadata))
@@ -342,23 +283,14 @@ impl SnapshotController {
                 && !s.metadata.is_deleting()
                 && s.status.ready_to_use != Some(true)
         };
-        if !caches
+        if !self
             .snapshots
             .in_namespace(namespace)
             .iter()
             .any(is_pending)
         {
             let patch = remove_finalizers_patch(&claim.metadata, &[FINALIZER]);
-            let r = known::persistentvolumeclaims();
-            patch_if_unchanged(
-                &self.client,
-                &caches.claims,
-                r,
-                &*claim,
-                NO_SUBRESOURCE,
-                patch,
-            )
-            .await?;
+            self.claims.patch(&claim, patch).await?;
         }
         Ok(())
     }
@@ -366,61 +298,41 @@ impl SnapshotController {
     /// Syncs the contents of a node. Annotations of the Node carry the requests to copy and remove
     /// directories, and the kubelet's results.
     async fn sync_node(&self, name: &str) -> Result<(), CallError> {
-        let caches = &self.informers;
-        let node = caches.nodes.get("", name);
+        let node = self.nodes.get("", name);
         let results = node.as_deref().map(DirectoryResults::from_node);
         let mut requests = DirectoryRequests::default();
-        for content in caches.contents.by_index(BY_NODE, name) {
+        for content in self.contents.by_index(BY_NODE, name) {
             let r = &content.spec.volume_snapshot_ref;
-            let snapshot = caches.snapshots.get(&r.namespace, &r.name);
+            let snapshot = self.snapshots.get(&r.namespace, &r.name);
             let is_used =
                 snapshot.is_some_and(|s| content.is_bound_to(&s) && !s.metadata.is_deleting());
             let size = |volume: &str| {
-                caches
-                    .volumes
+                self.volumes
                     .get("", volume)?
                     .capacity()
                     .map(Quantity::to_int_rounded_up)
             };
             for step in content::plan(&content, is_used, results.as_ref(), size, self.clock.now()) {
-                let (subresource, patch) = match step {
-                    ContentStep::Patch(patch) => (NO_SUBRESOURCE, patch),
-                    ContentStep::SetStatus(status) => ("status", json!({ "status": status })),
+                match step {
+                    ContentStep::Patch(patch) => self.contents.patch(&content, patch).await?,
+                    ContentStep::SetStatus(status) => {
+                        self.contents.patch_status(&content, &status).await?;
+                    }
                     ContentStep::Copy { source, target } => {
-                        requests
-                            .copies
-                            .insert(target, directory_copy_request(&source, &caches.volumes));
-                        continue;
+                        let request = directory_copy_request(&source, &self.volumes);
+                        requests.copies.insert(target, request);
                     }
                     ContentStep::RemoveDirectory(directory) => {
                         requests.directories_to_discard.insert(directory);
-                        continue;
                     }
-                };
-                let r = VolumeSnapshotContent::resource();
-                patch_if_unchanged(
-                    &self.client,
-                    &caches.contents,
-                    r,
-                    &*content,
-                    subresource,
-                    patch,
-                )
+                }
+            }
+        }
+        if let Some(node) = node {
+            requests
+                .replace_on_node_for_prefix(&self.nodes, &node, SNAPSHOT_DIRECTORY_PREFIX)
                 .await?;
-            }
         }
-        match node {
-            Some(node) => {
-                requests
-                    .replace_on_node_for_prefix(
-                        &self.client,
-                        &caches.nodes,
-                        &node,
-                        SNAPSHOT_DIRECTORY_PREFIX,
-                    )
-                    .await
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 }

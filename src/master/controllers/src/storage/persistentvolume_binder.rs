@@ -10,26 +10,25 @@ mod local_source;
 mod matching;
 mod reclaim;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
-use kontiki_json::{Value, json};
+use kontiki_json::json;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, NO_SUBRESOURCE,
-    ObjectRef, Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, EventType, Informer, InformerEvent, NO_SUBRESOURCE,
+    ObjectRef, Reconciler, WorkQueue,
 };
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::{
     NodeView, PartialObjectMetadata, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
-use crate::writes::patch_if_unchanged;
 use matching::{default_class, find_volume, named_volume_refusal};
 
 /// One worker, so that no volume is chosen for two claims.
@@ -41,18 +40,18 @@ const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 struct VolumeBinder {
-    claims: Informer<PersistentVolumeClaim>,
-    volumes: Informer<PersistentVolume>,
+    claims: CachedClient<PersistentVolumeClaim>,
+    volumes: CachedClient<PersistentVolume>,
     classes: Informer<StorageClass>,
     nodes: Informer<NodeView>,
-    client: Client,
     recorder: EventRecorder,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
-    let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
+    let claims =
+        context.cached_client::<PersistentVolumeClaim>(known::persistentvolumeclaims(), NAME);
+    let volumes = context.cached_client::<PersistentVolume>(known::persistentvolumes(), NAME);
     let classes = context.informer::<StorageClass>(known::storageclasses());
     // The key of a claim is its namespace and name; the key of a volume has an empty namespace.
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
@@ -104,10 +103,9 @@ pub fn start(context: &ControllerContext) {
         volumes,
         classes,
         nodes: context.informer(known::nodes()),
-        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(binder));
+    context.run(&queue, WORKERS, binder);
 }
 
 #[async_trait]
@@ -183,9 +181,8 @@ impl VolumeBinder {
         }
         if claim.status.phase != "Pending" {
             // The watch event of this write triggers the next step.
-            return self
-                .set_claim_status(claim, &json!({"phase": "Pending"}))
-                .await;
+            let status = json!({"phase": "Pending"});
+            return self.claims.patch_status(claim, &status).await;
         }
         if !claim.spec.volume_name.is_empty() {
             return Ok(());
@@ -194,10 +191,7 @@ impl VolumeBinder {
             _ if claim.class().is_empty() => {
                 if let Some(class) = default_class(claim, &self.classes.list()) {
                     let patch = json!({"spec": {"storageClassName": class}});
-                    return self
-                        .patch_claim(claim, NO_SUBRESOURCE, patch)
-                        .await
-                        .map(drop);
+                    return self.claims.patch(claim, patch).await;
                 }
                 let text =
                     "no persistent volumes available for this claim and no storage class is set";
@@ -252,8 +246,8 @@ impl VolumeBinder {
             ),
         };
         if claim.status.phase != "Lost" {
-            self.set_claim_status(claim, &json!({"phase": "Lost"}))
-                .await?;
+            let status = json!({"phase": "Lost"});
+            self.claims.patch_status(claim, &status).await?;
             self.record_claim_event(claim, EventType::Warning, reason, text);
         }
         Ok(())
@@ -287,11 +281,10 @@ impl VolumeBinder {
                     .annotations()
                     .insert(BOUND_BY_CONTROLLER, "yes");
             }
-            if self
-                .patch_volume(volume, NO_SUBRESOURCE, patch)
-                .await?
-                .is_none()
-            {
+            let written = self
+                .volumes
+                .patch_subresource(volume, NO_SUBRESOURCE, patch);
+            if written.await?.is_none() {
                 return Ok(());
             }
         }
@@ -309,7 +302,7 @@ impl VolumeBinder {
                     .annotations()
                     .insert(BOUND_BY_CONTROLLER, "yes");
             }
-            self.patch_claim(claim, NO_SUBRESOURCE, patch).await?;
+            self.claims.patch(claim, patch).await?;
         }
         let current = self.claims.get(&m.namespace, &m.name);
         if let Some(claim) =
@@ -322,7 +315,7 @@ impl VolumeBinder {
             if claim.status.phase != "Lost" && !attributes_class.is_empty() {
                 status["currentVolumeAttributesClassName"] = json!(attributes_class);
             }
-            self.set_claim_status(&claim, &status).await?;
+            self.claims.patch_status(&claim, &status).await?;
         }
         Ok(())
     }
@@ -358,21 +351,17 @@ impl VolumeBinder {
                 } else {
                     json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}})
                 };
-                self.patch_volume(volume, NO_SUBRESOURCE, patch).await?;
+                self.volumes.patch(volume, patch).await?;
             }
             return Ok(());
         }
         // Reclaiming destroys data, so the deletion of the claim is confirmed with the API instead
         // of the informer.
-        let resource = known::persistentvolumeclaims();
-        match self
-            .client
-            .get::<PartialObjectMetadata>(resource, namespace, name)
-            .await
-        {
-            Ok(claim) if claim.metadata.uid == reference.uid => return Ok(()),
-            Err(e) if !e.is_not_found() => return Err(e),
-            _ => {}
+        let (client, resource) = (&self.claims.client, self.claims.resource);
+        let claim: Option<PartialObjectMetadata> =
+            client.get_opt(resource, namespace, name).await?;
+        if claim.is_some_and(|c| c.metadata.uid == reference.uid) {
+            return Ok(());
         }
         self.reclaim(volume).await
     }
@@ -383,39 +372,9 @@ impl VolumeBinder {
         phase: &str,
     ) -> Result<(), CallError> {
         if volume.status.phase != phase {
-            let patch = json!({"status": {"phase": phase, "message": null}});
-            self.patch_volume(volume, "status", patch).await?;
+            let status = json!({"phase": phase, "message": null});
+            self.volumes.patch_status(volume, &status).await?;
         }
         Ok(())
-    }
-
-    /// Returns the written volume, or `None` if it does not exist any more.
-    async fn patch_volume(
-        &self,
-        volume: &PersistentVolume,
-        subresource: &'static str,
-        patch: Value,
-    ) -> Result<Option<Value>, CallError> {
-        let (r, informer) = (known::persistentvolumes(), &self.volumes);
-        patch_if_unchanged(&self.client, informer, r, volume, subresource, patch).await
-    }
-
-    async fn set_claim_status(
-        &self,
-        claim: &PersistentVolumeClaim,
-        status: &Value,
-    ) -> Result<(), CallError> {
-        let patch = json!({ "status": status });
-        self.patch_claim(claim, "status", patch).await.map(drop)
-    }
-
-    async fn patch_claim(
-        &self,
-        claim: &PersistentVolumeClaim,
-        subresource: &'static str,
-        patch: Value,
-    ) -> Result<Option<Value>, CallError> {
-        let (r, informer) = (known::persistentvolumeclaims(), &self.claims);
-        patch_if_unchanged(&self.client, informer, r, claim, subresource, patch).await
     }
 }

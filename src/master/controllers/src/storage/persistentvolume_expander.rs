@@ -9,22 +9,19 @@ use kontiki_api::local_volumes;
 use kontiki_api::object::time_text;
 use kontiki_base::Clock;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
-    WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
-use crate::context::{ControllerContext, ControllerKey, key_of};
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, ControllerKey, key_of, queue_of};
 use crate::views::{PersistentVolume, PersistentVolumeClaim};
-use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
+const FIELD_MANAGER: &str = "volume-expander";
 const RESIZE_PENDING_CONDITION: &str = "FileSystemResizePending";
 
 struct VolumeExpander {
-    claims: Informer<PersistentVolumeClaim>,
-    volumes: Informer<PersistentVolume>,
-    client: Client,
+    claims: CachedClient<PersistentVolumeClaim>,
+    volumes: CachedClient<PersistentVolume>,
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
 }
@@ -36,22 +33,18 @@ fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
-    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
-    let q = queue.clone();
-    claims.add_event_handler(move |e| {
-        if needs_expansion(e.object()) {
-            q.add(key_of(&e.object().metadata));
-        }
+    let claims = context
+        .cached_client::<PersistentVolumeClaim>(known::persistentvolumeclaims(), FIELD_MANAGER);
+    let queue = queue_of(&claims, |claim| {
+        needs_expansion(claim).then(|| key_of(&claim.metadata))
     });
     let expander = VolumeExpander {
         claims,
-        volumes: context.informer(known::persistentvolumes()),
-        client: context.client_with_field_manager("volume-expander"),
+        volumes: context.cached_client(known::persistentvolumes(), FIELD_MANAGER),
         recorder: context.recorder("volume_expand"),
         clock: context.clock.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(expander));
+    context.run(&queue, WORKERS, expander);
 }
 
 #[async_trait]
@@ -84,16 +77,7 @@ impl Reconciler<ControllerKey> for VolumeExpander {
         let size = claim.spec.resources.requests.get("storage");
         if volume.capacity() < claim.requested_size() {
             let patch = json!({"spec": {"capacity": {"storage": size}}});
-            let r = known::persistentvolumes();
-            patch_if_unchanged(
-                &self.client,
-                &self.volumes,
-                r,
-                &*volume,
-                NO_SUBRESOURCE,
-                patch,
-            )
-            .await?;
+            self.volumes.patch(&volume, patch).await?;
         }
         let conditions = &claim.status.conditions;
         if kontiki_api::conditions::find(conditions, RESIZE_PENDING_CONDITION).is_some() {
@@ -104,13 +88,12 @@ impl Reconciler<ControllerKey> for VolumeExpander {
             "message": "Waiting for user to (re-)start a pod to finish file system resize of volume on node.",
         });
         let conditions: Vec<&Value> = conditions.iter().chain([&pending]).collect();
-        let patch = json!({"status": {
+        let status = json!({
             "conditions": conditions,
             "allocatedResources": {"storage": size},
             "allocatedResourceStatuses": {"storage": "NodeResizePending"},
-        }});
-        let r = known::persistentvolumeclaims();
-        patch_if_unchanged(&self.client, &self.claims, r, &*claim, "status", patch).await?;
+        });
+        self.claims.patch_status(&claim, &status).await?;
         Ok(Action::AwaitChange)
     }
 }

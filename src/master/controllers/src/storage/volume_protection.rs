@@ -2,20 +2,16 @@
 //! protection finalizer from a deleted claim when no pod uses it, and from a deleted volume when it
 //! is not bound.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
+use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, Resource};
-use kontiki_json::json;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Informer, Reconciler, View, WorkQueue};
 
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolume, PersistentVolumeClaim, Pod};
-use crate::writes::patch_if_unchanged;
+use crate::writes::remove_finalizers_patch;
 
 const WORKERS: usize = 2;
 const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
@@ -24,11 +20,9 @@ const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 /// Removes the finalizer from deleted objects that are not used.
 struct ProtectionController<V> {
     name: &'static str,
-    resource: &'static Resource,
     finalizer: &'static str,
-    objects: Informer<V>,
+    objects: CachedClient<V>,
     pods: Informer<Pod>,
-    client: Client,
     is_used: fn(&V, &Informer<Pod>) -> bool,
 }
 
@@ -36,7 +30,8 @@ struct ProtectionController<V> {
 pub fn start_for_claims(context: &ControllerContext) {
     let pods = context.informer::<Pod>(known::pods());
     add_pvc_indexer(&pods);
-    let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
+    let claims: CachedClient<PersistentVolumeClaim> =
+        context.cached_client(known::persistentvolumeclaims(), "pvc-protection-controller");
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     pods.add_event_handler(move |e| {
@@ -47,11 +42,9 @@ pub fn start_for_claims(context: &ControllerContext) {
     });
     let controller = ProtectionController {
         name: "persistentvolumeclaim-protection",
-        resource: known::persistentvolumeclaims(),
         finalizer: CLAIM_FINALIZER,
         objects: claims,
         pods,
-        client: context.client_with_field_manager("pvc-protection-controller"),
         is_used: |claim, pods| {
             let m = &claim.metadata;
             let users = pods_using_pvc(pods, &m.namespace, &m.name);
@@ -65,11 +58,12 @@ pub fn start_for_claims(context: &ControllerContext) {
 pub fn start_for_volumes(context: &ControllerContext) {
     let controller = ProtectionController {
         name: "persistentvolume-protection",
-        resource: known::persistentvolumes(),
         finalizer: VOLUME_FINALIZER,
-        objects: context.informer::<PersistentVolume>(known::persistentvolumes()),
+        objects: context.cached_client::<PersistentVolume>(
+            known::persistentvolumes(),
+            "pv-protection-controller",
+        ),
         pods: context.informer::<Pod>(known::pods()),
-        client: context.client_with_field_manager("pv-protection-controller"),
         is_used: |volume, _| volume.status.phase == "Bound",
     };
     controller.start(context, &WorkQueue::default());
@@ -103,7 +97,7 @@ impl<V: View> ProtectionController<V> {
                 q.add(key_of(m));
             }
         });
-        run(&context.tasks, queue, WORKERS, Arc::new(self));
+        context.run(queue, WORKERS, self);
     }
 }
 
@@ -124,24 +118,11 @@ impl<V: View> Reconciler<ControllerKey> for ProtectionController<V> {
         }
         // Waits until the pod informer is current, to prevent data loss: a pod that uses the object
         // may have been scheduled a moment ago.
-        let revision = self.client.api().request_watch_progress().await?;
+        let revision = self.objects.client.api().request_watch_progress().await?;
         self.pods.wait_for_revision(revision).await;
         if !(self.is_used)(&object, &self.pods) {
-            let others: Vec<&String> = m
-                .finalizers
-                .iter()
-                .filter(|f| *f != self.finalizer)
-                .collect();
-            let patch = json!({"metadata": {"finalizers": others}});
-            patch_if_unchanged(
-                &self.client,
-                &self.objects,
-                self.resource,
-                &*object,
-                NO_SUBRESOURCE,
-                patch,
-            )
-            .await?;
+            let patch = remove_finalizers_patch(m, &[self.finalizer]);
+            self.objects.patch(&object, patch).await?;
         }
         Ok(Action::AwaitChange)
     }

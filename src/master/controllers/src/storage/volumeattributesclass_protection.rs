@@ -2,70 +2,50 @@
 //! PersistentVolumeClaim or PersistentVolume uses it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::catalogue::{by_name, known};
-use kontiki_api::{ObjectMeta, Resource};
-use kontiki_json::json;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
-};
+use kontiki_api::ObjectMeta;
+use kontiki_api::catalogue::known;
+use kontiki_reconcile::{Action, CallError, Informer, InformerEvent, Reconciler, View, WorkQueue};
 
-use crate::context::ControllerContext;
+use crate::cached_client::CachedClient;
+use crate::context::{ControllerContext, queue_of};
+use crate::monitored_resources::builtin_resource;
 use crate::views::{PartialObjectMetadata, PersistentVolume, PersistentVolumeClaim};
-use crate::writes::patch_if_unchanged;
+use crate::writes::{add_finalizer_patch, remove_finalizers_patch};
 
 const WORKERS: usize = 1;
+const FIELD_MANAGER: &str = "volumeattributesclass-protection-controller";
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 /// The index of claims and volumes by the classes that they use.
 const BY_CLASS: &str = "volumeattributesclass";
 
 struct ProtectionController {
-    resource: &'static Resource,
-    classes: Informer<PartialObjectMetadata>,
+    classes: CachedClient<PartialObjectMetadata>,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
-    client: Client,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = by_name("storage.k8s.io", "v1", "volumeattributesclasses");
-    let resource = resource.expect("the resource is in the catalogue");
-    let classes = context.informer::<PartialObjectMetadata>(resource);
+    let resource = builtin_resource("storage.k8s.io", "v1", "volumeattributesclasses");
+    let classes = context.cached_client::<PartialObjectMetadata>(resource, FIELD_MANAGER);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
     claims.add_indexer(BY_CLASS, |c| classes_of_claim(c).into_iter().collect());
     volumes.add_indexer(BY_CLASS, |v| classes_of_volume(v).into_iter().collect());
-    let queue: WorkQueue<String> = WorkQueue::default();
-    let q = queue.clone();
-    classes.add_event_handler(move |e| {
-        let m = &e.object().metadata;
-        if m.is_deleting() || !has_finalizer(m) {
-            q.add(m.name.clone());
-        }
+    let queue = queue_of(&classes, |class| {
+        let m = &class.metadata;
+        (m.is_deleting() || !has_finalizer(m)).then(|| m.name.clone())
     });
-    let q = queue.clone();
-    claims.add_event_handler(move |e| {
-        released_classes(e, classes_of_claim)
-            .into_iter()
-            .for_each(|c| q.add(c));
-    });
-    let q = queue.clone();
-    volumes.add_event_handler(move |e| {
-        released_classes(e, classes_of_volume)
-            .into_iter()
-            .for_each(|c| q.add(c));
-    });
+    enqueue_released_classes(&queue, &claims, classes_of_claim);
+    enqueue_released_classes(&queue, &volumes, classes_of_volume);
     let controller = ProtectionController {
-        resource,
         classes,
         claims,
         volumes,
-        client: context.client_with_field_manager("volumeattributesclass-protection-controller"),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// The classes that a claim uses: the requested class, the current class, and the target of a
@@ -90,16 +70,21 @@ fn classes_of_volume(volume: &PersistentVolume) -> BTreeSet<String> {
         .collect()
 }
 
-/// The classes that an object has stopped using.
-fn released_classes<V>(
-    event: &InformerEvent<V>,
+/// Enqueues the classes that objects have stopped using.
+fn enqueue_released_classes<V: View>(
+    queue: &WorkQueue<String>,
+    objects: &Informer<V>,
     classes: fn(&V) -> BTreeSet<String>,
-) -> BTreeSet<String> {
-    match event {
-        InformerEvent::Added(_) => BTreeSet::new(),
-        InformerEvent::Updated { old, new } => &classes(old) - &classes(new),
-        InformerEvent::Deleted(last) => classes(last),
-    }
+) {
+    let queue = queue.clone();
+    objects.add_event_handler(move |event| {
+        let released = match event {
+            InformerEvent::Added(_) => return,
+            InformerEvent::Updated { old, new } => &classes(old) - &classes(new),
+            InformerEvent::Deleted(last) => classes(last),
+        };
+        released.into_iter().for_each(|class| queue.add(class));
+    });
 }
 
 fn has_finalizer(meta: &ObjectMeta) -> bool {
@@ -126,29 +111,13 @@ impl Reconciler<String> for ProtectionController {
             let using_claims = self.claims.by_index(BY_CLASS, name);
             !using_claims.is_empty() || !self.volumes.by_index(BY_CLASS, name).is_empty()
         };
-        let finalizers: Vec<&str> = match (m.is_deleting(), has_finalizer(m)) {
-            (true, true) if !is_used() => {
-                let all = m.finalizers.iter().map(String::as_str);
-                all.filter(|f| *f != FINALIZER).collect()
-            }
+        let patch = match (m.is_deleting(), has_finalizer(m)) {
+            (true, true) if !is_used() => remove_finalizers_patch(m, &[FINALIZER]),
             // Adds the finalizer to classes that were created before admission added it.
-            (false, false) => {
-                let all = m.finalizers.iter().map(String::as_str);
-                all.chain([FINALIZER]).collect()
-            }
+            (false, false) => add_finalizer_patch(m, FINALIZER),
             _ => return Ok(Action::AwaitChange),
         };
-        let patch = json!({"metadata": {"finalizers": finalizers}});
-        let (client, classes) = (&self.client, &self.classes);
-        patch_if_unchanged(
-            client,
-            classes,
-            self.resource,
-            &*class,
-            NO_SUBRESOURCE,
-            patch,
-        )
-        .await?;
+        self.classes.patch(&class, patch).await?;
         Ok(Action::AwaitChange)
     }
 }

@@ -5,8 +5,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::Value;
+use jiff::Timestamp;
+use kontiki_api::object::time_text;
+use kontiki_api::{ObjectMeta, conditions, view};
+use kontiki_json::{Value, json};
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
 
@@ -67,7 +69,23 @@ impl CertificateSigningRequest {
 
     /// The condition of this type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
-        self.status.conditions.iter().find(|c| c.kind == kind)
+        conditions::find(&self.status.conditions, kind)
+    }
+
+    /// The merge patch of the status that appends a true condition.
+    pub(crate) fn status_with_condition(
+        &self,
+        kind: &str,
+        reason: &str,
+        message: &str,
+        now: Timestamp,
+    ) -> Value {
+        let mut conditions = self.status.conditions.clone();
+        conditions.push(Condition {
+            last_update_time: Some(time_text(now)),
+            ..Condition::new(kind, "True", reason, message, now)
+        });
+        json!({"conditions": conditions})
     }
 
     /// The certificate request (PKCS #10) as PEM.
@@ -99,7 +117,6 @@ impl CertificateSigningRequest {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use kontiki_json::json;
     use kontiki_pki::CertificateProfile;
     use kontiki_pki::rotation::generate_request;
 

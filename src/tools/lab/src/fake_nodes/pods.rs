@@ -15,13 +15,13 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
-use kontiki_api::{ObjectMeta, Resource, view};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_base::Tasks;
 use kontiki_json::json;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
     Action, CallError, DeleteOptions, Informer, ObjectRef, OwnershipView, PatchKind, Reconciler,
-    Request, Selection, SharedInformerFactory, Verb, WorkQueue,
+    Selection, SharedInformerFactory, Verb, WorkQueue,
 };
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
@@ -269,34 +269,21 @@ impl FakeKubelet {
 "expirationSeconds":3607,
 "boundObjectRef":{{"apiVersion":"v1","kind":"Pod","name":"{name}","uid":"{uid}"}}}}}}"#
                 );
-                let account = (&*metadata.namespace, &*pod.spec.service_account_name);
-                let accounts = known::serviceaccounts();
-                self.write(Verb::Create, accounts, account, "token", request)
+                let (namespace, account) = (&metadata.namespace, &pod.spec.service_account_name);
+                let (client, accounts) = (&self.node.client, known::serviceaccounts());
+                client
+                    .call(
+                        Verb::Create,
+                        accounts,
+                        namespace,
+                        account,
+                        "token",
+                        request.into(),
+                    )
                     .await?;
             }
         }
         Ok(())
-    }
-
-    /// Writes JSON to a subresource. The response is not decoded: the watch brings a changed pod.
-    async fn write(
-        &self,
-        verb: Verb,
-        resource: &'static Resource,
-        (namespace, name): (&str, &str),
-        subresource: &'static str,
-        body: String,
-    ) -> Result<(), CallError> {
-        let request = Request {
-            verb,
-            resource,
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            subresource,
-            query: vec![("fieldManager", "kubelet".to_owned())],
-            body: body.into(),
-        };
-        self.node.client.api().call(request).await.map(drop)
     }
 
     /// Records an Event about each container.
@@ -327,10 +314,9 @@ impl FakeKubelet {
 
     /// Reports that all containers run, or that they have exited with a code.
     async fn patch_status(&self, pod: &Pod, exit_code: Option<i32>) -> Result<(), CallError> {
-        let metadata = &pod.metadata;
+        let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
         let address = self.address(pod, exit_code.is_some());
         let patch = status_patch(pod, exit_code, address, self.node.address);
-        let key = (metadata.namespace.as_str(), metadata.name.as_str());
         // Only a strategic merge keeps the conditions of others, such as `DisruptionTarget`.
         let mut conditions = pod.status.conditions.iter();
         let kind = if conditions.all(|c| OWN_CONDITIONS.contains(&c.r#type.as_str())) {
@@ -338,8 +324,10 @@ impl FakeKubelet {
         } else {
             PatchKind::Strategic
         };
-        self.write(Verb::Patch(kind), known::pods(), key, "status", patch)
-            .await
+        let (client, verb) = (&self.node.client, Verb::Patch(kind));
+        // The response is not decoded: the watch brings the changed pod.
+        let written = client.call(verb, known::pods(), namespace, name, "status", patch.into());
+        written.await.map(drop)
     }
 }
 

@@ -95,12 +95,9 @@ impl Placement {
         if !self.matches(&node.metadata) {
             return NodeFit::MustNotRun;
         }
-        let mut untolerated = node
-            .spec
-            .taints
-            .iter()
-            .filter(|t| !is_tolerated(&self.tolerations, t));
-        let effects: Vec<&str> = untolerated.by_ref().map(|t| t.effect.as_str()).collect();
+        let taints = node.spec.taints.iter();
+        let untolerated = taints.filter(|t| !is_tolerated(&self.tolerations, t));
+        let effects: Vec<&str> = untolerated.map(|t| t.effect.as_str()).collect();
         if effects.contains(&NO_EXECUTE) {
             NodeFit::MustNotRun
         } else if effects.contains(&NO_SCHEDULE) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::placement::{NodeFit, Placement, with_daemon_tolerations};
-use crate::controller_utils::{Rounding, scaled_value};
+use crate::controller_utils::{Rounding, scaled_value, to_i32};
 use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
 
 /// The label of pods and revisions with the hash of their template.
@@ -73,10 +73,6 @@ pub fn plan(set: &DaemonSet, observed: &ObservedDaemonSet<'_>, now: Timestamp) -
         planner.rolling_update();
     }
     planner.plan
-}
-
-fn saturating_i32(n: usize) -> i32 {
-    i32::try_from(n).unwrap_or(i32::MAX)
 }
 
 impl<'a> DaemonSetPlanner<'a> {
@@ -248,7 +244,7 @@ impl<'a> DaemonSetPlanner<'a> {
                 .iter()
                 .filter(|n| !self.pods_by_node.contains_key(**n)),
         );
-        let desired = saturating_i32(desired.len());
+        let desired = to_i32(desired.len());
         let (max_surge, max_unavailable) = self.max_surge_and_unavailable(desired);
         if max_surge == 0 {
             self.update_without_surge(&nodes, max_unavailable.max(1));

@@ -2,6 +2,7 @@
 //!
 //! The following step is planned when the informers show the writes of this step.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -108,12 +109,7 @@ pub fn plan(
         commands: Vec::new(),
     };
     if deployment.metadata.is_deleting() {
-        let new_status = status::status_with_counts_and_availability(
-            deployment,
-            sets,
-            rollout.new_set.as_deref(),
-            now,
-        );
+        let new_status = rollout.status_with_counts();
         return rollout.into_plan(new_status, None);
     }
     if let Some(new_status) = rollout.status_after_pause_change() {
@@ -132,6 +128,27 @@ impl Rollout<'_> {
     fn total_replicas(&self) -> i32 {
         let sizes = self.all_sets.iter().map(|s| s.replicas());
         sizes.fold(0, i32::saturating_add)
+    }
+
+    fn status_with_counts(&self) -> DeploymentStatus {
+        let new = self.new_set.as_deref();
+        status::status_with_counts_and_availability(self.deployment, self.all_sets, new, self.now)
+    }
+
+    /// The annotations in which a ReplicaSet keeps the size of the Deployment.
+    fn size_annotations(&self) -> [(String, String); 2] {
+        [
+            (DESIRED_REPLICAS, self.deployment.replicas()),
+            (MAX_REPLICAS, max_replicas(self.deployment)),
+        ]
+        .map(|(name, replicas)| (name.to_owned(), replicas.to_string()))
+    }
+
+    fn into_plan_without_status(self) -> DeploymentPlan {
+        DeploymentPlan {
+            commands: self.commands,
+            requeue_after_seconds: None,
+        }
     }
 
     fn into_plan(
@@ -193,15 +210,8 @@ impl Rollout<'_> {
     /// Scales a ReplicaSet, and stores the size of the Deployment in its annotations. Returns false
     /// if nothing changes.
     fn scale_to(&mut self, set: &Arc<ReplicaSet>, replicas: i32) -> bool {
-        let max = max_replicas(self.deployment);
-        let annotations: BTreeMap<String, String> = [
-            (DESIRED_REPLICAS, self.deployment.replicas()),
-            (MAX_REPLICAS, max),
-        ]
-        .into_iter()
-        .map(|(k, n)| (k.to_owned(), n.to_string()))
-        .filter(|(k, n)| set.metadata.annotations.get(k) != Some(n))
-        .collect();
+        let mut annotations = BTreeMap::from(self.size_annotations());
+        annotations.retain(|name, value| set.metadata.annotations.get(name) != Some(&*value));
         if set.replicas() == replicas && annotations.is_empty() {
             return false;
         }
@@ -248,14 +258,9 @@ impl Rollout<'_> {
     fn create_new_replica_set(&mut self, revision_number: i64) {
         // The ReplicaSet does not exist yet, so its current size is 0.
         let replicas = new_replica_set_size(self.deployment, self.total_replicas(), 0);
-        let max = max_replicas(self.deployment);
         let mut annotations =
             missing_replica_set_annotations(self.deployment, None, revision_number);
-        annotations.insert(
-            DESIRED_REPLICAS.into(),
-            self.deployment.replicas().to_string(),
-        );
-        annotations.insert(MAX_REPLICAS.into(), max.to_string());
+        annotations.extend(self.size_annotations());
         let hash = template_hash(
             &self.deployment.template(),
             self.deployment.status.collision_count,
@@ -281,15 +286,12 @@ impl Rollout<'_> {
 
     fn rolling_update(mut self) -> DeploymentPlan {
         if self.sync_new_replica_set(IfAbsent::Create) {
-            return DeploymentPlan {
-                commands: self.commands,
-                requeue_after_seconds: None,
-            };
+            return self.into_plan_without_status();
         }
-        if self.reconcile_new_replica_set() || self.reconcile_old_replica_sets() {
-            return self.into_plan_with_rollout_status();
+        let has_scaled = self.reconcile_new_replica_set() || self.reconcile_old_replica_sets();
+        if !has_scaled {
+            self.clean_up_when_complete();
         }
-        self.clean_up_when_complete();
         self.into_plan_with_rollout_status()
     }
 
@@ -363,10 +365,7 @@ impl Rollout<'_> {
 
     fn recreate(mut self, has_old_pods: impl Fn(Option<&ReplicaSet>) -> bool) -> DeploymentPlan {
         if self.new_set.is_some() && self.sync_new_replica_set(IfAbsent::Skip) {
-            return DeploymentPlan {
-                commands: self.commands,
-                requeue_after_seconds: None,
-            };
+            return self.into_plan_without_status();
         }
         let mut scaled = false;
         for set in self.old_sets.clone() {
@@ -379,10 +378,7 @@ impl Rollout<'_> {
         }
         if self.new_set.is_none() {
             self.sync_new_replica_set(IfAbsent::Create);
-            return DeploymentPlan {
-                commands: self.commands,
-                requeue_after_seconds: None,
-            };
+            return self.into_plan_without_status();
         }
         if !self.reconcile_new_replica_set() {
             self.clean_up_when_complete();
@@ -394,21 +390,13 @@ impl Rollout<'_> {
     /// scaled.
     fn scale(mut self) -> DeploymentPlan {
         if self.sync_new_replica_set(IfAbsent::Skip) {
-            return DeploymentPlan {
-                commands: self.commands,
-                requeue_after_seconds: None,
-            };
+            return self.into_plan_without_status();
         }
         self.scale_proportionally();
         if self.deployment.spec.paused {
             self.clean_up_history();
         }
-        let new_status = status::status_with_counts_and_availability(
-            self.deployment,
-            self.all_sets,
-            self.new_set.as_deref(),
-            self.now,
-        );
+        let new_status = self.status_with_counts();
         self.into_plan(new_status, None)
     }
 
@@ -447,21 +435,16 @@ impl Rollout<'_> {
             return;
         }
         let allowed = if desired > 0 {
-            desired.saturating_add(rolling_limits(deployment).surge)
+            max_replicas(deployment)
         } else {
             0
         };
         let to_add = allowed - self.total_replicas();
         let mut sorted = active;
         if to_add > 0 {
-            sorted.sort_by_key(|s| {
-                (
-                    std::cmp::Reverse(s.replicas()),
-                    std::cmp::Reverse(creation_order(s)),
-                )
-            });
+            sorted.sort_by_key(|s| (Reverse(s.replicas()), Reverse(creation_order(s))));
         } else {
-            sorted.sort_by_key(|s| (std::cmp::Reverse(s.replicas()), creation_order(s)));
+            sorted.sort_by_key(|s| (Reverse(s.replicas()), creation_order(s)));
         }
         let mut added = 0;
         let mut sizes = Vec::new();
@@ -480,12 +463,7 @@ impl Rollout<'_> {
     }
 
     fn clean_up_when_complete(&mut self) {
-        let new_status = status::status_with_counts_and_availability(
-            self.deployment,
-            self.all_sets,
-            self.new_set.as_deref(),
-            self.now,
-        );
+        let new_status = self.status_with_counts();
         if status::is_complete(self.deployment, &new_status) {
             self.clean_up_history();
         }

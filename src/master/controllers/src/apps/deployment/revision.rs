@@ -142,14 +142,8 @@ pub(super) fn missing_replica_set_annotations(
 }
 
 fn append_to_history(history: Option<&String>, revision: i64) -> String {
-    let mut list: Vec<String> = history
-        .map(|h| {
-            h.split(',')
-                .filter(|s| !s.is_empty())
-                .map(str::to_owned)
-                .collect()
-        })
-        .unwrap_or_default();
+    let entries = history.into_iter().flat_map(|h| h.split(','));
+    let mut list = Vec::from_iter(entries.filter(|s| !s.is_empty()).map(str::to_owned));
     list.push(revision.to_string());
     while list.len() > 1
         && list.iter().map(|s| s.len() + 1).sum::<usize>() > REVISION_HISTORY_BYTES_MAX

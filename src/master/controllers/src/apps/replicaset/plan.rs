@@ -9,7 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_model::metadata;
 
-use crate::controller_utils::{BURST_REPLICAS, plan_ownership, sort_for_deletion};
+use crate::controller_utils::{BURST_REPLICAS, plan_ownership, sort_for_deletion, to_i32};
 use crate::views::{Pod, ReplicaSet, ReplicaSetStatus};
 
 /// The pods that a plan depends on.
@@ -73,18 +73,12 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
         candidates.filter(|p| is_active(p)).cloned(),
         |p| selector.matches(&p.metadata.labels),
     );
-    let mut commands: Vec<ReplicaSetCommand> = ownership
+    let releases = ownership
         .release
         .into_iter()
-        .map(ReplicaSetCommand::Release)
-        .collect();
-    commands.extend(
-        ownership
-            .adopt
-            .iter()
-            .cloned()
-            .map(ReplicaSetCommand::Adopt),
-    );
+        .map(ReplicaSetCommand::Release);
+    let adoptions = ownership.adopt.iter().cloned();
+    let mut commands = Vec::from_iter(releases.chain(adoptions.map(ReplicaSetCommand::Adopt)));
     let mut active = ownership.owned;
     active.extend(ownership.adopt);
     let replicas = usize::try_from(set.replicas()).unwrap_or(0);
@@ -142,9 +136,7 @@ pub(super) fn status(
         .iter()
         .filter(|p| !p.is_terminated() && selector.matches(&p.metadata.labels));
     let (terminating, active): (Vec<_>, Vec<_>) = matching.partition(|p| is_terminating(p));
-    let count = |keep: &dyn Fn(&Pod) -> bool| {
-        i32::try_from(active.iter().filter(|p| keep(p)).count()).unwrap_or(i32::MAX)
-    };
+    let count = |keep: &dyn Fn(&Pod) -> bool| to_i32(active.iter().filter(|p| keep(p)).count());
     let fully_labeled = |p: &Pod| {
         template_labels
             .iter()
@@ -155,7 +147,7 @@ pub(super) fn status(
         fully_labeled_replicas: count(&fully_labeled),
         ready_replicas: count(&|p| p.ready),
         available_replicas: count(&|p| p.is_available(i64::from(set.spec.min_ready_seconds), now)),
-        terminating_replicas: Some(i32::try_from(terminating.len()).unwrap_or(i32::MAX)),
+        terminating_replicas: Some(to_i32(terminating.len())),
         observed_generation: set.metadata.generation.max(set.status.observed_generation),
         conditions: set.status.conditions.clone(),
     }

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::{ObjectMeta, Resource, catalogue, object};
+use kontiki_api::{ObjectMeta, Resource, object};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
 
 use crate::controller_utils::{Owner, pod_from_template};
+use crate::monitored_resources::builtin_resource;
 use crate::views::{ControllerRevision, Pod, StatefulSet};
 
 /// The label with the name of the pod, for Services that select a single pod.
@@ -20,7 +21,7 @@ const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// `statefulsets.apps`
 pub(super) fn statefulsets() -> &'static Resource {
-    catalogue::by_name("apps", "v1", "statefulsets").expect("the resource is in the catalogue")
+    builtin_resource("apps", "v1", "statefulsets")
 }
 
 /// The ordinal in a pod's name, if the name has the form `<set>-<ordinal>`. An ordinal is below

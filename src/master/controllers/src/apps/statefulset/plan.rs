@@ -17,7 +17,7 @@ use super::identity::{
     self, claim_names, has_identity_labels, new_claims, new_pod, ordinal, revision_of, statefulsets,
 };
 use super::retention::{self, ClaimOwnerChange, OrdinalPosition};
-use crate::controller_utils::{BURST_REPLICAS, Owner, Rounding, scaled_value};
+use crate::controller_utils::{BURST_REPLICAS, Owner, Rounding, scaled_value, to_i32};
 use crate::views::{
     ClaimRetentionPolicy, ControllerRevision, PersistentVolumeClaim, Pod, StatefulSet,
     StatefulSetStatus,
@@ -157,7 +157,7 @@ impl StatefulSetPlanner<'_> {
         );
         let count = |is_counted: &dyn Fn(&Pod) -> bool| {
             let counted = self.observed.pods.iter().filter(|p| is_counted(p));
-            i32::try_from(counted.count()).unwrap_or(i32::MAX)
+            to_i32(counted.count())
         };
         let has_revision = |p: &Pod, revision: &ControllerRevision| {
             !self.is_terminating(p) && revision_of(p) == revision.metadata.name
@@ -290,7 +290,8 @@ impl StatefulSetPlanner<'_> {
             }
             return BLOCKED;
         }
-        if matches!(pod.phase.as_str(), "Pending" | "") {
+        let is_pending = matches!(pod.phase.as_str(), "Pending" | "");
+        if is_pending {
             let has_room = self.creations < BURST_REPLICAS;
             let claims = if has_room {
                 self.missing_claims(ordinal)
@@ -313,7 +314,7 @@ impl StatefulSetPlanner<'_> {
             self.commands
                 .push(StatefulSetCommand::SetIdentityLabels(pod.clone(), labels));
         }
-        if !matches!(pod.phase.as_str(), "Pending" | "") {
+        if !is_pending {
             self.sync_claim_owners(ordinal, &pod.metadata, OrdinalPosition::InRange);
         }
         CONTINUE
@@ -386,7 +387,7 @@ impl StatefulSetPlanner<'_> {
                 }
             }
         }
-        let count = i32::try_from(deleted.len()).unwrap_or(i32::MAX);
+        let count = to_i32(deleted.len());
         self.commands
             .extend(deleted.into_iter().map(StatefulSetCommand::DeletePod));
         count

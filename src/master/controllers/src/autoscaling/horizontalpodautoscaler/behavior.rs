@@ -122,36 +122,27 @@ impl ScalingHistory {
             Some(behavior) => self.stabilize(behavior, current, proposed, now),
         };
         push_and_prune(&mut self.proposals, proposed, now);
+        let limit_from_above = |rate_limit: i32| {
+            let (upper_bound, why) = if max > rate_limit {
+                (rate_limit, SCALE_UP_LIMIT)
+            } else {
+                (max, TOO_MANY_REPLICAS)
+            };
+            if stabilized_size > upper_bound {
+                (upper_bound, why)
+            } else {
+                (stabilized_size, WITHIN_RANGE)
+            }
+        };
         let (replicas, limit) = match &spec.behavior {
+            None if stabilized_size < min => (min, TOO_FEW_REPLICAS),
             None => {
-                let rate_limit = current
-                    .saturating_mul(SCALE_UP_FACTOR)
-                    .max(SCALE_UP_REPLICAS_MIN);
-                let (upper_bound, why) = if max > rate_limit {
-                    (rate_limit, SCALE_UP_LIMIT)
-                } else {
-                    (max, TOO_MANY_REPLICAS)
-                };
-                match stabilized_size {
-                    n if n < min => (min, TOO_FEW_REPLICAS),
-                    n if n > upper_bound => (upper_bound, why),
-                    n => (n, WITHIN_RANGE),
-                }
+                let rate_limit = current.saturating_mul(SCALE_UP_FACTOR);
+                limit_from_above(rate_limit.max(SCALE_UP_REPLICAS_MIN))
             }
             Some(behavior) if stabilized_size > current => {
-                let rate_limit = self
-                    .scale_up_limit(current, &behavior.scale_up, now)
-                    .max(current);
-                let (upper_bound, why) = if max > rate_limit {
-                    (rate_limit, SCALE_UP_LIMIT)
-                } else {
-                    (max, TOO_MANY_REPLICAS)
-                };
-                if stabilized_size > upper_bound {
-                    (upper_bound, why)
-                } else {
-                    (stabilized_size, WITHIN_RANGE)
-                }
+                let rate_limit = self.scale_up_limit(current, &behavior.scale_up, now);
+                limit_from_above(rate_limit.max(current))
             }
             Some(behavior) if stabilized_size < current => {
                 let rate_limit = self

@@ -73,6 +73,10 @@ pub(super) fn selector_text(selector: Field<'_, meta_v1::LabelSelector>) -> Stri
     )
 }
 
+fn milli_value_of(quantity: Field<'_, Quantity>) -> Option<i64> {
+    quantity.json().and_then(parse_milli_value)
+}
+
 fn milli_text(milli_value: i64) -> Value {
     Quantity::from_millis(milli_value).to_string().into()
 }
@@ -169,11 +173,7 @@ impl ProposalContext<'_> {
         measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
         let (resource, container) = (source.name().get(), source.container().get());
-        let average = source
-            .target()
-            .average_value()
-            .json()
-            .and_then(parse_milli_value);
+        let average = milli_value_of(source.target().average_value());
         let percent = source.target().average_utilization().opt();
         let (target, target_kind) = match (average, percent) {
             (Some(milli_value), _) => (
@@ -259,11 +259,7 @@ impl ProposalContext<'_> {
     ) -> Result<Proposal, String> {
         let name = source.metric().name().get();
         let measured = measured.map_err(|why| format!("unable to get metric {name}: {why}"))?;
-        let milli_value = source
-            .target()
-            .average_value()
-            .json()
-            .and_then(parse_milli_value);
+        let milli_value = milli_value_of(source.target().average_value());
         let target = PerPodTarget::Average {
             milli_value: milli_value.unwrap_or(0),
             // A custom metric measures no resource, so the special rule for the CPU usage of
@@ -289,17 +285,9 @@ impl ProposalContext<'_> {
         let kind = object.kind().get();
 
         let has_target_type = |kind| source.target().type_().is(kind);
-        let value = source
-            .target()
-            .value()
-            .json()
-            .and_then(parse_milli_value)
+        let value = milli_value_of(source.target().value())
             .filter(|_| has_target_type(MetricTargetType::Value));
-        let average = source
-            .target()
-            .average_value()
-            .json()
-            .and_then(parse_milli_value)
+        let average = milli_value_of(source.target().average_value())
             .filter(|_| has_target_type(MetricTargetType::AverageValue));
         if value.or(average).is_none() {
             let why = "invalid object metric source: neither a value target nor an average value target was set";
@@ -345,14 +333,8 @@ impl ProposalContext<'_> {
         let name = source.metric().name().get();
         let selector = selector_text(source.metric().selector());
 
-        let (average, value) = (
-            source
-                .target()
-                .average_value()
-                .json()
-                .and_then(parse_milli_value),
-            source.target().value().json().and_then(parse_milli_value),
-        );
+        let average = milli_value_of(source.target().average_value());
+        let value = milli_value_of(source.target().value());
         if average.or(value).is_none() {
             let why = "invalid external metric source: neither a value target nor an average value target was set";
             return Err(why.into());

@@ -1,34 +1,25 @@
 //! Removes the tracking finalizer from pods whose Job was deleted or has finished, because no Job
 //! will count them (upstream's `syncOrphanPod`).
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, Reconciler, WorkQueue, run,
-};
+use kontiki_reconcile::{Action, CallError, Informer, InformerEvent, Reconciler, WorkQueue};
 
 use super::pods::has_tracking_finalizer;
 use super::remove_tracking_finalizer;
+use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
-use crate::controller_utils::pods_controlled_by;
+use crate::controller_utils::controlled_by;
 use crate::views::{Job, Pod};
 
 const WORKERS: usize = 2;
 
 struct OrphanController {
     jobs: Informer<Job>,
-    pods: Informer<Pod>,
-    client: Client,
+    pods: CachedClient<Pod>,
 }
 
 /// Starts the controller.
-pub(super) fn start(
-    context: &ControllerContext,
-    jobs: &Informer<Job>,
-    pods: &Informer<Pod>,
-    client: &Client,
-) {
+pub(super) fn start(context: &ControllerContext, jobs: &Informer<Job>, pods: &CachedClient<Pod>) {
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, j) = (queue.clone(), jobs.clone());
     pods.add_event_handler(move |e| {
@@ -44,7 +35,7 @@ pub(super) fn start(
     jobs.add_event_handler(move |e| {
         let job = e.object();
         if matches!(e, InformerEvent::Deleted(_)) || job.finished_condition().is_some() {
-            let pods = pods_controlled_by(&p, &job.metadata.uid);
+            let pods = controlled_by(&p, &job.metadata.uid);
             for pod in pods.iter().filter(|p| has_tracking_finalizer(p)) {
                 q.add(key_of(&pod.metadata));
             }
@@ -53,9 +44,8 @@ pub(super) fn start(
     let controller = OrphanController {
         jobs: jobs.clone(),
         pods: pods.clone(),
-        client: client.clone(),
     };
-    run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+    context.run(&queue, WORKERS, controller);
 }
 
 /// Whether no Job will count a pod. Pods of other controllers, and of Jobs that another controller
@@ -84,7 +74,7 @@ impl Reconciler<ControllerKey> for OrphanController {
         if let Some(pod) = self.pods.get(&key.0, &key.1)
             && is_orphan(&self.jobs, &pod)
         {
-            remove_tracking_finalizer(&self.client, &self.pods, &pod).await?;
+            remove_tracking_finalizer(&self.pods, &pod).await?;
         }
         Ok(Action::AwaitChange)
     }

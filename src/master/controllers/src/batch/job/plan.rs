@@ -14,9 +14,9 @@ use jiff::Timestamp;
 use kontiki_api::object::time_text;
 
 use super::indexes::Indexes;
-use super::pods::{JobPods, completion_index, has_tracking_finalizer, to_i32};
+use super::pods::{JobPods, completion_index, has_tracking_finalizer};
 use super::policies::{self, FailureEffect};
-use crate::controller_utils::sort_for_deletion;
+use crate::controller_utils::{sort_for_deletion, to_i32};
 use crate::views::{Condition, Job, JobStatus, Pod};
 
 /// The maximum number of pods that one reconciliation creates or deletes (upstream's

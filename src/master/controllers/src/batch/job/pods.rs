@@ -9,6 +9,7 @@ use jiff::Timestamp;
 
 use super::indexes::Indexes;
 use super::policies::{FailureEffect, match_failure_policy};
+use crate::controller_utils::to_i32;
 use crate::views::job::TRACKING_FINALIZER;
 use crate::views::{Job, Pod};
 
@@ -259,9 +260,4 @@ fn remaining_backoff(failures: i32, last: Option<Timestamp>, now: Timestamp) -> 
     let backoff = BACKOFF_MIN.saturating_mul(factor).min(BACKOFF_MAX);
     let passed = Duration::try_from(now.duration_since(last)).unwrap_or_default();
     backoff.saturating_sub(passed)
-}
-
-/// Converts a count to the API's integer type.
-pub(super) fn to_i32(count: usize) -> i32 {
-    i32::try_from(count).unwrap_or(i32::MAX)
 }

@@ -171,12 +171,7 @@ impl OwnerGraph {
             .iter()
             .filter(|o| !node.blocks_deletion_of_owner(&o.uid))
         {
-            affected.extend(
-                self.nodes
-                    .get(&o.uid)
-                    .filter(|n| n.waits_for_dependents())
-                    .map(|n| n.uid.clone()),
-            );
+            affected.extend(self.uid_if_waiting(o));
         }
         self.nodes.insert(uid, node);
         affected
@@ -197,14 +192,15 @@ impl OwnerGraph {
             .collect();
         for o in &node.owners {
             self.unlink(&o.uid, uid);
-            affected.extend(
-                self.nodes
-                    .get(&o.uid)
-                    .filter(|n| n.waits_for_dependents())
-                    .map(|n| n.uid.clone()),
-            );
+            affected.extend(self.uid_if_waiting(o));
         }
         affected
+    }
+
+    /// The uid of an owner, if it waits for its dependents.
+    fn uid_if_waiting(&self, owner: &OwnerReference) -> Option<String> {
+        let node = self.nodes.get(&owner.uid)?;
+        node.waits_for_dependents().then(|| node.uid.clone())
     }
 
     fn unlink(&mut self, owner: &str, dependent: &str) {

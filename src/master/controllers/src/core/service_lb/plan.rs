@@ -74,6 +74,11 @@ pub fn ingress_addresses(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|i| i.ip.parse().ok()).collect()
 }
 
+fn protocols_and_ports(service: &Service) -> impl Iterator<Item = (&str, u16)> {
+    let ports = service.spec.ports.iter();
+    ports.map(ServicePort::protocol_and_number)
+}
+
 fn is_pending(service: &Service) -> bool {
     service.status.load_balancer.ingress.is_empty()
 }
@@ -117,12 +122,7 @@ fn reserved_port(service: &Service, cluster: &LoadBalancerCluster) -> Option<Str
     let metadata = &service.metadata;
     let granted = reserved_ports::in_annotation(metadata, GRANTED_PORTS_ANNOTATION);
     let mut missing = BTreeSet::new();
-    for (protocol, port) in service
-        .spec
-        .ports
-        .iter()
-        .map(ServicePort::protocol_and_number)
-    {
+    for (protocol, port) in protocols_and_ports(service) {
         let is_host_port = protocol == "TCP" && cluster.host_ports.contains(&port);
         if let Some(owner) = reserved_ports::component(protocol, port)
             .or(is_host_port.then_some("the nodes themselves"))
@@ -160,21 +160,12 @@ fn assign_node_addresses(
             "{reason}; use another port, or configure an address pool (--load-balancer-pool)"
         ));
     }
-    let ports: BTreeSet<_> = service
-        .spec
-        .ports
-        .iter()
-        .map(ServicePort::protocol_and_number)
-        .collect();
+    let ports: BTreeSet<_> = protocols_and_ports(service).collect();
     let rank = (is_pending(service), age_order(&service.metadata));
     for other in
         other_services(service, cluster).filter(|s| (is_pending(s), age_order(&s.metadata)) < rank)
     {
-        let mut of_other = other
-            .spec
-            .ports
-            .iter()
-            .map(ServicePort::protocol_and_number);
+        let mut of_other = protocols_and_ports(other);
         // A Service that is refused keeps no port from others.
         if let Some((protocol, port)) = of_other.find(|port| ports.contains(port))
             && reserved_port(other, cluster).is_none()

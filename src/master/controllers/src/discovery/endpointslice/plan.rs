@@ -3,7 +3,7 @@
 
 pub(super) mod topology;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -58,8 +58,8 @@ pub fn desired_endpoints(
 ) -> DesiredEndpoints {
     let mut desired = DesiredEndpoints::new();
     for family in families(service) {
-        // A Service without pods has one empty slice.
-        if pods.is_empty() || pods.iter().all(|p| address(p, &family).is_none()) {
+        // An address family without pods has one empty slice.
+        if pods.iter().all(|p| address(p, &family).is_none()) {
             desired.entry((family.clone(), Vec::new())).or_default();
         }
         for pod in pods {
@@ -72,13 +72,6 @@ pub fn desired_endpoints(
             }
         }
     }
-    // The empty slice is only kept if the address family has no other slice.
-    let families_with_pods: BTreeSet<String> = desired
-        .iter()
-        .filter(|(_, e)| !e.is_empty())
-        .map(|(g, _)| g.0.clone())
-        .collect();
-    desired.retain(|(family, _), e| !e.is_empty() || !families_with_pods.contains(family));
     desired
 }
 
@@ -213,16 +206,10 @@ fn families(service: &Service) -> Vec<String> {
 }
 
 fn address<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
-    let has_family = |ip: &IpAddr| {
-        if family == "IPv6" {
-            ip.is_ipv6()
-        } else {
-            ip.is_ipv4()
-        }
-    };
+    let has_family = |ip: IpAddr| ip.is_ipv6() == (family == "IPv6");
     pod.ips
         .iter()
-        .find(|ip| ip.parse().is_ok_and(|ip| has_family(&ip)))
+        .find(|ip| ip.parse().is_ok_and(has_family))
         .map(String::as_str)
 }
 
@@ -232,7 +219,7 @@ pub fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
         let port = target_port(p, pod)?;
         Some(EndpointPort {
             name: Some(p.name.clone()),
-            protocol: Some(protocol(p)),
+            protocol: Some(p.protocol_and_number().0.to_owned()),
             port: Some(port),
             app_protocol: p.app_protocol.clone(),
         })
@@ -240,14 +227,6 @@ pub fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
     let mut out: Vec<_> = service.spec.ports.iter().filter_map(resolve).collect();
     out.sort();
     out
-}
-
-fn protocol(p: &ServicePort) -> String {
-    if p.protocol.is_empty() {
-        "TCP".into()
-    } else {
-        p.protocol.clone()
-    }
 }
 
 fn target_port(p: &ServicePort, pod: &Pod) -> Option<i32> {
@@ -258,10 +237,10 @@ fn target_port(p: &ServicePort, pod: &Pod) -> Option<i32> {
             .filter(|n| *n != 0)
             .or(Some(p.port.into())),
         Some(Value::String(name)) if !name.is_empty() => {
+            let (protocol, _) = p.protocol_and_number();
             let named = |c: &&crate::views::PodPort| {
                 c.name == *name
-                    && (c.protocol == protocol(p)
-                        || (c.protocol.is_empty() && protocol(p) == "TCP"))
+                    && (c.protocol == protocol || (c.protocol.is_empty() && protocol == "TCP"))
             };
             pod.ports.iter().find(named).map(|c| c.container_port)
         }

@@ -1,16 +1,15 @@
 //! Removes the `DisruptionTarget` condition of pods that were to be disrupted and were not deleted
 //! (upstream's `stalePodDisruptionQueue`).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::object;
 use kontiki_json::json;
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
+use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler};
 
-use crate::context::{ControllerContext, ControllerKey, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of, queue_of};
 use crate::views::Pod;
 use crate::writes::merge_pod_status;
 
@@ -25,20 +24,14 @@ struct StalePodDisruptions {
 }
 
 pub(super) fn start(context: &ControllerContext, pods: &Informer<Pod>) {
-    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
-    let q = queue.clone();
-    pods.add_event_handler(move |e| {
-        if stale_at(e.object()).is_some() {
-            q.add(key_of(&e.object().metadata));
-        }
-    });
+    let queue = queue_of(pods, |pod| stale_at(pod).map(|_| key_of(&pod.metadata)));
     let controller = StalePodDisruptions {
         pods: pods.clone(),
         client: context.client_with_field_manager("disruption-controller"),
         context: context.clone(),
     };
     // With one worker.
-    run(&context.tasks, &queue, 1, Arc::new(controller));
+    context.run(&queue, 1, controller);
 }
 
 /// When the condition of a pod becomes stale, if the pod has it.

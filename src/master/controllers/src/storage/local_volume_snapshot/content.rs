@@ -6,9 +6,10 @@ use kontiki_api::local_volumes::{CopyResult, SNAPSHOT_DIRECTORY_PREFIX, VOLUME_N
 use kontiki_api::object::time_text;
 use kontiki_json::{Value, json};
 
-use super::{FINALIZER, add_finalizer_patch, has_finalizer, remove_finalizers_patch};
+use super::{FINALIZER, has_finalizer};
 use crate::storage::local_volume_requests::DirectoryResults;
 use crate::views::{VolumeSnapshotContent, node_and_directory_of_local_handle};
+use crate::writes::{add_finalizer_patch, remove_finalizers_patch};
 
 /// The finalizer that upstream's snapshot controller adds, and that the driver has to remove.
 const UPSTREAM_FINALIZER: &str =
@@ -88,7 +89,7 @@ pub(super) fn plan(
         }];
     }
     if !m.is_deleting() && !has_finalizer(m) {
-        return vec![ContentStep::Patch(add_finalizer_patch(m))];
+        return vec![ContentStep::Patch(add_finalizer_patch(m, FINALIZER))];
     }
     if content.status.ready_to_use == Some(true) {
         return Vec::new();

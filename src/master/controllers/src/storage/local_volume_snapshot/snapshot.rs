@@ -10,14 +10,13 @@ use kontiki_api::local_volumes::{BUILT_IN_CLASS_NAME, PROVISIONER};
 use kontiki_api::object::time_text;
 use kontiki_json::{Value, json};
 
-use super::{
-    FINALIZER, IS_DEFAULT_CLASS, add_finalizer_patch, has_finalizer, remove_finalizers_patch,
-};
+use super::{FINALIZER, IS_DEFAULT_CLASS, has_finalizer};
 use crate::storage::local_volume_requests::local_volume_node;
 use crate::views::{
     PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
 };
+use crate::writes::{add_finalizer_patch, remove_finalizers_patch};
 
 /// A VolumeSnapshot and the objects that it refers to.
 #[derive(Clone, Copy)]
@@ -72,7 +71,7 @@ pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
         ));
     }
     if !has_finalizer(m) {
-        return Some(SnapshotStep::Patch(add_finalizer_patch(m)));
+        return Some(SnapshotStep::Patch(add_finalizer_patch(m, FINALIZER)));
     }
     let step = match input.content {
         Some(content) => plan_status(input, content),

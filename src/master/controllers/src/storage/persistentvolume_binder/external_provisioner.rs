@@ -2,7 +2,7 @@
 //! driver, by annotating the claim.
 
 use kontiki_json::json;
-use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
+use kontiki_reconcile::{CallError, EventType};
 
 use super::VolumeBinder;
 use crate::views::PersistentVolumeClaim;
@@ -30,7 +30,7 @@ impl VolumeBinder {
                 .map(|key| ((*key).to_owned(), provisioner.into()))
                 .collect();
             let patch = json!({"metadata": {"annotations": annotations}});
-            self.patch_claim(claim, NO_SUBRESOURCE, patch).await?;
+            self.claims.patch(claim, patch).await?;
         }
         let text = format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."

@@ -1,18 +1,33 @@
 //! Creates PersistentVolumes on the disk of a node, for claims whose StorageClass names
 //! [`local_volumes::PROVISIONER`].
 
-use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_json::json;
 use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::SELECTED_NODE;
-use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
+use kontiki_reconcile::{CallError, EventType};
 
 use super::{PROVISIONED_BY, VolumeBinder};
 use crate::storage::local_volume_requests::VOLUME_NODE_ANNOTATION;
 use crate::views::{PersistentVolumeClaim, StorageClass};
+
+/// Why no local volume can satisfy a claim.
+fn unsupported_request(claim: &PersistentVolumeClaim) -> Option<&'static str> {
+    let spec = &claim.spec;
+    if spec.volume_mode.as_deref() == Some("Block") {
+        Some("local volumes have a file system; they cannot be block devices")
+    } else if spec.access_modes.iter().any(|m| m.ends_with("Many")) {
+        Some("local volumes are on one node; accessModes can be ReadWriteOnce or ReadWriteOncePod")
+    } else if spec.selector.is_some() {
+        Some("claim.Spec.Selector is not supported for dynamic provisioning on local volumes")
+    } else if !spec.volume_attributes_class_name.is_empty() {
+        Some("local volumes have no attributes; volumeAttributesClassName must be empty")
+    } else {
+        None
+    }
+}
 
 impl VolumeBinder {
     /// Whether a claim has a data source that is not usable yet.
@@ -38,26 +53,8 @@ impl VolumeBinder {
             self.record_claim_event(claim, EventType::Warning, "ProvisioningFailed", text);
         };
         let spec = &claim.spec;
-        if spec.volume_mode.as_deref() == Some("Block") {
-            report_failure("local volumes have a file system; they cannot be block devices");
-            return Ok(());
-        }
-        if spec.access_modes.iter().any(|m| m.ends_with("Many")) {
-            report_failure(
-                "local volumes are on one node; accessModes can be ReadWriteOnce or ReadWriteOncePod",
-            );
-            return Ok(());
-        }
-        if spec.selector.is_some() {
-            report_failure(
-                "claim.Spec.Selector is not supported for dynamic provisioning on local volumes",
-            );
-            return Ok(());
-        }
-        if !spec.volume_attributes_class_name.is_empty() {
-            report_failure(
-                "local volumes have no attributes; volumeAttributesClassName must be empty",
-            );
+        if let Some(why) = unsupported_request(claim) {
+            report_failure(why);
             return Ok(());
         }
         let source = match (claim.source_to_copy(), &spec.data_source) {
@@ -99,10 +96,7 @@ impl VolumeBinder {
             ));
             // Removing the annotation makes the scheduler select another node.
             let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
-            return self
-                .patch_claim(claim, NO_SUBRESOURCE, patch)
-                .await
-                .map(drop);
+            return self.claims.patch(claim, patch).await;
         };
         let m = &claim.metadata;
         let name = format!("{}{}", local_volumes::VOLUME_NAME_PREFIX, m.uid);
@@ -139,15 +133,10 @@ impl VolumeBinder {
                 .annotations()
                 .insert(local_volumes::COPY_SOURCE_ANNOTATION, source.directory);
         }
-        match self
-            .client
-            .create(known::persistentvolumes(), "", &volume)
-            .await
-        {
-            Ok(created) => {
+        match self.volumes.create("", &volume).await {
+            Ok(_) => {
                 // The watch event of the volume triggers the copy of its data, if any, and the
                 // binding of the claim.
-                self.volumes.cache_write_response(&created);
                 let text = format!("Successfully provisioned volume {name}");
                 self.record_claim_event(claim, EventType::Normal, "ProvisioningSucceeded", &text);
                 Ok(())

@@ -5,7 +5,7 @@ use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{DATA_SOURCE_NODE_ANNOTATION, PROVISIONER};
 use kontiki_json::json;
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
-use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
+use kontiki_reconcile::{CallError, EventType};
 
 use super::VolumeBinder;
 use crate::storage::local_volume_requests::local_volume_node;
@@ -64,12 +64,8 @@ impl VolumeBinder {
         if annotated != node || (selected.is_some() && selected != node) {
             // Removing the selected node makes the scheduler place the pod again.
             let annotations = json!({DATA_SOURCE_NODE_ANNOTATION: node, SELECTED_NODE: selected.filter(|_| selected == node)});
-            self.patch_claim(
-                claim,
-                NO_SUBRESOURCE,
-                json!({"metadata": {"annotations": annotations}}),
-            )
-            .await?;
+            let patch = json!({"metadata": {"annotations": annotations}});
+            self.claims.patch(claim, patch).await?;
             return Ok(None);
         }
         Ok(found.ok().filter(|_| selected.is_some()))
@@ -100,15 +96,15 @@ impl VolumeBinder {
         namespace: &str,
         name: &str,
     ) -> Result<SourceResult, CallError> {
-        let snapshot: VolumeSnapshot = self
-            .client
+        let client = &self.claims.client;
+        let snapshot: VolumeSnapshot = client
             .get(VolumeSnapshot::resource(), namespace, name)
             .await?;
         if snapshot.status.ready_to_use != Some(true) {
             return Ok(Err("is not ready".to_owned()));
         }
         let (r, name) = (VolumeSnapshotContent::resource(), snapshot.content_name());
-        let content: VolumeSnapshotContent = self.client.get(r, "", &name).await?;
+        let content: VolumeSnapshotContent = client.get(r, "", &name).await?;
         if snapshot.metadata.is_deleting() && content.metadata.is_deleting() {
             return Ok(Err("is being deleted".to_owned()));
         }

@@ -1,10 +1,9 @@
 //! Applies the reclaim policy of a PersistentVolume whose claim was deleted: deletes the volume, or
 //! marks it `Released` or `Failed`.
 
-use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_json::json;
-use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef};
+use kontiki_reconcile::CallError;
 
 use super::{PROVISIONED_BY, VolumeBinder};
 use crate::views::PersistentVolume;
@@ -37,28 +36,23 @@ fn plan(volume: &PersistentVolume) -> Reclaim {
 impl VolumeBinder {
     /// Applies the reclaim policy of a volume.
     pub(super) async fn reclaim(&self, volume: &PersistentVolume) -> Result<(), CallError> {
-        let (r, m) = (known::persistentvolumes(), &volume.metadata);
         match plan(volume) {
             Reclaim::Fail(..) if volume.status.phase == "Failed" => {}
             Reclaim::Fail(reason, message) => {
-                let patch = json!({"status": {"phase": "Failed", "message": message}});
-                self.patch_volume(volume, "status", patch).await?;
-                self.recorder.warning(ObjectRef::new(r, m), reason, message);
+                let status = json!({"phase": "Failed", "message": message});
+                self.volumes.patch_status(volume, &status).await?;
+                self.recorder
+                    .warning(self.volumes.object_ref(volume), reason, message);
             }
             // The phase `Failed` is kept: with it, an external provisioner reports that it cannot
             // delete the volume. The watch event of the write below triggers the deletion.
             _ if !matches!(&*volume.status.phase, "Released" | "Failed") => {
                 self.set_volume_phase(volume, "Released").await?;
             }
-            Reclaim::Delete if !m.is_deleting() => {
+            Reclaim::Delete if !volume.metadata.is_deleting() => {
                 // The resourceVersion protects a volume that was retained or given to another claim
                 // in the meantime.
-                let options =
-                    DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
-                match self.client.delete(r, "", &m.name, &options).await {
-                    Err(e) if !e.is_not_found() => return Err(e),
-                    _ => {}
-                }
+                self.volumes.delete_if_unchanged(volume).await?;
             }
             Reclaim::Delete | Reclaim::Release => {}
         }
