@@ -1,16 +1,19 @@
-//! Waits for file operations that run on tokio's blocking threads.
+//! Runs file operations on tokio's blocking threads.
 
-use tokio::task::JoinHandle;
-
-/// Returns the result of a blocking task, and passes its panic on to the caller.
+/// Starts `work` at once. The future returns its result, and passes its panic on to the caller.
 ///
-/// Tokio cancels blocking tasks only while its runtime shuts down. This function then never
-/// returns, and is dropped with its caller.
-pub(crate) async fn join<T>(task: JoinHandle<T>) -> T {
-    match task.await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_cancelled)) => std::future::pending().await,
+/// Tokio cancels blocking tasks only while its runtime shuts down. The future then never
+/// completes, and is dropped with its caller.
+pub(crate) fn run<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = T> + Send {
+    let task = tokio::task::spawn_blocking(work);
+    async move {
+        match task.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_cancelled)) => std::future::pending().await,
+        }
     }
 }
 
@@ -24,8 +27,7 @@ mod tests {
     fn a_task_that_a_shutdown_cancels_causes_no_panic() {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let handle = runtime.expect("a runtime").handle().clone();
-        let cancelled = handle.spawn_blocking(|| ());
-        assert!(cancelled.is_finished());
-        assert_eq!(join(cancelled).now_or_never(), None);
+        let _entered = handle.enter();
+        assert_eq!(run(|| ()).now_or_never(), None);
     }
 }

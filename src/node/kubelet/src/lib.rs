@@ -16,13 +16,14 @@
 use std::fs::Permissions;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::{CancellationToken, Metrics, Tasks};
 use kontiki_reconcile::SharedInformerFactory;
 
-// Waits for file operations on tokio's blocking threads.
+// Runs file operations on tokio's blocking threads.
 mod blocking;
 pub mod config;
 mod dir_watcher;
@@ -47,8 +48,6 @@ pub use config::{KubeletConfig, ReservedResources};
 use images::gc::ImageGc;
 pub use images::source::ImageSource;
 pub use node::host::Host;
-use node::host_stats::HostStats;
-use node::status::NodeContext;
 pub use pod::network_admission::NetworkAdmission;
 use pod::workers::{PodWorkers, WorkerContext};
 use resources::eviction::EvictionManager;
@@ -79,15 +78,20 @@ pub enum Error {
     #[error("cannot create {}", path.display())]
     Directory {
         /// The directory.
-        path: std::path::PathBuf,
+        path: PathBuf,
         /// The system's error.
         #[source]
         source: std::io::Error,
     },
 }
 
+fn directory_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
+    let path = path.to_owned();
+    move |source| Error::Directory { path, source }
+}
+
 /// Sets the SELinux label that lets plugins in unprivileged containers create their sockets.
-fn relabel_plugin_dirs(root_dir: &std::path::Path) {
+fn relabel_plugin_dirs(root_dir: &Path) {
     for name in [
         "plugins",
         "plugins_registry",
@@ -100,21 +104,6 @@ fn relabel_plugin_dirs(root_dir: &std::path::Path) {
             tracing::warn!(dir = %dir.display(), %error, "cannot set the SELinux label; only privileged plugins will work");
         }
     }
-}
-
-/// Starts image garbage collection and the eviction manager.
-fn start_image_gc_and_eviction(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
-    let context = &workers.context;
-    let images = ImageGc::new(
-        &context.config,
-        context.runtime.clone(),
-        host.clone(),
-        Arc::new(context.pods.clone()),
-        context.recorder.clone(),
-        context.metrics.clone(),
-    );
-    images.start(tasks);
-    EvictionManager::new(workers.clone(), host, images).start(tasks);
 }
 
 /// A kubelet that runs until its tasks are stopped. Stopping it leaves the containers running.
@@ -149,37 +138,25 @@ impl Kubelet {
         // would never be found and removed.
         let resolved =
             std::fs::create_dir_all(&config.root_dir).and_then(|()| config.root_dir.canonicalize());
-        config.root_dir = resolved.map_err(|source| Error::Directory {
-            path: config.root_dir.clone(),
-            source,
-        })?;
+        config.root_dir = resolved.map_err(directory_error(&config.root_dir))?;
         let pods_dir = config.root_dir.join("pods");
         let local_volumes_dir = config.local_volumes_dir();
         // CSI and DRA drivers create their sockets in these directories.
         let plugins = ["plugins", "plugins_registry"].map(|d| config.root_dir.join(d));
         let own_dirs = [&pods_dir, &local_volumes_dir, &config.pod_logs_dir];
         for path in own_dirs.into_iter().chain(&plugins) {
-            std::fs::create_dir_all(path).map_err(|source| Error::Directory {
-                path: path.clone(),
-                source,
-            })?;
+            std::fs::create_dir_all(path).map_err(directory_error(path))?;
         }
         // These directories are private: the modes of files in volumes, such as Secrets, are meant
         // for users of the pod, not of the node.
         for path in [&pods_dir, &local_volumes_dir] {
             let private = Permissions::from_mode(0o750);
-            std::fs::set_permissions(path, private).map_err(|source| Error::Directory {
-                path: path.clone(),
-                source,
-            })?;
+            std::fs::set_permissions(path, private).map_err(directory_error(path))?;
         }
         if let Some(path) = config.static_pods_path.as_ref().filter(|p| !p.exists()) {
             // The directory is private, because a static pod in it can have full privileges on the
             // node.
-            kontiki_base::private_dir::create_dir(path).map_err(|source| Error::Directory {
-                path: path.clone(),
-                source,
-            })?;
+            kontiki_base::private_dir::create_dir(path).map_err(directory_error(path))?;
         }
         let machine = node::machine_info::MachineInfo::detect(&config.root_dir);
         if machine.has_selinux {
@@ -227,25 +204,13 @@ impl Kubelet {
         ];
         plugin_watcher::start(&context.config.root_dir, plugin_handlers, tasks);
         workers.run(&api);
-        start_image_gc_and_eviction(&workers, host, tasks);
-        let node = NodeContext {
-            config: context.config.clone(),
-            machine: context.machine.clone(),
-            client: context.client.clone(),
-            runtime: context.runtime.clone(),
-            recorder: context.recorder.clone(),
-            clock: context.clock.clone(),
-            health: context.node_health.clone(),
-            devices: context.resource_manager.device_manager.clone(),
-            status_outdated: workers.outdated_status(),
-        };
-        node::status::start(node.clone(), address.port(), tasks);
-        let (root, disk) = (
-            context.config.local_volumes_dir(),
-            (&context.volumes, context.cgroups.clone()),
-        );
-        volumes::local_volumes::start(&context.config, root, disk, informers, tasks);
-        node::lease::start(node, tasks);
+        let images = Arc::new(ImageGc::new(context.clone(), host.clone()));
+        images.start(tasks);
+        EvictionManager::new(workers.clone(), host, images).start(tasks);
+        node::status::start(context, workers.outdated_status(), address.port(), tasks);
+        let (config, cgroups) = (&context.config, context.cgroups.clone());
+        volumes::local_volumes::start(config, &context.volumes, cgroups, informers, tasks);
+        node::lease::start(context, tasks);
         Ok(Kubelet { address, workers })
     }
 

@@ -157,69 +157,51 @@ pub struct KubeletMetrics {
 
 impl KubeletMetrics {
     /// Creates and registers the metrics.
-    #[allow(clippy::too_many_lines, reason = "a list of metrics")]
     pub fn new(metrics: &Metrics) -> KubeletMetrics {
         let seconds = || Histogram::new(DEFAULT_BUCKETS);
+        let counter = |name, help| -> Counter { metrics.register(name, help, Counter::default()) };
+        let gauge = |name, help| -> Gauge { metrics.register(name, help, Gauge::default()) };
+        let histogram = |name, help| metrics.register(name, help, seconds());
         KubeletMetrics {
             running_containers: metrics.register(
                 "kubelet_running_containers",
                 "Containers by state.",
                 Family::default(),
             ),
-            running_pods: metrics.register(
-                "kubelet_running_pods",
-                "Ready pod sandboxes.",
-                Gauge::default(),
-            ),
-            started_containers: metrics.register(
-                "kubelet_started_containers",
-                "Containers started.",
-                Counter::default(),
-            ),
-            started_containers_errors: metrics.register(
+            running_pods: gauge("kubelet_running_pods", "Ready pod sandboxes."),
+            started_containers: counter("kubelet_started_containers", "Containers started."),
+            started_containers_errors: counter(
                 "kubelet_started_containers_errors",
                 "Failed starts of containers.",
-                Counter::default(),
             ),
-            started_pods: metrics.register(
-                "kubelet_started_pods",
-                "Pod sandboxes started.",
-                Counter::default(),
-            ),
-            started_pods_errors: metrics.register(
+            started_pods: counter("kubelet_started_pods", "Pod sandboxes started."),
+            started_pods_errors: counter(
                 "kubelet_started_pods_errors",
                 "Failed starts of pod sandboxes.",
-                Counter::default(),
             ),
-            started_user_namespaced_pods: metrics.register(
+            started_user_namespaced_pods: counter(
                 "kubelet_started_user_namespaced_pods",
                 "Pod sandboxes with a user namespace started.",
-                Counter::default(),
             ),
-            started_user_namespaced_pods_errors: metrics.register(
+            started_user_namespaced_pods_errors: counter(
                 "kubelet_started_user_namespaced_pods_errors",
                 "Failed starts of sandboxes and containers with a user namespace.",
-                Counter::default(),
             ),
-            relist_seconds: metrics.register(
+            relist_seconds: histogram(
                 "kubelet_pleg_relist_duration_seconds",
                 "Duration of relisting pods in PLEG.",
-                seconds(),
             ),
-            sandbox_seconds: metrics.register(
+            sandbox_seconds: histogram(
                 "kubelet_run_podsandbox_duration_seconds",
                 "Duration of sandbox starts.",
-                seconds(),
             ),
-            relist_interval_seconds: metrics.register(
+            relist_interval_seconds: histogram(
                 "kubelet_pleg_relist_interval_seconds",
                 "Interval between relists in PLEG.",
-                seconds(),
             ),
-            relist_last_seen: metrics.register(
+            relist_last_seen: gauge(
                 "kubelet_pleg_last_seen_seconds",
                 "Time of the last successful relist in PLEG.",
-                Gauge::default(),
             ),
             pod_start_seconds: metrics.register(
                 "kubelet_pod_start_duration_seconds",
@@ -243,10 +225,9 @@ impl KubeletMetrics {
                 "Containers that have exited.",
                 Family::default(),
             ),
-            config_error: metrics.register(
+            config_error: gauge(
                 "kubelet_node_config_error",
                 "1 while a static pod manifest is invalid or cannot be read.",
-                Gauge::default(),
             ),
             evictions: metrics.register(
                 "kubelet_evictions",

@@ -363,10 +363,11 @@ impl Volumes {
         inputs: VolumeInputs<'_>,
     ) -> Result<VolumePaths, VolumeError> {
         let mut paths = VolumePaths::new();
+        let context = inputs.context(pod, self.volumes_dir(&pod.metadata.uid));
         self.metrics.add_pod(pod);
         for v in &pod.spec.volumes {
             let started = Instant::now();
-            let path = self.set_up_volume(pod, v, inputs).await;
+            let path = self.set_up_volume(&context, v).await;
             self.metrics
                 .observe_mount(&pod.metadata.uid, &v.name, started.elapsed(), path.is_ok());
             let path = path.map_err(|e| e.with_step("MountVolume.SetUp", &v.name))?;
@@ -381,14 +382,11 @@ impl Volumes {
     /// Returns the error of the first volume that cannot be updated. That volume keeps its
     /// contents, and the others are updated.
     pub async fn refresh(&self, pod: &Pod, inputs: VolumeInputs<'_>) -> Result<(), VolumeError> {
+        let context = inputs.context(pod, self.volumes_dir(&pod.metadata.uid));
         let mut result = Ok(());
-        for v in pod
-            .spec
-            .volumes
-            .iter()
-            .filter(|v| v.source.needs_periodic_refresh())
-        {
-            let refreshed = self.refresh_volume(pod, v, inputs).await;
+        let volumes = pod.spec.volumes.iter();
+        for v in volumes.filter(|v| v.source.needs_periodic_refresh()) {
+            let refreshed = self.refresh_volume(&context, v).await;
             result = result.and(refreshed.map_err(|e| e.with_step("MountVolume.SetUp", &v.name)));
         }
         result
@@ -396,41 +394,37 @@ impl Volumes {
 
     async fn refresh_volume(
         &self,
-        pod: &Pod,
+        context: &VolumeContext<'_>,
         pod_volume: &Volume,
-        inputs: VolumeInputs<'_>,
     ) -> Result<(), VolumeError> {
         if pod_volume.source.projects_api_objects() {
-            return self.set_up_volume(pod, pod_volume, inputs).await.map(drop);
+            return self.set_up_volume(context, pod_volume).await.map(drop);
         }
-        let context = inputs.context(pod, self.volumes_dir(&pod.metadata.uid));
         match &pod_volume.source {
             VolumeSource::Csi(s) => {
-                let volume = CsiVolume::inline(&pod.metadata.uid, &pod_volume.name, s);
-                self.csi.refresh(&context, &volume).await
+                let volume = CsiVolume::inline(&context.pod.metadata.uid, &pod_volume.name, s);
+                self.csi.refresh(context, &volume).await
             }
-            _ => self.refresh_claim(&context, pod_volume).await,
+            _ => self.refresh_claim(context, pod_volume).await,
         }
     }
 
     async fn set_up_volume(
         &self,
-        pod: &Pod,
+        context: &VolumeContext<'_>,
         pod_volume: &Volume,
-        inputs: VolumeInputs<'_>,
     ) -> Result<PathBuf, VolumeError> {
-        let (uid, name) = (&pod.metadata.uid, &pod_volume.name);
-        let context = inputs.context(pod, self.volumes_dir(uid));
+        let (pod, name) = (context.pod, &pod_volume.name);
         let projected = match &pod_volume.source {
-            VolumeSource::EmptyDir(s) => return self.empty_dir.set_up(&context, name, s).await,
-            VolumeSource::HostPath(s) => return self.host_path.set_up(&context, name, s).await,
-            VolumeSource::Image(s) => return self.image.set_up(&context, name, s).await,
+            VolumeSource::EmptyDir(s) => return self.empty_dir.set_up(context, name, s).await,
+            VolumeSource::HostPath(s) => return self.host_path.set_up(context, name, s).await,
+            VolumeSource::Image(s) => return self.image.set_up(context, name, s).await,
             VolumeSource::Nfs(s) => {
                 let volume = NfsVolume {
                     source: s.clone(),
                     options: Vec::new(),
                 };
-                return self.nfs.set_up(&context, name, &volume).await;
+                return self.nfs.set_up(context, name, &volume).await;
             }
             VolumeSource::Iscsi(s) => {
                 self.report_ignored_iscsi_fields(pod, name, s);
@@ -446,14 +440,14 @@ impl Volumes {
                     is_block: false,
                     secret,
                 };
-                return self.iscsi.set_up(&context, name, &volume).await;
+                return self.iscsi.set_up(context, name, &volume).await;
             }
             VolumeSource::Csi(s) => {
-                let volume = CsiVolume::inline(uid, name, s);
-                return self.csi.set_up(&context, name, &volume).await;
+                let volume = CsiVolume::inline(&pod.metadata.uid, name, s);
+                return self.csi.set_up(context, name, &volume).await;
             }
             VolumeSource::Claim(_) | VolumeSource::Ephemeral => {
-                return self.set_up_claim(&context, pod_volume).await;
+                return self.set_up_claim(context, pod_volume).await;
             }
             VolumeSource::Unsupported(kind) => {
                 return Err(VolumeError::Invalid(format!(
@@ -466,7 +460,7 @@ impl Volumes {
             VolumeSource::DownwardApi(s) => ProjectedVolume::from(s),
             VolumeSource::Projected(s) => ProjectedVolume::from(s),
         };
-        self.projected.set_up(&context, name, &projected).await
+        self.projected.set_up(context, name, &projected).await
     }
 
     /// Mounts the image of an image volume before a container that uses it starts; see [`image`].
@@ -513,10 +507,10 @@ impl Volumes {
         // file system does not respond.
         let (pod, container, paths) = (pod.clone(), container.clone(), paths.clone());
         let (env, mounts) = (env.to_vec(), self.mounts.clone());
-        let bound = tokio::task::spawn_blocking(move || {
+        let bound = blocking::run(move || {
             container_mounts::mounts(&pod, &container, &paths, &env, &subpath_dir, &*mounts)
         });
-        blocking::join(bound).await
+        bound.await
     }
 
     /// The directories of a pod that only its containers need.
@@ -542,9 +536,7 @@ impl Volumes {
         let subpath_dir = self.pod_dir(uid).join(SUBPATH_DIR_NAME);
         if subpath_dir.exists() {
             let mounts = self.mounts.clone();
-            let unmounted =
-                tokio::task::spawn_blocking(move || unmount_all(&*mounts, &subpath_dir));
-            blocking::join(unmounted).await?;
+            blocking::run(move || unmount_all(&*mounts, &subpath_dir)).await?;
         }
         let volumes_dir = self.volumes_dir(uid);
         self.empty_dir.tear_down(uid, &volumes_dir).await?;
@@ -560,23 +552,17 @@ impl Volumes {
         let (mounts, pod_dir) = (self.mounts.clone(), self.pod_dir(uid));
         // A volume can have millions of files, so this must not run on a thread of the async
         // runtime.
-        let removal = tokio::task::spawn_blocking(move || {
+        let removal = blocking::run(move || {
             unmount_all(&*mounts, &pod_dir)?;
             // Files of a volume that was mounted meanwhile must not be removed.
             if let Some(mount) = mounts.mount_points_at_or_below(&pod_dir)?.first() {
                 let mount = mount.display();
                 return Err(VolumeError::Invalid(format!("{mount} is still mounted")));
             }
-            for d in dirs
-                .into_iter()
-                .chain([pod_dir.join(RESERVATIONS_DIR_NAME)])
-            {
-                ignore_not_found(kontiki_host::remove_tree(&d))
-                    .map_err(file_error("remove", &d))?;
-            }
-            Ok(())
+            dirs.iter().try_for_each(|dir| remove_if_present(dir))?;
+            remove_if_present(&pod_dir.join(RESERVATIONS_DIR_NAME))
         });
-        blocking::join(removal).await
+        removal.await
     }
 
     /// Drops the cached tokens and the SELinux relabelling rules of a finished pod.
@@ -594,6 +580,10 @@ const RESERVATIONS_DIR_NAME: &str = "reserved-volumes";
 fn unmount_all(mounts: &dyn Mounts, dir: &Path) -> Result<(), MountError> {
     let found = mounts.mount_points_at_or_below(dir)?;
     found.iter().try_for_each(|mount| mounts.unmount(mount))
+}
+
+fn remove_if_present(dir: &Path) -> Result<(), VolumeError> {
+    ignore_not_found(kontiki_host::remove_tree(dir)).map_err(file_error("remove", dir))
 }
 
 /// The names in a directory; none if it does not exist.

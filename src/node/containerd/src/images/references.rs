@@ -7,8 +7,6 @@ use std::{fs, io};
 use kontiki_base::files;
 use sha2::{Digest, Sha256};
 
-use crate::pause::hex;
-
 /// A row of `ctr images ls`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reference<'a> {
@@ -54,7 +52,7 @@ impl Reference<'_> {
     /// Records the import for the kubelet's garbage collection. The image that had this name before
     /// loses its record.
     pub(super) fn record(&self, dir: &Path) -> io::Result<()> {
-        let path = dir.join(hex(&Sha256::digest(self.name)));
+        let path = dir.join(format!("{:x}", Sha256::digest(self.name)));
         let name = self.name.split('@').next().unwrap_or_default();
         let text = format!("{name}@{}", self.digest);
         // The disk may be full when archives are imported again at a start.

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::{Tasks, error_chain};
-use kontiki_reconcile::events::{EventRecorder, ObjectRef};
+use kontiki_reconcile::events::ObjectRef;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::ImageGcConfig;
-use crate::metrics::{KubeletMetrics, ReasonLabel};
+use crate::metrics::ReasonLabel;
 use crate::node::host_stats::{FileSystemStats, HostStats};
 use crate::pod::view::volume::VolumeSource;
 use crate::pod::view::{Pod, PodLister};
-use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
+use crate::pod::workers::WorkerContext;
+use crate::runtime::cri::{RuntimeError, v1 as cri};
 
 /// How often the file system of the images is checked.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -62,7 +63,7 @@ fn matches_image_name(image: &cri::Image, name: &str) -> bool {
 
 /// The names of all images that a pod's containers and volumes need.
 fn images_of(pod: &Pod) -> impl Iterator<Item = &str> {
-    let containers = pod.container_lists().into_iter().flat_map(|(_, l)| l);
+    let containers = pod.containers_with_ephemeral();
     let volumes = pod.spec.volumes.iter().filter_map(|v| match &v.source {
         VolumeSource::Image(s) => Some(s.reference.as_str()),
         _ => None,
@@ -127,55 +128,27 @@ fn excess_bytes(config: &ImageGcConfig, fs: &FileSystemStats) -> Option<u64> {
     is_full.then(|| target_available_bytes.saturating_sub(available))
 }
 
-/// The collector. Clones share its records.
-#[derive(Clone)]
+/// The collector.
 pub(crate) struct ImageGc {
-    inner: Arc<ImageGcInner>,
-}
-
-struct ImageGcInner {
-    config: ImageGcConfig,
-    /// Names of images that are always kept.
-    pinned: Vec<String>,
-    pinned_dir: Option<PathBuf>,
-    node_name: String,
-    runtime: Runtime,
+    context: Arc<WorkerContext>,
     host: Arc<dyn HostStats>,
-    pods: Arc<dyn PodLister>,
-    recorder: EventRecorder,
-    metrics: KubeletMetrics,
     records: Mutex<ImageRecords>,
     directory: Mutex<Option<PathBuf>>,
 }
 
 impl ImageGc {
-    pub(crate) fn new(
-        config: &crate::KubeletConfig,
-        runtime: Runtime,
-        host: Arc<dyn HostStats>,
-        pods: Arc<dyn PodLister>,
-        recorder: EventRecorder,
-        metrics: KubeletMetrics,
-    ) -> ImageGc {
-        let inner = Arc::new(ImageGcInner {
-            config: config.image_gc,
-            pinned: config.pinned_images.clone(),
-            pinned_dir: config.pinned_images_dir.clone(),
-            node_name: config.node_name.clone(),
-            runtime,
+    pub(crate) fn new(context: Arc<WorkerContext>, host: Arc<dyn HostStats>) -> ImageGc {
+        ImageGc {
+            context,
             host,
-            pods,
-            recorder,
-            metrics,
             records: Mutex::default(),
             directory: Mutex::default(),
-        });
-        ImageGc { inner }
+        }
     }
 
     /// Starts to check the file system of the images periodically.
-    pub(crate) fn start(&self, tasks: &Tasks) {
-        if self.inner.config.high_threshold_percent >= 100 {
+    pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        if self.context.config.image_gc.high_threshold_percent >= 100 {
             return;
         }
         let gc = self.clone();
@@ -196,29 +169,34 @@ impl ImageGc {
                     tracing::debug!(error, "cannot collect unused images");
                     failures += 1;
                     if failures > 1 {
-                        let node = ObjectRef::node(&self.inner.node_name);
-                        self.inner.recorder.warning(node, "ImageGCFailed", error);
+                        self.record_warning("ImageGCFailed", error);
+                        INTERVAL
+                    } else {
+                        RETRY_DELAY
                     }
-                    if failures > 1 { INTERVAL } else { RETRY_DELAY }
                 }
             };
             tokio::time::sleep(delay).await;
         }
     }
 
+    fn record_warning(&self, reason: &str, message: String) {
+        let node = ObjectRef::node(&self.context.config.node_name);
+        self.context.recorder.warning(node, reason, message);
+    }
+
     /// The directory of the images, once the runtime has reported it.
     pub(crate) async fn directory(&self) -> Option<PathBuf> {
-        if let Some(known) = self.inner.directory.lock().clone() {
+        if let Some(known) = self.directory.lock().clone() {
             return Some(known);
         }
-        let path = self.inner.runtime.images_dir().await?;
-        *self.inner.directory.lock() = Some(path.clone());
+        let path = self.context.runtime.images_dir().await?;
+        *self.directory.lock() = Some(path.clone());
         Some(path)
     }
 
     /// Removes images if their file system is too full.
     async fn collect(&self) -> Result<(), String> {
-        let inner = &self.inner;
         // The records have to be current when space is needed, so images are listed each time.
         let unused = self
             .list_unused_images()
@@ -226,8 +204,8 @@ impl ImageGc {
             .map_err(|e| error_chain(&e))?;
         let directory = self.directory().await;
         let directory = directory.ok_or("the runtime does not report its file system")?;
-        let fs = inner.host.file_system(&directory).unwrap_or_default();
-        let Some(excess) = excess_bytes(&inner.config, &fs) else {
+        let fs = self.host.file_system(&directory).unwrap_or_default();
+        let Some(excess) = excess_bytes(&self.context.config.image_gc, &fs) else {
             return Ok(());
         };
         let freed = self.remove(unused, excess).await;
@@ -242,10 +220,7 @@ impl ImageGc {
                 .min(100),
             size_text(fs.capacity_bytes),
         );
-        let node = ObjectRef::node(&inner.node_name);
-        inner
-            .recorder
-            .warning(node, "FreeDiskSpaceFailed", message.clone());
+        self.record_warning("FreeDiskSpaceFailed", message.clone());
         Err(message)
     }
 
@@ -260,36 +235,25 @@ impl ImageGc {
     }
 
     async fn list_unused_images(&self) -> Result<Vec<UnusedImage>, RuntimeError> {
-        let inner = &self.inner;
-        let images = inner.runtime.list_images(cri::ListImagesRequest::default());
-        let containers = inner
-            .runtime
-            .list_containers(cri::ListContainersRequest::default());
-        let (images, containers) = tokio::try_join!(images, containers)?;
+        let (runtime, config) = (&self.context.runtime, &self.context.config);
+        let (images, containers) = tokio::try_join!(runtime.images(), runtime.containers())?;
         let mut ids = HashSet::new();
-        for c in containers.containers {
+        for c in containers {
             ids.insert(c.image_ref);
             ids.extend(c.image.map(|i| i.image));
         }
         // Until the pods have been listed once, any image may be needed.
-        let Some(pods) = inner.pods.list() else {
+        let Some(pods) = PodLister::list(&self.context.pods) else {
             return Ok(Vec::new());
         };
         let pods = pods.iter().filter(|p| !p.is_terminal());
         let mut names: HashSet<&str> = pods.flat_map(|p| images_of(p)).collect();
-        let recorded = inner.pinned_dir.as_deref().map(read_pinned_names);
-        let pinned = inner.pinned.iter().chain(recorded.iter().flatten());
+        let recorded = config.pinned_images_dir.as_deref().map(read_pinned_names);
+        let pinned = config.pinned_images.iter().chain(recorded.iter().flatten());
         names.extend(pinned.map(String::as_str));
-        let (images, min_age, now) = (images.images, inner.config.min_age, Instant::now());
-        let mut records = inner.records.lock();
-        Ok(unused_images(
-            &mut records,
-            &images,
-            &ids,
-            &names,
-            min_age,
-            now,
-        ))
+        let (min_age, now) = (config.image_gc.min_age, Instant::now());
+        let records = &mut self.records.lock();
+        Ok(unused_images(records, &images, &ids, &names, min_age, now))
     }
 
     /// Removes images until `bytes` are freed. Returns the total size of the removed images.
@@ -299,12 +263,9 @@ impl ImageGc {
             if freed >= bytes {
                 break;
             }
-            let spec = cri::ImageSpec {
-                image: image.id.clone(),
-                ..cri::ImageSpec::default()
-            };
+            let spec = cri::ImageSpec::named(&image.id);
             let request = cri::RemoveImageRequest { image: Some(spec) };
-            match self.inner.runtime.remove_image(request).await {
+            match self.context.runtime.remove_image(request).await {
                 Ok(_) => {
                     tracing::info!(
                         image = image.id,
@@ -312,11 +273,8 @@ impl ImageGc {
                         "an unused image was removed"
                     );
                     let reason = ReasonLabel { reason: "space" };
-                    self.inner
-                        .metrics
-                        .removed_images
-                        .get_or_create(&reason)
-                        .inc();
+                    let removed_images = &self.context.metrics.removed_images;
+                    removed_images.get_or_create(&reason).inc();
                     freed = freed.saturating_add(image.size_bytes);
                 }
                 Err(e) => {
@@ -426,14 +384,7 @@ mod tests {
         kubelet.runtime.set_images(images);
         let context = &kubelet.workers.context;
         context.pods.assigned_in_api.wait_for_sync().await;
-        let gc = ImageGc::new(
-            &context.config,
-            context.runtime.clone(),
-            Arc::new(FakeStats::default()),
-            Arc::new(context.pods.clone()),
-            context.recorder.clone(),
-            context.metrics.clone(),
-        );
+        let gc = ImageGc::new(context.clone(), Arc::new(FakeStats::default()));
         let unused = gc.list_unused_images().await.expect("listed");
         assert_eq!(unused.iter().map(|i| &*i.id).collect::<Vec<_>>(), ["b"]);
     }

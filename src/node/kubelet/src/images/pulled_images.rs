@@ -82,8 +82,7 @@ fn hash(auth: &AuthConfig) -> String {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
-    let bytes = hash.finalize();
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    format!("{:x}", hash.finalize())
 }
 
 impl PulledImages {

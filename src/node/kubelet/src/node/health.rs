@@ -30,10 +30,8 @@ impl NodeHealth {
     /// upstream's.
     pub fn rejection(&self, pod: &Pod) -> Option<StatusReason> {
         if self.is_shutting_down {
-            return Some(StatusReason {
-                reason: "NodeShutdown".into(),
-                message: "Pod was rejected as the node is shutting down.".into(),
-            });
+            let message = "Pod was rejected as the node is shutting down.";
+            return Some(StatusReason::new("NodeShutdown", message));
         }
         if self.pressure.is_empty() || pod.is_critical() {
             return None;
@@ -49,10 +47,8 @@ impl NodeHealth {
             return None;
         }
         let conditions: Vec<&str> = self.pressure.iter().map(|p| p.condition()).collect();
-        Some(StatusReason {
-            reason: "Evicted".into(),
-            message: format!("The node had condition: [{}]. ", conditions.join(" ")),
-        })
+        let message = format!("The node had condition: [{}]. ", conditions.join(" "));
+        Some(StatusReason::new("Evicted", message))
     }
 }
 

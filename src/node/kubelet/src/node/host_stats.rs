@@ -98,12 +98,15 @@ impl HostStats for KernelStats {
     }
 }
 
+/// The value of a line such as `MemTotal:  16 kB`, or of `btime 123`.
+pub(crate) fn proc_field(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|l| l.strip_prefix(name));
+    let value = line.and_then(|l| l.split_whitespace().next()?.parse().ok());
+    value.unwrap_or(0)
+}
+
 fn parse_memory(meminfo: &str) -> MemoryStats {
-    let bytes = |name: &str| -> u64 {
-        let line = meminfo.lines().find_map(|l| l.strip_prefix(name));
-        let kib = line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
-    };
+    let bytes = |name| proc_field(meminfo, name) * 1024;
     MemoryStats {
         total_bytes: bytes("MemTotal:"),
         available_bytes: bytes("MemAvailable:"),

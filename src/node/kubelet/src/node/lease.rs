@@ -1,5 +1,7 @@
 //! Creates and renews the node's Lease, the kubelet's heartbeat for the node lifecycle controller.
 
+use std::sync::Arc;
+
 use kontiki_api::catalogue::known;
 use kontiki_api::object::micro_time_text;
 use kontiki_base::{Backoff, Tasks, error_chain};
@@ -7,7 +9,8 @@ use kontiki_json::json;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{CallError, PatchKind};
 
-use crate::node::status::{NodeContext, RETRY_DELAY_INITIAL, RETRY_DELAY_MAX};
+use crate::node::status::{RETRY_DELAY_INITIAL, RETRY_DELAY_MAX};
+use crate::pod::workers::WorkerContext;
 
 const LEASE_DURATION_SECONDS: u32 = 40;
 /// Fewer failures in a row pass with a change of leader or a restart of a master.
@@ -15,13 +18,14 @@ const FAILURES_PER_WARNING: u32 = 8;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Starts to renew the lease.
-pub(crate) fn start(node: NodeContext, tasks: &Tasks) {
+pub(crate) fn start(node: &Arc<WorkerContext>, tasks: &Tasks) {
+    let node = node.clone();
     tasks.spawn_until_cancelled("node-lease", async move {
         renew_periodically(&node).await;
     });
 }
 
-async fn renew_periodically(node: &NodeContext) {
+async fn renew_periodically(node: &WorkerContext) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let mut failures = 0_u32;
     loop {
@@ -47,7 +51,7 @@ async fn renew_periodically(node: &NodeContext) {
     }
 }
 
-async fn renew(node: &NodeContext) -> Result<(), CallError> {
+async fn renew(node: &WorkerContext) -> Result<(), CallError> {
     let (name, leases) = (node.config.node_name.as_str(), known::leases());
     let spec = json!({
         "holderIdentity": name,
@@ -55,25 +59,14 @@ async fn renew(node: &NodeContext) -> Result<(), CallError> {
         "renewTime": micro_time_text(node.clock.now()),
     });
     let patch = json!({"spec": spec});
-    let patched = node
-        .client
-        .patch(
-            leases,
-            (LEASE_NAMESPACE, name),
-            "",
-            PatchKind::Merge,
-            &patch,
-        )
-        .await;
-    match patched {
+    let (client, key) = (&node.client, (LEASE_NAMESPACE, name));
+    let patched = client.patch(leases, key, "", PatchKind::Merge, &patch);
+    match patched.await {
         Err(e) if e.is_not_found() => {}
         other => return other.map(drop),
     }
     // The Node object owns the Lease, so that both are deleted together.
-    let owner = node
-        .client
-        .get::<OwnershipView>(known::nodes(), "", name)
-        .await?;
+    let owner: OwnershipView = client.get(known::nodes(), "", name).await?;
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -81,7 +74,7 @@ async fn renew(node: &NodeContext) -> Result<(), CallError> {
             {"apiVersion": "v1", "kind": "Node", "name": name, "uid": owner.metadata.uid}]},
         "spec": spec,
     });
-    match node.client.create(leases, LEASE_NAMESPACE, &lease).await {
+    match client.create(leases, LEASE_NAMESPACE, &lease).await {
         Err(e) if e.is_already_exists() => Ok(()),
         other => other.map(drop),
     }

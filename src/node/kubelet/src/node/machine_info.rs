@@ -1,13 +1,14 @@
 //! Detects the node's hardware and operating system from `/proc`, `/sys` and `/etc`, for the Node
 //! object and for admission.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use kontiki_host::cgroups::CgroupLimits;
 
 use crate::config::KubeletConfig;
 use crate::config::threshold::Signal;
-use crate::node::host_stats::{HostStats, KernelStats};
+use crate::node::host_stats::{HostStats, KernelStats, proc_field};
 use crate::pod::view::resources::milli_cpu_to_shares;
 use crate::resources::huge_pages::HugePagePools;
 
@@ -90,6 +91,21 @@ impl MachineInfo {
         }
     }
 
+    /// The labels that the node registers with.
+    pub(crate) fn node_labels(&self, config: &KubeletConfig) -> BTreeMap<String, String> {
+        let mut out: BTreeMap<String, String> = [
+            ("kubernetes.io/hostname", config.node_name.as_str()),
+            ("kubernetes.io/os", "linux"),
+            ("kubernetes.io/arch", self.architecture),
+            ("beta.kubernetes.io/os", "linux"),
+            ("beta.kubernetes.io/arch", self.architecture),
+        ]
+        .map(|(k, v)| (k.to_owned(), v.to_owned()))
+        .into();
+        out.extend(config.node_labels.iter().cloned());
+        out
+    }
+
     /// The CPU that pods can request, in thousandths of a core.
     pub fn allocatable_cpu_millis(&self, config: &KubeletConfig) -> i64 {
         (i64::from(self.cpus) * 1000 - config.reserved.cpu_millis).max(0)
@@ -147,11 +163,7 @@ fn thermal_throttle_paths(cpus: &Path) -> Vec<String> {
 }
 
 fn memory_bytes(meminfo: &str, field: &str) -> i64 {
-    let total = meminfo.lines().find_map(|l| l.strip_prefix(field));
-    let kib: Option<i64> = total
-        .and_then(|t| t.split_whitespace().next())
-        .and_then(|n| n.parse().ok());
-    kib.unwrap_or(0) * 1024
+    i64::try_from(proc_field(meminfo, field) * 1024).unwrap_or(i64::MAX)
 }
 
 /// This machine's architecture as Go names it.

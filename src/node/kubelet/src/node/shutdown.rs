@@ -48,10 +48,7 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
         let grace_seconds = i64::try_from(group.grace_period.as_secs()).unwrap_or(i64::MAX);
         let uids: Vec<&str> = pods.iter().map(|p| &*p.pod.metadata.uid).collect();
         for uid in &uids {
-            let status_reason = StatusReason {
-                reason: "Terminated".into(),
-                message: MESSAGE.into(),
-            };
+            let status_reason = StatusReason::new("Terminated", MESSAGE);
             let termination = ForcedTermination {
                 grace_seconds_max: grace_seconds,
                 sets_disruption_target: true,

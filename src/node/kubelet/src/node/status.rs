@@ -10,20 +10,21 @@ use kontiki_api::catalogue::known;
 use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Quantity, view};
-use kontiki_base::{Backoff, Clock, Tasks, error_chain};
+use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, NodeSpec, NodeStatus};
-use kontiki_reconcile::events::{EventRecorder, ObjectRef};
-use kontiki_reconcile::{CallError, Client, PatchKind};
+use kontiki_reconcile::events::ObjectRef;
+use kontiki_reconcile::{CallError, PatchKind};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::KubeletConfig;
 use crate::config::threshold::Pressure;
-use crate::node::health::{NodeHealth, SharedNodeHealth};
+use crate::node::health::NodeHealth;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::Condition;
-use crate::resources::device_manager::{DeviceCount, DeviceManager, is_extended_resource};
+use crate::pod::workers::WorkerContext;
+use crate::resources::device_manager::{DeviceCount, is_extended_resource};
 use crate::resources::huge_pages;
 use crate::runtime::cri::{Runtime, v1 as cri};
 
@@ -47,21 +48,6 @@ const DECLARED_FEATURES: [&str; 3] = [
     "InPlacePodVerticalScalingInitContainers",
     "RestartAllContainersOnContainerExits",
 ];
-
-/// The dependencies shared by the components that write the Node object.
-#[derive(Clone)]
-pub(crate) struct NodeContext {
-    pub(crate) config: KubeletConfig,
-    pub(crate) machine: MachineInfo,
-    pub(crate) client: Client,
-    pub(crate) runtime: Runtime,
-    pub(crate) recorder: EventRecorder,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) health: SharedNodeHealth,
-    pub(crate) devices: Arc<DeviceManager>,
-    /// Notified when another client's change of the Node needs a new status.
-    pub(crate) status_outdated: Arc<Notify>,
-}
 
 /// The parts of the Node object that a new status is based on.
 #[view]
@@ -92,27 +78,18 @@ struct RuntimeInfo {
 }
 
 /// Starts registering the node and reporting its status. `kubelet_port` is the port of the
-/// kubelet's server.
-pub(crate) fn start(node: NodeContext, kubelet_port: u16, tasks: &Tasks) {
+/// kubelet's server. `outdated` is notified when another client's change of the Node needs a new
+/// status.
+pub(crate) fn start(
+    node: &Arc<WorkerContext>,
+    outdated: Arc<Notify>,
+    kubelet_port: u16,
+    tasks: &Tasks,
+) {
+    let node = node.clone();
     tasks.spawn_until_cancelled("node-status", async move {
-        report_periodically(&node, kubelet_port).await;
+        report_periodically(&node, &outdated, kubelet_port).await;
     });
-}
-
-/// The labels that the node registers with.
-pub(crate) fn labels(config: &KubeletConfig, machine: &MachineInfo) -> BTreeMap<String, String> {
-    let arch = machine.architecture;
-    let mut out: BTreeMap<String, String> = [
-        ("kubernetes.io/hostname", config.node_name.as_str()),
-        ("kubernetes.io/os", "linux"),
-        ("kubernetes.io/arch", arch),
-        ("beta.kubernetes.io/os", "linux"),
-        ("beta.kubernetes.io/arch", arch),
-    ]
-    .map(|(k, v)| (k.to_owned(), v.to_owned()))
-    .into();
-    out.extend(config.node_labels.iter().cloned());
-    out
 }
 
 /// The node's status without its conditions.
@@ -285,23 +262,12 @@ async fn read_runtime(runtime: &Runtime) -> RuntimeInfo {
     if let Ok(v) = runtime.version(request).await {
         info.version = format!("{}://{}", v.runtime_name, v.runtime_version);
     }
-    let images = runtime.list_images(cri::ListImagesRequest::default());
-    if let Ok(list) = images.await {
-        info.images = list
-            .images
-            .into_iter()
-            .map(|image| {
-                (
-                    image
-                        .repo_digests
-                        .into_iter()
-                        .chain(image.repo_tags)
-                        .collect::<Vec<_>>(),
-                    image.size,
-                )
-            })
-            .filter(|(names, _)| !names.is_empty())
-            .collect();
+    if let Ok(images) = runtime.images().await {
+        let images = images.into_iter().map(|mut image| {
+            image.repo_digests.append(&mut image.repo_tags);
+            (image.repo_digests, image.size)
+        });
+        info.images = images.filter(|(names, _)| !names.is_empty()).collect();
         info.images
             .sort_by_key(|(names, size)| (std::cmp::Reverse(*size), names.clone()));
         info.images.truncate(IMAGES_MAX);
@@ -310,7 +276,7 @@ async fn read_runtime(runtime: &Runtime) -> RuntimeInfo {
 }
 
 /// Records an event for each condition that has changed.
-fn record_pressure(node: &NodeContext, previous: &NodeHealth, current: &NodeHealth) {
+fn record_pressure(node: &WorkerContext, previous: &NodeHealth, current: &NodeHealth) {
     let changed = previous.pressure.symmetric_difference(&current.pressure);
     for pressure in changed {
         let is_on = current.pressure.contains(pressure);
@@ -323,13 +289,14 @@ fn record_pressure(node: &NodeContext, previous: &NodeHealth, current: &NodeHeal
     }
 }
 
-async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
+async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_port: u16) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let mut reported: Option<(RuntimeInfo, Instant)> = None;
-    let mut changes = node.health.subscribe();
+    let mut changes = node.node_health.subscribe();
     let mut health = NodeHealth::default();
     let mut must_report = false;
-    let mut device_changes = node.devices.subscribe();
+    let device_manager = &node.resource_manager.device_manager;
+    let mut device_changes = device_manager.subscribe();
     let mut devices = BTreeMap::new();
     if crate::resources::swap::can_swap_memory_volumes(&node.machine) {
         let message = "The tmpfs noswap option is not supported. Memory-backed volumes (e.g. secrets, emptyDirs, etc.) \
@@ -347,7 +314,7 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
             health = current;
             must_report = true;
         }
-        let counts = node.devices.counts();
+        let counts = device_manager.counts();
         must_report |= counts != devices;
         devices = counts;
         let is_due = must_report
@@ -380,7 +347,7 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
             Ok(()) = changes.changed() => {}
-            () = node.status_outdated.notified() => must_report = true,
+            () = outdated.notified() => must_report = true,
             Ok(()) = device_changes.changed() => tokio::time::sleep(DEVICES_DELAY).await,
         }
     }
@@ -388,18 +355,15 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
 
 /// Writes the status, and registers the node if it has no Node object.
 async fn report(
-    context: &NodeContext,
+    context: &WorkerContext,
     runtime: &RuntimeInfo,
     health: &NodeHealth,
     devices: &BTreeMap<String, DeviceCount>,
     kubelet_port: u16,
 ) -> Result<(), CallError> {
-    let (config, nodes) = (&context.config, known::nodes());
-    let node = match context
-        .client
-        .get::<NodeView>(nodes, "", &config.node_name)
-        .await
-    {
+    let (config, client, nodes) = (&context.config, &context.client, known::nodes());
+    let name = config.node_name.as_str();
+    let node = match client.get::<NodeView>(nodes, "", name).await {
         Ok(n) => n,
         Err(e) if e.is_not_found() => {
             let taints: Vec<Value> = config
@@ -415,7 +379,7 @@ async fn report(
             let mut object = json!({
                 "apiVersion": "v1",
                 "kind": "Node",
-                "metadata": {"name": config.node_name, "labels": labels(config, &context.machine), "annotations": annotations},
+                "metadata": {"name": config.node_name, "labels": context.machine.node_labels(config), "annotations": annotations},
                 "spec": {},
             });
             let mut spec = NodeSpec::of_mut(&mut object["spec"]);
@@ -425,19 +389,18 @@ async fn report(
             if !taints.is_empty() {
                 spec.taints().set_json(taints);
             }
-            match context.client.create(nodes, "", &object).await {
+            match client.create(nodes, "", &object).await {
                 Ok(_) => tracing::info!(node = config.node_name, "the node is registered"),
                 Err(e) if e.is_already_exists() => {}
                 Err(e) => return Err(e),
             }
-            context
-                .client
-                .get::<NodeView>(nodes, "", &config.node_name)
-                .await?
+            client.get::<NodeView>(nodes, "", name).await?
         }
         Err(e) => return Err(e),
     };
-    let missing: BTreeMap<String, String> = labels(config, &context.machine)
+    let missing: BTreeMap<String, String> = context
+        .machine
+        .node_labels(config)
         .into_iter()
         .filter(|(k, v)| node.metadata.labels.get(k) != Some(v))
         .collect();
@@ -453,14 +416,10 @@ async fn report(
                 .provider_id()
                 .set(&config.provider_id);
         }
-        let response = context
-            .client
-            .patch(nodes, ("", &config.node_name), "", PatchKind::Merge, &patch)
-            .await?;
-        kontiki_model::metadata(&response)
-            .resource_version()
-            .get()
-            .clone_into(&mut resource_version);
+        let patched = client.patch(nodes, ("", name), "", PatchKind::Merge, &patch);
+        let response = patched.await?;
+        let version = kontiki_model::metadata(&response).resource_version().get();
+        version.clone_into(&mut resource_version);
     }
     let mut status = status(config, &context.machine, runtime, kubelet_port);
     allocate_extended_resources(&mut status, &node.status);
@@ -483,17 +442,8 @@ async fn report(
     // The status repeats conditions that other components own, so it must not overwrite a newer
     // version.
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
-    context
-        .client
-        .patch(
-            nodes,
-            ("", &config.node_name),
-            "status",
-            PatchKind::Merge,
-            &patch,
-        )
-        .await
-        .map(drop)
+    let patched = client.patch(nodes, ("", name), "status", PatchKind::Merge, &patch);
+    patched.await.map(drop)
 }
 
 /// Makes the extended resources allocatable that a client has written to the Node's capacity, and

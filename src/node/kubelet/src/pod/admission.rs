@@ -77,20 +77,13 @@ fn huge_pages_rejection(pod: &Pod, active: &[&Pod], machine: &MachineInfo) -> Op
     let mut requests = huge_pages::requests(pod).into_iter();
     requests.find_map(|(page_bytes, requested)| {
         let request_of = |p: &&Pod| huge_pages::requests(p).remove(&page_bytes);
-        let name = huge_pages::resource_name(page_bytes);
+        let used = active.iter().filter_map(request_of);
+        let pool_bytes = machine.huge_pages.bytes_by_page_size.get(&page_bytes);
         let shortage = Shortage {
-            resource: &name,
+            resource: &huge_pages::resource_name(page_bytes),
             requested,
-            used: active
-                .iter()
-                .filter_map(request_of)
-                .fold(0, i64::saturating_add),
-            capacity: machine
-                .huge_pages
-                .bytes_by_page_size
-                .get(&page_bytes)
-                .copied()
-                .unwrap_or(0),
+            used: used.fold(0, i64::saturating_add),
+            capacity: pool_bytes.copied().unwrap_or(0),
         };
         (requested > 0 && requested > shortage.capacity - shortage.used)
             .then(|| shortage.rejection())
@@ -113,10 +106,7 @@ fn storage_rejection(pod: &Pod, active: &[&Pod], capacity: i64) -> Option<Status
 
 impl Shortage<'_> {
     fn rejection(&self) -> StatusReason {
-        StatusReason {
-            reason: format!("OutOf{}", self.resource),
-            message: self.to_string(),
-        }
+        StatusReason::new(format!("OutOf{}", self.resource), self.to_string())
     }
 }
 
@@ -132,11 +122,8 @@ impl std::fmt::Display for Shortage<'_> {
 
 /// The ports of the node that a pod uses as long as it runs.
 fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let sidecars = pod.spec.init_containers.iter().filter(|c| c.is_sidecar());
-    let containers = sidecars.chain(&pod.spec.containers);
-    containers
-        .flat_map(|c| &c.ports)
-        .filter(|p| p.host_port.is_some_and(|h| h != 0))
+    let ports = pod.lasting_containers().flat_map(|c| &c.ports);
+    ports.filter(|p| p.host_port.is_some_and(|h| h != 0))
 }
 
 /// Whether two containers cannot use these host ports on one node.
@@ -172,10 +159,8 @@ pub fn rejection(
     // Pod Security admission skips its Linux checks for pods of another OS, so they must not run
     // here.
     if !matches!(&*pod.spec.os.name, "" | "linux") {
-        return Some(StatusReason {
-            reason: "PodOSNotSupported".into(),
-            message: "Failed to admit pod as the OS field doesn't match node OS".into(),
-        });
+        let message = "Failed to admit pod as the OS field doesn't match node OS";
+        return Some(StatusReason::new("PodOSNotSupported", message));
     }
     // A critical pod can preempt other pods to get their resources.
     let mut lacking = shortages(pod, others, config, machine);
@@ -241,19 +226,13 @@ pub fn resize_rejection(
     let lacking =
         shortages(pod, others, config, machine).min_by_key(|s| s.requested <= s.capacity)?;
     if lacking.requested <= lacking.capacity {
-        return Some(StatusReason {
-            reason: "Deferred".into(),
-            message: lacking.to_string(),
-        });
+        return Some(StatusReason::new("Deferred", lacking.to_string()));
     }
     let message = format!(
         "Node didn't have enough capacity: {}, requested: {}, capacity: {}",
         lacking.resource, lacking.requested, lacking.capacity
     );
-    Some(StatusReason {
-        reason: "Infeasible".into(),
-        message,
-    })
+    Some(StatusReason::new("Infeasible", message))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::pod::view::Pod;
-use crate::pod::view::volume::{ConfigMapSource, SecretSource, VolumeSource};
+use crate::pod::view::volume::VolumeSource;
 
 /// The maximum age of a cached object. Changes reach the volumes of running pods within about this
 /// time.
@@ -67,55 +67,43 @@ pub struct ConfigReferences {
 impl ConfigReferences {
     /// Collects the references in the environment variables of the pod's containers.
     pub fn from_env(pod: &Pod) -> ConfigReferences {
-        let mut references = ConfigReferences::default();
-        for c in pod.container_lists().into_iter().flat_map(|(_, l)| l) {
+        let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
+        for c in pod.containers_with_ephemeral() {
             for f in &c.env_from {
-                references
-                    .config_maps
-                    .extend(f.config_map_ref.iter().map(|x| x.name.clone()));
-                references
-                    .secrets
-                    .extend(f.secret_ref.iter().map(|x| x.name.clone()));
+                config_maps.extend(f.config_map_ref.iter().map(|x| x.name.clone()));
+                secrets.extend(f.secret_ref.iter().map(|x| x.name.clone()));
             }
             for s in c.env.iter().filter_map(|e| e.value_from.as_ref()) {
-                references
-                    .config_maps
-                    .extend(s.config_map_key_ref.iter().map(|x| x.name.clone()));
-                references
-                    .secrets
-                    .extend(s.secret_key_ref.iter().map(|x| x.name.clone()));
+                config_maps.extend(s.config_map_key_ref.iter().map(|x| x.name.clone()));
+                secrets.extend(s.secret_key_ref.iter().map(|x| x.name.clone()));
             }
         }
-        references
+        ConfigReferences {
+            config_maps,
+            secrets,
+        }
     }
 
     /// Collects the references in the pod's volumes.
     pub fn from_volumes(pod: &Pod) -> ConfigReferences {
-        let mut references = ConfigReferences::default();
+        let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
         for v in &pod.spec.volumes {
             match &v.source {
-                VolumeSource::ConfigMap(s) => references.add_config_map(s),
-                VolumeSource::Secret(s) => references.add_secret(s),
+                VolumeSource::ConfigMap(s) => config_maps.extend([s.name.clone()]),
+                VolumeSource::Secret(s) => secrets.extend([s.secret_name.clone()]),
                 VolumeSource::Projected(s) => {
                     for p in &s.sources {
-                        p.config_map
-                            .iter()
-                            .for_each(|s| references.add_config_map(s));
-                        p.secret.iter().for_each(|s| references.add_secret(s));
+                        config_maps.extend(p.config_map.iter().map(|s| s.name.clone()));
+                        secrets.extend(p.secret.iter().map(|s| s.secret_name.clone()));
                     }
                 }
                 _ => {}
             }
         }
-        references
-    }
-
-    fn add_config_map(&mut self, source: &ConfigMapSource) {
-        self.config_maps.insert(source.name.clone());
-    }
-
-    fn add_secret(&mut self, source: &SecretSource) {
-        self.secrets.insert(source.secret_name.clone());
+        ConfigReferences {
+            config_maps,
+            secrets,
+        }
     }
 }
 
@@ -124,6 +112,16 @@ impl ConfigReferences {
 pub(crate) struct DataObject {
     pub(crate) data: BTreeMap<String, String>,
     binary_data: BTreeMap<String, String>,
+}
+
+impl DataObject {
+    fn into_data(self, kind: ObjectKind) -> ConfigData {
+        if kind == ObjectKind::Secret {
+            return decode(self.data).collect();
+        }
+        let text = self.data.into_iter().map(|(k, v)| (k, v.into_bytes()));
+        text.chain(decode(self.binary_data)).collect()
+    }
 }
 
 fn decode(encoded: BTreeMap<String, String>) -> impl Iterator<Item = (String, Vec<u8>)> {
@@ -184,18 +182,12 @@ impl ConfigCache {
     ) -> Result<ConfigObjects, CallError> {
         let mut objects = ConfigObjects::default();
         for name in &refs.config_maps {
-            objects.config_maps.insert(
-                name.clone(),
-                self.object(ObjectKind::ConfigMap, namespace, name, age_max)
-                    .await?,
-            );
+            let data = self.object(ObjectKind::ConfigMap, namespace, name, age_max);
+            objects.config_maps.insert(name.clone(), data.await?);
         }
         for name in &refs.secrets {
-            objects.secrets.insert(
-                name.clone(),
-                self.object(ObjectKind::Secret, namespace, name, age_max)
-                    .await?,
-            );
+            let data = self.object(ObjectKind::Secret, namespace, name, age_max);
+            objects.secrets.insert(name.clone(), data.await?);
         }
         Ok(objects)
     }
@@ -218,23 +210,13 @@ impl ConfigCache {
         {
             return Ok(data.clone());
         }
-        let fetched = match kind {
-            ObjectKind::ConfigMap => self
-                .client
-                .get::<DataObject>(known::configmaps(), ns, name)
-                .await
-                .map(|c| {
-                    let text = c.data.into_iter().map(|(k, v)| (k, v.into_bytes()));
-                    text.chain(decode(c.binary_data)).collect::<ConfigData>()
-                }),
-            ObjectKind::Secret => self
-                .client
-                .get::<DataObject>(known::secrets(), ns, name)
-                .await
-                .map(|s| decode(s.data).collect()),
+        let resource = match kind {
+            ObjectKind::ConfigMap => known::configmaps(),
+            ObjectKind::Secret => known::secrets(),
         };
+        let fetched = self.client.get::<DataObject>(resource, ns, name).await;
         let data = match (fetched, cached) {
-            (Ok(data), _) => Some(Arc::new(data)),
+            (Ok(object), _) => Some(Arc::new(object.into_data(kind))),
             (Err(e), _) if e.is_not_found() => None,
             (Err(CallError::Unavailable { .. }), Some((_, data))) => return Ok(data),
             (Err(e), _) => return Err(e),

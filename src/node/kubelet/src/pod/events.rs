@@ -12,12 +12,9 @@ pub fn pod_ref(pod: &Pod) -> ObjectRef {
 
 /// Returns the reference to a container of a pod.
 pub fn container_ref(p: &Pod, name: &str) -> ObjectRef {
-    let lists = p.container_lists().into_iter();
-    let list = lists
-        .filter(|(_, l)| l.iter().any(|c| c.name == name))
-        .map(|(list, _)| list)
-        .next()
-        .unwrap_or("containers");
+    let mut lists = p.container_lists().into_iter();
+    let found = lists.find(|(_, l)| l.iter().any(|c| c.name == name));
+    let list = found.map_or("containers", |(list, _)| list);
     ObjectRef {
         field_path: format!("spec.{list}{{{name}}}"),
         ..pod_ref(p)

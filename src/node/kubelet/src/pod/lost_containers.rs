@@ -3,7 +3,6 @@
 
 use crate::pod::view::{Container, Pod};
 use crate::runtime::runtime_status::PodRuntimeStatus;
-use kontiki_model::core_v1;
 
 /// The exit code of a container that vanished while it ran.
 pub(crate) const EXIT_CODE: i32 = 137;
@@ -19,7 +18,7 @@ pub(crate) fn final_exit_code(
     if observed.latest_container(&container.name).is_some() {
         return None;
     }
-    let state = core_v1::ContainerState::of(&pod.container_status(&container.name)?.state);
+    let state = pod.container_status(&container.name)?.typed_state();
     let code = if state.running().is_set() {
         EXIT_CODE
     } else {

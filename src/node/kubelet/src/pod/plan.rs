@@ -8,13 +8,12 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 
+use crate::pod::lost_containers::final_exit_code;
 use crate::pod::prober::ProbeResults;
 use crate::pod::state::{PodOperation, PodState, PodWorkerState};
 use crate::pod::view::{Container, Pod};
 use crate::resources::allocation::PodResources;
-use crate::runtime::runtime_status::{
-    ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason,
-};
+use crate::runtime::runtime_status::{ContainerStatus, PodRuntimeStatus, RestartReason};
 
 mod sync;
 mod terminate;
@@ -140,7 +139,11 @@ impl PlanInput<'_> {
 
     /// Whether the runtime has lost a container that must not run again.
     fn is_lost_and_not_restartable(&self, container: &Container) -> bool {
-        crate::pod::lost_containers::final_exit_code(self.pod, self.observed(), container).is_some()
+        final_exit_code(self.pod, self.observed(), container).is_some()
+    }
+
+    fn is_in_progress(&self, operation: &PodOperation) -> bool {
+        self.state.running_operations.contains(operation)
     }
 
     fn is_starting(&self, container: &str) -> bool {
@@ -188,11 +191,7 @@ impl PodWorkerPlan {
 
     /// Adds a command unless its operation still runs.
     fn push_unless_in_progress(&mut self, input: &PlanInput<'_>, command: PodCommand) {
-        if !input
-            .state
-            .running_operations
-            .contains(&command.operation())
-        {
+        if !input.is_in_progress(&command.operation()) {
             self.commands.push(command);
         }
     }
@@ -201,7 +200,7 @@ impl PodWorkerPlan {
     /// not expired.
     fn push_pod_command_when_due(&mut self, input: &PlanInput<'_>, command: PodCommand) {
         match input.state.pod_operation_failure {
-            _ if input.state.running_operations.contains(&PodOperation::Pod) => {}
+            _ if input.is_in_progress(&PodOperation::Pod) => {}
             Some(f) if f.retry_at > input.now => self.wake_no_later_than(f.retry_at),
             _ => self.commands.push(command),
         }
@@ -256,8 +255,8 @@ fn next_worker_state(input: &PlanInput<'_>) -> PodWorkerState {
     };
     // A newly created sandbox can be missing from the runtime's lists at first, so it can appear
     // after the pod has terminated.
-    let runs = input.observed().running_containers().next().is_some()
-        || input.observed().ready_sandbox().is_some();
+    let runs =
+        input.observed().has_running_containers() || input.observed().ready_sandbox().is_some();
     if !runs && (was_terminated || input.state.running_operations.is_empty()) {
         PodWorkerState::Terminated { since }
     } else {
@@ -279,21 +278,24 @@ fn must_terminate(input: &PlanInput<'_>) -> bool {
 /// not restarted.
 fn is_completed(input: &PlanInput<'_>) -> bool {
     let spec = &input.pod.spec;
-    let exited = |c: &Container| {
-        let latest = input.observed().latest_container(&c.name);
-        latest.filter(|s| s.state == ContainerState::Exited)
-    };
     let is_done = |c: &Container| {
-        (exited(c).is_some_and(|s| !s.should_be_restarted(input.pod, c))
+        let exited = input.observed().exited_container(&c.name);
+        (exited.is_some_and(|s| !s.should_be_restarted(input.pod, c))
             || input.is_lost_and_not_restartable(c))
             && !input.is_starting(&c.name)
     };
-    let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
-    let init_failed = init.any(|c| {
-        exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
-            || input.is_lost_and_not_restartable(c)
-    });
-    init_failed || (!spec.containers.is_empty() && spec.containers.iter().all(is_done))
+    has_init_container_failed(input.pod, input.observed())
+        || (!spec.containers.is_empty() && spec.containers.iter().all(is_done))
+}
+
+/// Whether an init container has failed or vanished, and is not restarted.
+pub(crate) fn has_init_container_failed(pod: &Pod, observed: &PodRuntimeStatus) -> bool {
+    let mut init = pod.spec.init_containers.iter().filter(|c| !c.is_sidecar());
+    init.any(|c| {
+        let exited = observed.exited_container(&c.name);
+        exited.is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(pod, c))
+            || final_exit_code(pod, observed, c).is_some()
+    })
 }
 
 #[cfg(test)]

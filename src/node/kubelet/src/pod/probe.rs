@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use crate::pod::view::{Container, ExecAction, GrpcAction, HttpGetAction, TcpSocketAction};
+use crate::pod::view::{
+    Container, ExecAction, GrpcAction, HttpGetAction, PortRef, TcpSocketAction,
+};
 use crate::runtime::cri::Runtime;
 
 mod http_get;
@@ -29,6 +31,28 @@ pub struct ProbeTarget<'a> {
     pub id: &'a str,
     /// The pod's address.
     pub ip: &'a str,
+}
+
+impl ProbeTarget<'_> {
+    /// The host and the port number of an action. The host defaults to the pod's address.
+    fn address<'a>(
+        &'a self,
+        host: Option<&'a str>,
+        port: &PortRef,
+    ) -> Result<(&'a str, u16), String> {
+        let port = port.resolve(self.container);
+        let port = port.ok_or("the container has no port with this name")?;
+        Ok((host.filter(|h| !h.is_empty()).unwrap_or(self.ip), port))
+    }
+}
+
+/// `HOST:PORT` as in a URL.
+fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 /// The action of a probe or hook.
@@ -81,19 +105,8 @@ pub async fn run_action(
             },
             ProbeAction::HttpHook(h) => http_get::status_after_redirects(target, h).await.map(drop),
             ProbeAction::TcpSocket(s) => {
-                let port = s
-                    .port
-                    .resolve(target.container)
-                    .ok_or("the container has no port with this name")?;
-                connect_tcp(
-                    s.host
-                        .as_deref()
-                        .filter(|h| !h.is_empty())
-                        .unwrap_or(target.ip),
-                    port,
-                )
-                .await
-                .map(drop)
+                let (host, port) = target.address(s.host.as_deref(), &s.port)?;
+                connect_tcp(host, port).await.map(drop)
             }
             ProbeAction::Grpc(g) => grpc(target, g).await,
         }
@@ -141,29 +154,16 @@ async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, String> {
 }
 
 async fn grpc(target: &ProbeTarget<'_>, action: &GrpcAction) -> Result<(), String> {
-    let host = if target.ip.contains(':') {
-        format!("[{}]", target.ip)
-    } else {
-        target.ip.to_owned()
-    };
-    let endpoint =
-        tonic::transport::Endpoint::from_shared(format!("http://{host}:{}", action.port));
-    let channel = endpoint
-        .map_err(|e| e.to_string())?
-        .connect()
-        .await
-        .map_err(|e| e.to_string())?;
+    let url = format!("http://{}", authority(target.ip, action.port));
+    let endpoint = tonic::transport::Endpoint::from_shared(url).map_err(|e| e.to_string())?;
+    let channel = endpoint.connect().await.map_err(|e| e.to_string())?;
     let request = health::HealthCheckRequest {
         service: action.service.clone().unwrap_or_default(),
     };
-    let response = health::health_client::HealthClient::new(channel)
-        .check(request)
-        .await;
-    match response
-        .map_err(|s| s.message().to_owned())?
-        .into_inner()
-        .status()
-    {
+    let mut client = health::health_client::HealthClient::new(channel);
+    let response = client.check(request).await;
+    let response = response.map_err(|s| s.message().to_owned())?;
+    match response.into_inner().status() {
         health::health_check_response::ServingStatus::Serving => Ok(()),
         other => Err(format!(
             "service unhealthy (responded with {:?})",
@@ -178,7 +178,6 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::pod::view::PortRef;
 
     async fn server(response: &'static str) -> (u16, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

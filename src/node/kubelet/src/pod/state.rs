@@ -73,6 +73,15 @@ pub struct StatusReason {
     pub message: String,
 }
 
+impl StatusReason {
+    pub(crate) fn new(reason: impl Into<String>, message: impl Into<String>) -> StatusReason {
+        StatusReason {
+            reason: reason.into(),
+            message: message.into(),
+        }
+    }
+}
+
 /// Bounds of the delay before a failed operation is retried. The delay doubles with each
 /// consecutive failure.
 #[derive(Clone, Copy, Debug)]
@@ -166,6 +175,13 @@ pub enum PodSetupState {
     RemovedExceptLogs,
     /// All resources are removed, including the logs.
     Removed,
+}
+
+impl PodSetupState {
+    /// Whether the cgroup and the volumes are removed.
+    pub(crate) fn is_released(&self) -> bool {
+        matches!(self, Self::RemovedExceptLogs | Self::Removed)
+    }
 }
 
 /// Progress of a change of the pod's resources.
@@ -269,6 +285,17 @@ impl PodState {
             pod,
             ..PodState::default()
         }
+    }
+
+    /// Whether the pod has terminated, so that no container runs.
+    pub(crate) fn is_terminated(&self) -> bool {
+        matches!(self.worker_state, PodWorkerState::Terminated { .. })
+    }
+
+    /// The failures of a container, for recording another one.
+    pub(crate) fn failures_mut(&mut self, container: &str) -> &mut ContainerFailures {
+        let failures = self.container_failures.entry(container.to_owned());
+        failures.or_default()
     }
 
     /// The last failed start of a container, unless it has succeeded since.

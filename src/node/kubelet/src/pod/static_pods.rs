@@ -52,6 +52,11 @@ pub(crate) struct StartProgress {
 }
 
 impl StaticPods {
+    /// See [`StartProgress::has_listed_runtime_pods`].
+    pub(crate) fn has_listed_runtime_pods(&self) -> bool {
+        self.start_progress.borrow().has_listed_runtime_pods
+    }
+
     /// Whether a manifest defines the pod with this UID.
     pub(crate) fn has_pod(&self, uid: &str) -> bool {
         self.desired_pods.lock().values().any(|w| w.uid() == uid)

@@ -11,12 +11,11 @@ use kontiki_model::core_v1::{self, RecursiveReadOnlyMode, VolumeMountStatus};
 
 use crate::resources::allocation::PodResources;
 
+use crate::pod::plan::has_init_container_failed;
 use crate::pod::prober::ProbeResults;
-use crate::pod::state::{PodState, PodWorkerState};
+use crate::pod::state::PodState;
 use crate::pod::view::volume::VolumeMount;
-use crate::pod::view::{
-    Container, ContainerLifetime, ContainerStatusView, Pod, Qos, ResourceRequirements,
-};
+use crate::pod::view::{Container, ContainerLifetime, ContainerStatusView, Pod, Qos};
 use crate::runtime::runtime_features::PodRuntimeFeatures;
 use crate::runtime::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus};
 
@@ -87,74 +86,57 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         .map(|c| ephemeral_status(input, c))
         .collect();
     let phase = phase(input);
-    let mut pod_status = Map::new();
-    pod_status.insert("phase".into(), phase.into());
-    pod_status.insert("qosClass".into(), Qos::of(input.pod).as_str().into());
-    pod_status.insert(
-        "observedGeneration".into(),
-        input.pod.metadata.generation.into(),
-    );
     let first_computed = input.state.status.first_computed;
-    let start = input
-        .pod
-        .status
-        .start_time
-        .clone()
-        .unwrap_or_else(|| time_text(first_computed.map_or(input.now, |(at, _)| at)));
-    pod_status.insert("startTime".into(), start.into());
-    pod_status.insert("hostIP".into(), json!(input.host_ips.first()));
-    pod_status.insert(
-        "hostIPs".into(),
-        input.host_ips.iter().map(|ip| json!({"ip": ip})).collect(),
-    );
+    let start = input.pod.status.start_time.clone();
+    let start = start.unwrap_or_else(|| time_text(first_computed.map_or(input.now, |(at, _)| at)));
+    let mut out = json!({
+        "phase": phase,
+        "qosClass": Qos::of(input.pod).as_str(),
+        "observedGeneration": input.pod.metadata.generation,
+        "startTime": start,
+        "hostIP": input.host_ips.first(),
+    });
+    out["hostIPs"] = input.host_ips.iter().map(|ip| json!({"ip": ip})).collect();
     let ips = input.observed().ips();
     // Without a sandbox the pod has no addresses, and the merge patch then keeps the previous
     // addresses.
     if let Some(first) = ips.first() {
-        pod_status.insert("podIP".into(), first.as_str().into());
-        pod_status.insert(
-            "podIPs".into(),
-            ips.iter().map(|ip| json!({"ip": ip})).collect(),
-        );
+        out["podIP"] = first.as_str().into();
+        out["podIPs"] = ips.iter().map(|ip| json!({"ip": ip})).collect();
     }
-    pod_status.insert(
-        "conditions".into(),
-        json!(conditions(input, phase, &init, &main)),
-    );
+    out["conditions"] = json!(conditions(input, phase, &init, &main));
     // A pod that the node has rejected gets no container statuses: clients would show a waiting
     // container instead of the reason for the rejection.
     let has_reason = input.state.failure.is_some() || input.pod.status.reason.is_some();
     let is_rejected = phase == "Failed" && has_reason && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
-        pod_status.insert("initContainerStatuses".into(), init.into());
+        out["initContainerStatuses"] = init.into();
     }
     if !is_rejected {
-        pod_status.insert("containerStatuses".into(), main.into());
+        out["containerStatuses"] = main.into();
     }
     if let Some(allocated) = &spec.resources {
         let applied = input.applied_resources.pod.as_ref().unwrap_or(allocated);
-        pod_status.insert("resources".into(), json!(applied));
+        out["resources"] = json!(applied);
     }
     let requests = crate::pod::view::resources::pod_requests(input.pod);
     if !requests.is_empty() {
-        pod_status.insert("allocatedResources".into(), json!(requests));
+        out["allocatedResources"] = json!(requests);
     }
     if !ephemeral.is_empty() {
-        pod_status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
+        out["ephemeralContainerStatuses"] = ephemeral.into();
     }
-    let (reason, message): (Value, Value) = match &input.state.failure {
-        Some(f) => (f.reason.clone().into(), f.message.clone().into()),
-        None => {
-            let status = &input.pod.status;
-            (status.reason.clone().into(), status.message.clone().into())
-        }
+    let written = &input.pod.status;
+    let (reason, message) = match &input.state.failure {
+        Some(f) => (Some(&f.reason), Some(&f.message)),
+        None => (written.reason.as_ref(), written.message.as_ref()),
     };
-    for (k, v) in [("reason", reason), ("message", message)] {
-        if !v.is_null() {
-            pod_status.insert(k.into(), v);
+    for (key, text) in [("reason", reason), ("message", message)] {
+        if let Some(text) = text {
+            out[key] = text.as_str().into();
         }
     }
-    Value::Object(pod_status)
+    out
 }
 
 /// Whether the pod has or had a container.
@@ -168,7 +150,7 @@ fn has_created_containers(input: &StatusInput<'_>) -> bool {
 }
 
 fn phase(input: &StatusInput<'_>) -> &'static str {
-    let is_terminated = matches!(input.state.worker_state, PodWorkerState::Terminated { .. });
+    let is_terminated = input.state.is_terminated();
     let phase = match phase_of_containers(input) {
         // A pod that is deleted before all its containers have run has failed. Jobs wait for a
         // terminal phase to replace it.
@@ -195,7 +177,7 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
         Some("Succeeded") => return "Succeeded",
         _ => {}
     }
-    let is_stopped = input.observed().running_containers().next().is_none();
+    let is_stopped = !input.observed().has_running_containers();
     if input.state.failure.is_some() && is_stopped {
         return "Failed";
     }
@@ -205,21 +187,12 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
         .iter()
         .map(|c| input.observed().latest_container(&c.name))
         .collect();
-    let exited = |c: &Container| {
-        let latest = input.observed().latest_container(&c.name);
-        latest.filter(|s| s.state == ContainerState::Exited)
-    };
     let is_completed = |c: &Container| {
-        exited(c).is_some_and(|s| {
+        input.observed().exited_container(&c.name).is_some_and(|s| {
             input.pod.metadata.is_deleting() || !s.should_be_restarted(input.pod, c)
         }) || input.vanished_exit_code(c).is_some()
     };
-    let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
-    let init_failed = init.any(|c| {
-        exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
-            || input.vanished_exit_code(c).is_some()
-    });
-    if init_failed && is_stopped {
+    if is_stopped && has_init_container_failed(input.pod, input.observed()) {
         return "Failed";
     }
     let existing: Vec<&ContainerStatus> = latest.iter().flatten().copied().collect();
@@ -323,11 +296,7 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
         }
     }
     // The API server refuses a status in which a terminated ephemeral container has another state.
-    if let Some(recorded) = last_written.filter(|recorded| {
-        core_v1::ContainerState::of(&recorded.state)
-            .terminated()
-            .is_set()
-    }) {
+    if let Some(recorded) = last_written.filter(|s| s.typed_state().terminated().is_set()) {
         new.state().set_json(recorded.state.clone());
     }
     status
@@ -468,11 +437,11 @@ fn container_status(
             .containers
             .get(&container.name)
             .filter(|_| is_running);
-        add_resources(
-            &mut out,
-            &container.resources,
-            applied.unwrap_or(&container.resources),
-        );
+        let allocated = &container.resources;
+        if !allocated.requests.is_empty() {
+            out["allocatedResources"] = json!(allocated.requests);
+        }
+        out["resources"] = json!(applied.unwrap_or(allocated));
     } else if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
         new.container_id()
@@ -493,18 +462,6 @@ fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
         });
     }
     out
-}
-
-/// Adds the allocated and the applied resources of a container.
-fn add_resources(
-    status: &mut Value,
-    allocated: &ResourceRequirements,
-    applied: &ResourceRequirements,
-) {
-    if !allocated.requests.is_empty() {
-        status["allocatedResources"] = json!(allocated.requests);
-    }
-    status["resources"] = json!(applied);
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Toleration;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ObjectMeta, view};
+use kontiki_model::Field;
+use kontiki_model::core_v1::ContainerState;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::{Deserialize, Serialize};
 
@@ -222,6 +224,11 @@ impl ContainerStatusView {
     pub fn was_created(&self) -> bool {
         self.container_id.as_ref().is_some_and(|id| !id.is_empty())
     }
+
+    /// The written `state`, in the typed model.
+    pub(crate) fn typed_state(&self) -> Field<'_, ContainerState> {
+        ContainerState::of(&self.state)
+    }
 }
 
 /// A condition of a pod or node.
@@ -280,6 +287,11 @@ impl Pod {
         context.is_some_and(|c| c.supplemental_groups_policy.as_deref() == Some("Strict"))
     }
 
+    /// The group that owns the pod's volumes.
+    pub(crate) fn fs_group(&self) -> Option<i64> {
+        self.spec.security_context.as_ref()?.fs_group
+    }
+
     /// Whether this is the mirror pod of a static pod.
     pub fn is_mirror(&self) -> bool {
         let annotations = &self.metadata.annotations;
@@ -299,6 +311,17 @@ impl Pod {
             .chain(&self.spec.containers)
     }
 
+    /// Init containers, main containers and ephemeral containers.
+    pub(crate) fn containers_with_ephemeral(&self) -> impl Iterator<Item = &Container> {
+        self.all_containers().chain(&self.spec.ephemeral_containers)
+    }
+
+    /// Sidecars and main containers, which run as long as the pod.
+    pub(crate) fn lasting_containers(&self) -> impl Iterator<Item = &Container> {
+        let sidecars = self.spec.init_containers.iter().filter(|c| c.is_sidecar());
+        sidecars.chain(&self.spec.containers)
+    }
+
     /// All container lists, each with the name of its field in the spec.
     pub fn container_lists(&self) -> [(&'static str, &[Container]); 3] {
         let spec = &self.spec;
@@ -311,8 +334,7 @@ impl Pod {
 
     /// The container of this name, ephemeral ones included.
     pub fn container(&self, name: &str) -> Option<&Container> {
-        let mut all = self.container_lists().into_iter().flat_map(|(_, l)| l);
-        all.find(|c| c.name == name)
+        self.containers_with_ephemeral().find(|c| c.name == name)
     }
 
     /// The last written status of the container of this name.

@@ -118,8 +118,7 @@ impl PodWorkers {
             Arc::new(self.clone()),
         );
         self.spawn_manifest_watcher();
-        let workers = self.clone();
-        MirrorPods { workers }.run();
+        MirrorPods::start(context);
         self.admission.start_resource_manager();
         self.start_cpuset_reconciler();
         let workers = self.clone();
@@ -347,10 +346,7 @@ impl PodWorkers {
         self.context
             .recorder
             .normal(events::pod_ref(pod), reason, message.clone());
-        state.failure = Some(StatusReason {
-            reason: reason.into(),
-            message,
-        });
+        state.failure = Some(StatusReason::new(reason, message));
         state.terminating.cancel();
     }
 
@@ -487,9 +483,7 @@ impl PodWorkers {
                 .add_device_health(&pod.metadata.uid, &mut status);
             context.dra.add_device_health(&pod, &mut status);
             self.status.update_metrics(&mut locked_state, &pod, &status);
-            let is_terminated =
-                matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
-                    && !locked_state.has_prepared_claims;
+            let is_terminated = locked_state.is_terminated() && !locked_state.has_prepared_claims;
             let is_final = pod.metadata.is_deleting()
                 && is_terminated
                 && locked_state.running_operations.is_empty();

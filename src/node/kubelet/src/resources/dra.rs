@@ -14,6 +14,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
+use kontiki_model::core_v1::PodStatus;
 use kontiki_reconcile::Client;
 use kontiki_reconcile::devices::{
     AllocatedDevice, ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim,
@@ -86,20 +87,11 @@ impl DraManager {
 
     /// Adds the health of the devices of claims to the statuses of a pod's containers.
     pub(crate) fn add_device_health(&self, pod: &Pod, status: &mut Value) {
-        for c in pod
-            .spec
-            .containers
-            .iter()
-            .filter(|c| !c.resources.claims.is_empty())
-        {
-            let statuses = status
-                .get_mut("containerStatuses")
-                .and_then(Value::as_array_mut);
-            let Some(container) = statuses
-                .into_iter()
-                .flatten()
-                .find(|s| s["name"] == *c.name)
-            else {
+        let containers = pod.spec.containers.iter();
+        for c in containers.filter(|c| !c.resources.claims.is_empty()) {
+            let mut pod_status = PodStatus::of_mut(status);
+            let mut statuses = pod_status.container_statuses().items();
+            let Some(mut container) = statuses.find(|s| s.read().name().get() == c.name) else {
                 continue;
             };
             for used in &c.resources.claims {
@@ -116,10 +108,7 @@ impl DraManager {
                 resources.dedup_by(|a, b| a["resourceID"] == b["resourceID"]);
                 let name = format!("claim:{name}/{request}");
                 let entry = json!({"name": name.trim_end_matches('/'), "resources": resources});
-                match &mut container["allocatedResourcesStatus"] {
-                    Value::Array(all) => all.push(entry),
-                    none => *none = json!([entry]),
-                }
+                container.allocated_resources_status().push_json(entry);
             }
         }
     }

@@ -21,10 +21,9 @@ use crate::config::threshold::{Pressure, Signal, StarvedResource, Threshold};
 use crate::images::gc::ImageGc;
 use crate::metrics::SignalLabel;
 use crate::node::host_stats::HostStats;
-use crate::pod::events;
 use crate::pod::state::{ForcedTermination, StatusReason};
 use crate::pod::view::Pod;
-use crate::pod::view::resources::{kubepods_cgroup, memory_request_bytes, storage_request_bytes};
+use crate::pod::view::resources::{memory_request_bytes, storage_request_bytes};
 use crate::pod::workers::PodWorkers;
 use crate::pod::workers::forced_termination::ActivePod;
 
@@ -37,7 +36,7 @@ mod usage;
 
 use local_storage::StorageLimitViolation;
 use message::ContainerResourceUsage;
-use observe::{NodeSignals, SignalReader};
+use observe::{NodeSignals, read_signals};
 use rank::EvictionCandidate;
 use tracker::{ThresholdTracker, thresholds_not_reclaimed};
 use usage::{PodUsageReader, WritableLayerUsage};
@@ -53,10 +52,14 @@ const IMMEDIATE_GRACE_SECONDS: i64 = 1;
 /// measurement takes.
 const MEASUREMENT_PAUSE_FACTOR: u32 = 100;
 
+fn signed(n: u64) -> i64 {
+    i64::try_from(n).unwrap_or(i64::MAX)
+}
+
 pub(crate) struct EvictionManager {
     workers: PodWorkers,
     host: Arc<dyn HostStats>,
-    images: ImageGc,
+    images: Arc<ImageGc>,
     tracker: ThresholdTracker,
     /// When the local storage of a pod with limits is measured next, by uid.
     next_measurements: HashMap<String, Instant>,
@@ -66,7 +69,7 @@ impl EvictionManager {
     pub(crate) fn new(
         workers: PodWorkers,
         host: Arc<dyn HostStats>,
-        images: ImageGc,
+        images: Arc<ImageGc>,
     ) -> EvictionManager {
         EvictionManager {
             workers,
@@ -110,18 +113,9 @@ impl EvictionManager {
 
     /// Reads the signals.
     async fn observe(&self) -> NodeSignals {
-        let config = &self.workers.context.config;
-        let reader = SignalReader {
-            host: self.host.clone(),
-            cgroups: self.workers.context.cgroups.clone(),
-            root_dir: config.root_dir.clone(),
-            image_dir: self.images.directory().await,
-            pods_cgroup: kubepods_cgroup(&config.cgroup_root),
-            pods_memory_bytes: self.workers.context.machine.memory_bytes
-                - config.reserved.memory_bytes,
-        };
-        let read = tokio::task::spawn_blocking(move || reader.read());
-        blocking::join(read).await
+        let (context, host) = (self.workers.context.clone(), self.host.clone());
+        let image_dir = self.images.directory().await;
+        blocking::run(move || read_signals(&context, &*host, image_dir.as_deref())).await
     }
 
     /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
@@ -153,10 +147,10 @@ impl EvictionManager {
             signal = threshold.signal.name(),
             "the node is low on a resource"
         );
-        let node_ref = ObjectRef::node(&self.workers.context.config.node_name);
+        let context = &self.workers.context;
+        let node_ref = ObjectRef::node(&context.config.node_name);
         let message = format!("Attempting to reclaim {resource}");
-        self.workers
-            .context
+        context
             .recorder
             .warning(node_ref, "EvictionThresholdMet", message);
         if self
@@ -204,7 +198,7 @@ impl EvictionManager {
                 WritableLayerUsage::measure_now(&self.workers.context.runtime, &active).await;
         }
         let signal = threshold.signal;
-        let measured = tokio::task::spawn_blocking(move || {
+        let measured = blocking::run(move || {
             let candidate = |p: &ActivePod| EvictionCandidate {
                 pod: p.pod.clone(),
                 usage: usage_reader.pod_usage(p, signal),
@@ -224,7 +218,7 @@ impl EvictionManager {
                 usage_reader.container_usages(&pod, resource);
             Some((pod.pod, containers))
         });
-        let Some((pod, containers)) = blocking::join(measured).await else {
+        let Some((pod, containers)) = measured.await else {
             tracing::warn!(%resource, "found no pod to evict");
             return Vec::new();
         };
@@ -243,13 +237,9 @@ impl EvictionManager {
     }
 
     fn usage_reader(&self, has_dedicated_image_fs: bool) -> PodUsageReader {
-        let config = &self.workers.context.config;
         PodUsageReader {
+            context: self.workers.context.clone(),
             host: self.host.clone(),
-            cgroups: self.workers.context.cgroups.clone(),
-            cgroup_root: config.cgroup_root.clone(),
-            root_dir: config.root_dir.clone(),
-            pod_logs_dir: config.pod_logs_dir.clone(),
             layers: WritableLayerUsage::default(),
             has_dedicated_image_fs,
         }
@@ -288,14 +278,14 @@ impl EvictionManager {
                         .await;
             }
             let active = active_pod.clone();
-            let measured = tokio::task::spawn_blocking(move || {
+            let measured = blocking::run(move || {
                 local_storage::violation(
                     &active.pod,
                     &usage_reader.storage_usage(&active),
                     has_dedicated_image_fs,
                 )
             });
-            let violation = blocking::join(measured).await;
+            let violation = measured.await;
             let pause = started.elapsed() * MEASUREMENT_PAUSE_FACTOR;
             self.next_measurements
                 .insert(uid.clone(), Instant::now() + pause);
@@ -323,29 +313,16 @@ impl EvictionManager {
         is_disruption: bool,
     ) {
         tracing::warn!(pod = pod.key(), eviction_signal, "evicting a pod");
-        let reason = "Evicted";
-        self.workers
-            .context
-            .recorder
-            .warning(events::pod_ref(pod), reason, message.clone());
+        let (context, reason) = (&self.workers.context, "Evicted");
+        context.record_warning(pod, reason, message.clone());
         let label = SignalLabel { eviction_signal };
-        self.workers
-            .context
-            .metrics
-            .evictions
-            .get_or_create(&label)
-            .inc();
-        let status_reason = StatusReason {
-            reason: reason.into(),
-            message,
-        };
+        context.metrics.evictions.get_or_create(&label).inc();
+        let status_reason = StatusReason::new(reason, message);
         let termination = ForcedTermination {
             grace_seconds_max: grace_seconds,
             sets_disruption_target: is_disruption,
         };
-        self.workers
-            .context
-            .terminate(&pod.metadata.uid, status_reason, termination);
+        context.terminate(&pod.metadata.uid, status_reason, termination);
     }
 }
 

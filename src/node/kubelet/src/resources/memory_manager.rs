@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use kontiki_api::Quantity;
 use serde::{Deserialize, Serialize};
 
 use crate::pod::view::{Container, ContainerLifetime, Pod, Qos};
@@ -34,10 +33,7 @@ pub(crate) fn numa_bound_bytes(pod: &Pod, container: &Container) -> i64 {
     if pod.spec.resources.is_some() || Qos::of(pod) != Qos::Guaranteed {
         return 0;
     }
-    container
-        .resources
-        .request("memory")
-        .map_or(0, Quantity::to_int_rounded_up)
+    container.resources.memory_request_bytes()
 }
 
 /// Lists the directory entries named `<prefix><number><suffix>`, with their numbers.

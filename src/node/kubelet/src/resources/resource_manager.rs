@@ -248,10 +248,8 @@ impl ResourceManager {
             }
             _ => return None,
         };
-        Some(StatusReason {
-            reason: "Infeasible".into(),
-            message: format!("Resize is infeasible for Guaranteed Pods alongside {policy}"),
-        })
+        let message = format!("Resize is infeasible for Guaranteed Pods alongside {policy}");
+        Some(StatusReason::new("Infeasible", message))
     }
 }
 

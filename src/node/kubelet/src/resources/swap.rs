@@ -25,10 +25,7 @@ impl SwapPolicy<'_> {
     /// Returns a container's swap limit: the same fraction of the node's swap as its request is of
     /// the node's memory.
     fn limit_bytes(&self, pod: &Pod, container: &Container) -> i64 {
-        let request = container
-            .resources
-            .request("memory")
-            .map_or(0, Quantity::to_int_rounded_up);
+        let request = container.resources.memory_request_bytes();
         let limit = container
             .resources
             .limit("memory")
@@ -90,10 +87,10 @@ impl SwapPolicy<'_> {
                     > 0
         };
         let mut containers = allocated.all_containers().zip(desired.all_containers());
-        containers.any(is_affected).then(|| StatusReason {
-            reason: "Infeasible".into(),
-            message: "In-place resize of containers with swap is not supported.".into(),
-        })
+        let message = "In-place resize of containers with swap is not supported.";
+        containers
+            .any(is_affected)
+            .then(|| StatusReason::new("Infeasible", message))
     }
 }
 

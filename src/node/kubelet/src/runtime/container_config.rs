@@ -39,7 +39,7 @@ pub struct ContainerInputs {
 /// The hash of the fields whose change requires a new container: name and image.
 pub fn hash(container: &Container) -> String {
     let digest = Sha256::digest(format!("{}\0{}", container.name, container.image));
-    digest[..4].iter().map(|b| format!("{b:02x}")).collect()
+    format!("{digest:x}")[..8].to_owned()
 }
 
 /// The configuration of a container.
@@ -62,26 +62,19 @@ pub fn config(
     };
     let mut labels = pod_identity_labels(pod);
     labels.insert(CONTAINER_NAME_LABEL.into(), container.name.clone());
-    let annotations = HashMap::from([
-        (HASH_ANNOTATION.to_owned(), hash(container)),
-        (IMAGE_ANNOTATION.to_owned(), container.image.clone()),
-        (
-            TERMINATION_MESSAGE_PATH_ANNOTATION.to_owned(),
-            termination_message_path(container).to_owned(),
-        ),
-        (
-            TERMINATION_MESSAGE_POLICY_ANNOTATION.to_owned(),
-            container
-                .termination_message_policy
-                .clone()
-                .unwrap_or_else(|| "File".into()),
-        ),
-        (RESTART_COUNT_ANNOTATION.to_owned(), attempt.to_string()),
-        (
-            GRACE_PERIOD_ANNOTATION.to_owned(),
-            pod.grace_seconds().to_string(),
-        ),
-    ]);
+    let message_path = termination_message_path(container);
+    let message_policy = container
+        .termination_message_policy
+        .as_deref()
+        .unwrap_or("File");
+    let annotations = [
+        (HASH_ANNOTATION, hash(container)),
+        (IMAGE_ANNOTATION, container.image.clone()),
+        (TERMINATION_MESSAGE_PATH_ANNOTATION, message_path.into()),
+        (TERMINATION_MESSAGE_POLICY_ANNOTATION, message_policy.into()),
+        (RESTART_COUNT_ANNOTATION, attempt.to_string()),
+        (GRACE_PERIOD_ANNOTATION, pod.grace_seconds().to_string()),
+    ];
     let mut security_context = security::container_security_context(
         pod,
         container,
@@ -121,7 +114,7 @@ pub fn config(
         devices: inputs.devices,
         cdi_devices: Vec::new(),
         labels,
-        annotations,
+        annotations: HashMap::from(annotations.map(|(k, v)| (k.to_owned(), v))),
         log_path: logs::container_log_path(&container.name, attempt),
         stdin: container.stdin,
         stdin_once: container.stdin_once,

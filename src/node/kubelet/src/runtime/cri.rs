@@ -1,5 +1,6 @@
 //! The client of the container runtime: CRI v1 over its unix socket.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -100,37 +101,33 @@ impl RuntimeError {
         }
     }
 
+    fn has_code(&self, expected: Code) -> bool {
+        matches!(self, RuntimeError::Failed { code, .. } if *code == expected)
+    }
+
     /// Whether the runtime does not have the object.
     pub fn is_not_found(&self) -> bool {
-        matches!(
-            self,
-            RuntimeError::Failed {
-                code: Code::NotFound,
-                ..
-            }
-        )
+        self.has_code(Code::NotFound)
     }
 
     /// Whether the runtime does not implement the call.
     pub fn is_unimplemented(&self) -> bool {
-        matches!(
-            self,
-            RuntimeError::Failed {
-                code: Code::Unimplemented,
-                ..
-            }
-        )
+        self.has_code(Code::Unimplemented)
     }
 
     /// Whether the call, or the command of an exec, timed out.
     pub fn is_timeout(&self) -> bool {
-        matches!(
-            self,
-            RuntimeError::Failed {
-                code: Code::DeadlineExceeded,
-                ..
-            } | RuntimeError::Timeout { .. }
-        )
+        self.has_code(Code::DeadlineExceeded) || matches!(self, RuntimeError::Timeout { .. })
+    }
+}
+
+impl v1::ImageSpec {
+    /// The image of this name or id.
+    pub(crate) fn named(image: &str) -> v1::ImageSpec {
+        v1::ImageSpec {
+            image: image.to_owned(),
+            ..v1::ImageSpec::default()
+        }
     }
 }
 
@@ -344,12 +341,8 @@ impl Runtime {
         image: &str,
         auth: Option<v1::AuthConfig>,
     ) -> Result<String, RuntimeError> {
-        let image = Some(v1::ImageSpec {
-            image: image.to_owned(),
-            ..v1::ImageSpec::default()
-        });
         let request = v1::PullImageRequest {
-            image,
+            image: Some(v1::ImageSpec::named(image)),
             auth,
             sandbox_config: None,
         };
@@ -376,16 +369,71 @@ impl Runtime {
     /// # Errors
     /// The call fails or times out.
     pub async fn image(&self, image: &str) -> Result<Option<v1::Image>, RuntimeError> {
-        let image = Some(v1::ImageSpec {
-            image: image.to_owned(),
-            ..v1::ImageSpec::default()
+        let request = v1::ImageStatusRequest {
+            image: Some(v1::ImageSpec::named(image)),
+            verbose: false,
+        };
+        Ok(self.image_status(request).await?.image)
+    }
+
+    pub(crate) async fn images(&self) -> Result<Vec<v1::Image>, RuntimeError> {
+        let request = v1::ListImagesRequest::default();
+        Ok(self.list_images(request).await?.images)
+    }
+
+    pub(crate) async fn containers(&self) -> Result<Vec<v1::Container>, RuntimeError> {
+        let request = v1::ListContainersRequest::default();
+        Ok(self.list_containers(request).await?.containers)
+    }
+
+    pub(crate) async fn sandboxes(&self) -> Result<Vec<v1::PodSandbox>, RuntimeError> {
+        let request = v1::ListPodSandboxRequest::default();
+        Ok(self.list_pod_sandbox(request).await?.items)
+    }
+
+    pub(crate) async fn containers_with_labels(
+        &self,
+        label_selector: HashMap<String, String>,
+    ) -> Result<Vec<v1::Container>, RuntimeError> {
+        let filter = Some(v1::ContainerFilter {
+            label_selector,
+            ..v1::ContainerFilter::default()
         });
-        Ok(self
-            .image_status(v1::ImageStatusRequest {
-                image,
-                verbose: false,
-            })
-            .await?
-            .image)
+        let request = v1::ListContainersRequest { filter };
+        Ok(self.list_containers(request).await?.containers)
+    }
+
+    pub(crate) async fn sandboxes_with_labels(
+        &self,
+        label_selector: HashMap<String, String>,
+    ) -> Result<Vec<v1::PodSandbox>, RuntimeError> {
+        let filter = Some(v1::PodSandboxFilter {
+            label_selector,
+            ..v1::PodSandboxFilter::default()
+        });
+        let request = v1::ListPodSandboxRequest { filter };
+        Ok(self.list_pod_sandbox(request).await?.items)
+    }
+
+    /// The status of a container; `None` if the runtime does not have it.
+    pub(crate) async fn container(
+        &self,
+        id: &str,
+    ) -> Result<Option<v1::ContainerStatus>, RuntimeError> {
+        let request = v1::ContainerStatusRequest {
+            container_id: id.to_owned(),
+            verbose: false,
+        };
+        match self.container_status(request).await {
+            Err(e) if e.is_not_found() => Ok(None),
+            response => Ok(response?.status),
+        }
+    }
+
+    /// Stops a sandbox and releases its network.
+    pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
+        let pod_sandbox_id = id.to_owned();
+        let request = v1::StopPodSandboxRequest { pod_sandbox_id };
+        self.stop_pod_sandbox(request).await.map(drop)
     }
 }

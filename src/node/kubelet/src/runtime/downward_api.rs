@@ -110,22 +110,15 @@ pub fn resource_value(
         "requests" => container.resources.request(name).unwrap_or(Quantity::ZERO),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
-    let ceil = |n: i64, d: i64| n.div_euclid(d.max(1)) + i64::from(n.rem_euclid(d.max(1)) != 0);
-    let default_to_one = |q: Quantity| {
-        if q.is_zero() {
-            Quantity::from_units(1)
-        } else {
-            q
-        }
+    let amount: fn(Quantity) -> i64 = match name {
+        "cpu" => Quantity::millis,
+        _ => Quantity::to_int_rounded_up,
     };
-    Ok(match name {
-        "cpu" => ceil(value.millis(), default_to_one(divisor).millis()).to_string(),
-        _ => ceil(
-            value.to_int_rounded_up(),
-            default_to_one(divisor).to_int_rounded_up(),
-        )
-        .to_string(),
-    })
+    let divisor = Some(divisor).filter(|d| !d.is_zero());
+    let divisor = amount(divisor.unwrap_or(Quantity::from_units(1))).max(1);
+    let value = amount(value);
+    let rounded_up = value.div_euclid(divisor) + i64::from(value.rem_euclid(divisor) != 0);
+    Ok(rounded_up.to_string())
 }
 
 #[cfg(test)]

@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
-use kontiki_api::Quantity;
 use kontiki_reconcile::views::{ServicePort, ServiceView};
 
 use crate::pod::config_cache::ConfigObjects;
-use crate::pod::view::{Container, EnvVarSource, FileKeyRef, KeyRef, Pod};
+use crate::pod::view::{Container, EnvVarSource, FileKeyRef, Pod};
 use crate::runtime::downward_api::{DownwardContext, field_value, resource_value};
 
 mod file;
@@ -206,10 +205,7 @@ pub fn container_variables(
 ) -> Result<Vec<(String, String)>, EnvError> {
     let mut order: Vec<String> = Vec::new();
     let mut values: HashMap<String, String> = HashMap::new();
-    let put = |order: &mut Vec<String>,
-               values: &mut HashMap<String, String>,
-               name: String,
-               value: String| {
+    let mut put = |values: &mut HashMap<String, String>, name: String, value: String| {
         if values.insert(name.clone(), value).is_none() {
             order.push(name);
         }
@@ -237,12 +233,8 @@ pub fn container_variables(
             };
             for (k, v) in data.iter() {
                 expander.charge(ENTRY_BYTES + prefix.len() + k.len() + v.len())?;
-                put(
-                    &mut order,
-                    &mut values,
-                    format!("{prefix}{k}"),
-                    String::from_utf8_lossy(v).into_owned(),
-                );
+                let value = String::from_utf8_lossy(v).into_owned();
+                put(&mut values, format!("{prefix}{k}"), value);
             }
         }
     }
@@ -267,25 +259,20 @@ pub fn container_variables(
             if e.value.is_none() {
                 expander.charge(v.len())?;
             }
-            put(&mut order, &mut values, e.name.clone(), v);
+            put(&mut values, e.name.clone(), v);
         }
     }
     for (k, v) in services {
         if !values.contains_key(k) {
-            put(&mut order, &mut values, k.clone(), v.clone());
+            put(&mut values, k.clone(), v.clone());
         }
     }
     // The command is expanded again later, which then cannot fail.
     for words in [&container.command, &container.args] {
         expander.expand_words(words, values.iter().map(|(k, v)| (k, v.as_str())))?;
     }
-    Ok(order
-        .into_iter()
-        .map(|n| {
-            let v = values.remove(&n).unwrap_or_default();
-            (n, v)
-        })
-        .collect())
+    let in_order = order.iter().filter_map(|name| values.remove_entry(name));
+    Ok(in_order.collect())
 }
 
 fn file_value(
@@ -327,53 +314,29 @@ fn referenced_value(
             .as_deref()
             .and_then(|n| pod.container(n))
             .unwrap_or(container);
-        let divisor = r
-            .divisor
-            .as_ref()
-            .map_or(Quantity::ZERO, crate::pod::view::JsonQuantity::quantity);
-        return resource_value(pod, target, &r.resource, divisor, context)
+        return resource_value(pod, target, &r.resource, r.divisor(), context)
             .map(Some)
             .map_err(EnvError::Field);
     }
-    let key_value =
-        |kind: &'static str, r: &KeyRef, data: Option<&crate::pod::config_cache::ConfigData>| {
-            let optional = r.optional == Some(true);
-            match data {
-                None if optional => Ok(None),
-                None => Err(EnvError::Missing {
-                    kind: if kind == "Secret" {
-                        "secret"
-                    } else {
-                        "configmap"
-                    },
-                    name: r.name.clone(),
-                }),
-                Some(d) => match d.get(&r.key) {
-                    Some(v) => Ok(Some(String::from_utf8_lossy(v).into_owned())),
-                    None if optional => Ok(None),
-                    None => {
-                        let (namespace, name, key) = (
-                            pod.metadata.namespace.clone(),
-                            r.name.clone(),
-                            r.key.clone(),
-                        );
-                        Err(EnvError::MissingKey {
-                            kind,
-                            namespace,
-                            name,
-                            key,
-                        })
-                    }
-                },
-            }
-        };
-    if let Some(r) = &source.config_map_key_ref {
-        return key_value("ConfigMap", r, objects.config_map(&r.name));
+    let (singular, kind, r, data) = match (&source.config_map_key_ref, &source.secret_key_ref) {
+        (Some(r), _) => ("configmap", "ConfigMap", r, objects.config_map(&r.name)),
+        (None, Some(r)) => ("secret", "Secret", r, objects.secret(&r.name)),
+        (None, None) => return Ok(Some(String::new())),
+    };
+    match data.map(|data| data.get(&r.key)) {
+        Some(Some(value)) => Ok(Some(String::from_utf8_lossy(value).into_owned())),
+        _ if r.optional == Some(true) => Ok(None),
+        Some(None) => Err(EnvError::MissingKey {
+            kind,
+            namespace: pod.metadata.namespace.clone(),
+            name: r.name.clone(),
+            key: r.key.clone(),
+        }),
+        None => Err(EnvError::Missing {
+            kind: singular,
+            name: r.name.clone(),
+        }),
     }
-    if let Some(r) = &source.secret_key_ref {
-        return key_value("Secret", r, objects.secret(&r.name));
-    }
-    Ok(Some(String::new()))
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@
 
 use std::path::{Path, PathBuf};
 
+use kontiki_api::ObjectMeta;
+
 mod format;
 pub mod links;
 mod reader;
@@ -26,13 +28,13 @@ pub use reader::{ContainerLogReader, IsContainerRunning};
 pub use rotation::start_rotation;
 
 /// The name of the directory of a pod's logs.
-fn pod_log_dir_name(namespace: &str, name: &str, uid: &str) -> String {
+pub(crate) fn pod_log_dir_name(namespace: &str, name: &str, uid: &str) -> String {
     format!("{namespace}_{name}_{uid}")
 }
 
 /// The directory of a pod's logs.
-pub fn pod_log_dir(pod_logs_dir: &Path, namespace: &str, name: &str, uid: &str) -> PathBuf {
-    pod_logs_dir.join(pod_log_dir_name(namespace, name, uid))
+pub fn pod_log_dir(pod_logs_dir: &Path, pod: &ObjectMeta) -> PathBuf {
+    pod_logs_dir.join(pod_log_dir_name(&pod.namespace, &pod.name, &pod.uid))
 }
 
 /// The existing directory of the logs of a pod whose name is unknown.

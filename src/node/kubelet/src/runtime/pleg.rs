@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::metrics::KubeletMetrics;
 use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::runtime::labels::{POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL};
+use crate::runtime::runtime_status::ContainerState;
 
 mod pending_events;
 
@@ -33,21 +34,12 @@ const EVENT_BATCH_DELAY: Duration = Duration::from_millis(5);
 /// The delay before a broken event stream is opened again.
 const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The state of a sandbox or container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ItemPhase {
-    Created,
-    Running,
-    Exited,
-    Unknown,
-}
-
 /// A sandbox or container in the runtime's lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ListedItem {
     /// The UID of the item's pod; empty if the kubelet did not create the item.
     pod_uid: String,
-    phase: ItemPhase,
+    phase: ContainerState,
 }
 
 /// All sandboxes and containers, by id.
@@ -165,19 +157,10 @@ async fn relist_periodically(
     }
 }
 
-fn sandbox_phase(sandbox: &cri::PodSandbox) -> ItemPhase {
+fn sandbox_phase(sandbox: &cri::PodSandbox) -> ContainerState {
     match sandbox.state() {
-        cri::PodSandboxState::SandboxReady => ItemPhase::Running,
-        cri::PodSandboxState::SandboxNotready => ItemPhase::Exited,
-    }
-}
-
-fn container_phase(container: &cri::Container) -> ItemPhase {
-    match container.state() {
-        cri::ContainerState::ContainerCreated => ItemPhase::Created,
-        cri::ContainerState::ContainerRunning => ItemPhase::Running,
-        cri::ContainerState::ContainerExited => ItemPhase::Exited,
-        cri::ContainerState::ContainerUnknown => ItemPhase::Unknown,
+        cri::PodSandboxState::SandboxReady => ContainerState::Running,
+        cri::PodSandboxState::SandboxNotready => ContainerState::Exited,
     }
 }
 
@@ -187,10 +170,8 @@ async fn list(
     metrics: &KubeletMetrics,
 ) -> Result<(ListedItems, HashMap<String, ObjectMeta>), RuntimeError> {
     let started = Instant::now();
-    let sandboxes = runtime.list_pod_sandbox(cri::ListPodSandboxRequest::default());
-    let sandboxes = sandboxes.await?.items;
-    let containers = runtime.list_containers(cri::ListContainersRequest::default());
-    let containers = containers.await?.containers;
+    let sandboxes = runtime.sandboxes().await?;
+    let containers = runtime.containers().await?;
     let elapsed = started.elapsed().as_secs_f64();
     metrics.relist_seconds.observe(elapsed);
     let now = jiff::Timestamp::now();
@@ -201,20 +182,20 @@ async fn list(
         .collect();
     let containers: Vec<_> = containers
         .into_iter()
-        .map(|c| (container_phase(&c), c.id, c.labels))
+        .map(|c| (ContainerState::from(c.state()), c.id, c.labels))
         .collect();
-    let count = |all: &[(ItemPhase, String, HashMap<String, String>)], phase| {
+    let count = |all: &[(ContainerState, String, HashMap<String, String>)], phase| {
         let count = all.iter().filter(|(p, ..)| *p == phase).count();
         i64::try_from(count).unwrap_or(i64::MAX)
     };
     metrics
         .running_pods
-        .set(count(&sandboxes, ItemPhase::Running));
+        .set(count(&sandboxes, ContainerState::Running));
     for (state, phase) in [
-        ("created", ItemPhase::Created),
-        ("running", ItemPhase::Running),
-        ("exited", ItemPhase::Exited),
-        ("unknown", ItemPhase::Unknown),
+        ("created", ContainerState::Created),
+        ("running", ContainerState::Running),
+        ("exited", ContainerState::Exited),
+        ("unknown", ContainerState::Unknown),
     ] {
         let labels = [("container_state", state)];
         let gauge = metrics.running_containers.get_or_create(&labels);
@@ -291,7 +272,7 @@ mod tests {
 
     #[test]
     fn pods_with_new_changed_or_vanished_items_are_reported() {
-        let items = |of: &[(&str, &str, ItemPhase)]| -> ListedItems {
+        let items = |of: &[(&str, &str, ContainerState)]| -> ListedItems {
             let item = |uid: &str, phase| ListedItem {
                 pod_uid: uid.to_owned(),
                 phase,
@@ -300,7 +281,7 @@ mod tests {
                 .map(|(id, uid, phase)| ((*id).to_owned(), item(uid, *phase)))
                 .collect()
         };
-        let (running, exited) = (ItemPhase::Running, ItemPhase::Exited);
+        let (running, exited) = (ContainerState::Running, ContainerState::Exited);
         let previous = items(&[
             ("a", "p1", running),
             ("b", "p2", running),

@@ -22,7 +22,7 @@ pub struct PodRuntimeFeatures {
 impl PodRuntimeFeatures {
     /// Whether the features matter for a pod.
     pub(crate) fn are_needed_by(pod: &Pod) -> bool {
-        let containers = pod.container_lists().into_iter().flat_map(|(_, l)| l);
+        let containers = pod.containers_with_ephemeral();
         let mut mounts = containers.flat_map(|c| &c.volume_mounts);
         pod.has_user_namespace()
             || pod.has_strict_supplemental_groups()

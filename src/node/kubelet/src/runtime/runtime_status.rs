@@ -38,6 +38,17 @@ pub enum ContainerState {
     Unknown,
 }
 
+impl From<cri::ContainerState> for ContainerState {
+    fn from(state: cri::ContainerState) -> ContainerState {
+        match state {
+            cri::ContainerState::ContainerCreated => ContainerState::Created,
+            cri::ContainerState::ContainerRunning => ContainerState::Running,
+            cri::ContainerState::ContainerExited => ContainerState::Exited,
+            cri::ContainerState::ContainerUnknown => ContainerState::Unknown,
+        }
+    }
+}
+
 /// The reason why the kubelet stops a container in order to restart it, regardless of the restart
 /// policy and the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,6 +162,12 @@ impl PodRuntimeStatus {
         self.containers.iter().find(|c| c.name == name)
     }
 
+    /// The newest container of this name, if it has exited.
+    pub(crate) fn exited_container(&self, name: &str) -> Option<&ContainerStatus> {
+        let latest = self.latest_container(name);
+        latest.filter(|c| c.state == ContainerState::Exited)
+    }
+
     /// The newest container of this name in a sandbox.
     pub fn latest_container_in_sandbox(
         &self,
@@ -167,6 +184,11 @@ impl PodRuntimeStatus {
         self.containers
             .iter()
             .filter(|c| matches!(c.state, ContainerState::Running | ContainerState::Unknown))
+    }
+
+    /// Whether any container runs, or may be running.
+    pub(crate) fn has_running_containers(&self) -> bool {
+        self.running_containers().next().is_some()
     }
 
     /// The addresses of the pod.
@@ -204,26 +226,10 @@ pub async fn read(
     cache: &mut RuntimeStatusCache,
 ) -> Result<PodRuntimeStatus, RuntimeError> {
     let selector = HashMap::from([(POD_UID_LABEL.to_owned(), uid.to_owned())]);
-    let filter = cri::PodSandboxFilter {
-        id: String::new(),
-        label_selector: selector.clone(),
-    };
-    let sandboxes = runtime
-        .list_pod_sandbox(cri::ListPodSandboxRequest {
-            filter: Some(filter),
-        })
-        .await?;
-    let filter = cri::ContainerFilter {
-        label_selector: selector,
-        ..cri::ContainerFilter::default()
-    };
-    let containers = runtime
-        .list_containers(cri::ListContainersRequest {
-            filter: Some(filter),
-        })
-        .await?;
+    let sandboxes = runtime.sandboxes_with_labels(selector.clone()).await?;
+    let containers = runtime.containers_with_labels(selector).await?;
     let mut out = PodRuntimeStatus::default();
-    for sandbox in sandboxes.items {
+    for sandbox in sandboxes {
         let ready = sandbox.state() == cri::PodSandboxState::SandboxReady;
         let attempt = sandbox.metadata.as_ref().map_or(0, |m| m.attempt);
         let ips = match cache.sandbox_ips.get(&sandbox.id) {
@@ -248,22 +254,15 @@ pub async fn read(
             id: sandbox.id,
         });
     }
-    for container in containers.containers {
+    for container in containers {
         if let Some(exited) = cache.exited_containers.get(&container.id) {
             out.containers.push(exited.clone());
             continue;
         }
-        let request = cri::ContainerStatusRequest {
-            container_id: container.id.clone(),
-            verbose: false,
+        // The container may have been removed after it was listed.
+        let Some(status) = runtime.container(&container.id).await? else {
+            continue;
         };
-        let status = match runtime.container_status(request).await {
-            Ok(response) => response.status,
-            // The container was removed after it was listed.
-            Err(e) if e.is_not_found() => continue,
-            Err(e) => return Err(e),
-        };
-        let Some(status) = status else { continue };
         let found = container_status(container.pod_sandbox_id, status);
         if found.state == ContainerState::Exited {
             cache
@@ -304,12 +303,7 @@ async fn sandbox_ips(runtime: &Runtime, id: &str) -> Result<Vec<String>, Runtime
 }
 
 fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> ContainerStatus {
-    let state = match status.state() {
-        cri::ContainerState::ContainerCreated => ContainerState::Created,
-        cri::ContainerState::ContainerRunning => ContainerState::Running,
-        cri::ContainerState::ContainerExited => ContainerState::Exited,
-        cri::ContainerState::ContainerUnknown => ContainerState::Unknown,
-    };
+    let state = ContainerState::from(status.state());
     let annotation = |k: &str| status.annotations.get(k).cloned().unwrap_or_default();
     let message_path = annotation(TERMINATION_MESSAGE_PATH_ANNOTATION);
     let metadata = status.metadata.clone().unwrap_or_default();

@@ -21,12 +21,7 @@ pub fn config(
     for (k, v) in &pod_metadata.labels {
         labels.entry(k.clone()).or_insert_with(|| v.clone());
     }
-    let log_dir = logs::pod_log_dir(
-        &config.pod_logs_dir,
-        &pod_metadata.namespace,
-        &pod_metadata.name,
-        &pod_metadata.uid,
-    );
+    let log_dir = logs::pod_log_dir(&config.pod_logs_dir, pod_metadata);
     let sysctls = pod.spec.security_context.iter().flat_map(|s| &s.sysctls);
     let (sandbox_resources, overhead) = resources::sandbox_resources(pod);
     let metadata = cri::PodSandboxMetadata {

@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::{Container, Pod, SeLinuxOptions, SecurityContext, SecurityProfile};
 use crate::runtime::cri::v1 as cri;
+use crate::runtime::cri::v1::security_profile::ProfileType;
 
 // Rejects pods whose security context the node does not allow or cannot enforce.
 pub(crate) mod admission;
@@ -12,52 +13,32 @@ mod proc_mount;
 
 /// Why a container must not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SecurityError {
-    /// `runAsNonRoot` is set, but `runAsUser` is 0.
+#[error("{violation} (pod: \"{pod}\", container: {container})")]
+pub struct SecurityError {
+    violation: NonRootViolation,
+    pod: String,
+    container: String,
+}
+
+/// How a container with `runAsNonRoot` could run as root.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum NonRootViolation {
+    /// `runAsUser` is 0.
+    #[error("container's runAsUser breaks non-root policy")]
+    RunAsUserIsRoot,
+    /// The image's user ID is out of range. Truncated to 32 bits, it can be root.
     #[error(
-        "container's runAsUser breaks non-root policy (pod: \"{pod}\", container: {container})"
+        "container has runAsNonRoot and image has an invalid user id ({0}), must be between 1 and 2147483647"
     )]
-    RunAsUserIsRoot {
-        /// The pod.
-        pod: String,
-        /// The container.
-        container: String,
-    },
-    /// `runAsNonRoot` is set, and the image's user ID is out of range. Truncated to 32 bits, it can
-    /// be root.
+    InvalidImageUser(i64),
+    /// The image's user is root.
+    #[error("container has runAsNonRoot and image will run as root")]
+    RunsAsRoot,
+    /// The image names a user that can be root.
     #[error(
-        "container has runAsNonRoot and image has an invalid user id ({uid}), must be between 1 and 2147483647 (pod: \"{pod}\", container: {container})"
+        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root"
     )]
-    InvalidImageUser {
-        /// The image's user ID.
-        uid: i64,
-        /// The pod.
-        pod: String,
-        /// The container.
-        container: String,
-    },
-    /// `runAsNonRoot` is set, but the image's user is root.
-    #[error(
-        "container has runAsNonRoot and image will run as root (pod: \"{pod}\", container: {container})"
-    )]
-    RunsAsRoot {
-        /// The pod.
-        pod: String,
-        /// The container.
-        container: String,
-    },
-    /// `runAsNonRoot` is set, and the image names a user that can be root.
-    #[error(
-        "container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root (pod: \"{pod}\", container: {container})"
-    )]
-    NonNumericUser {
-        /// The user's name.
-        user: String,
-        /// The pod.
-        pod: String,
-        /// The container.
-        container: String,
-    },
+    NonNumericUser(String),
 }
 
 fn namespace_mode(shared_with_node: bool, otherwise: cri::NamespaceMode) -> i32 {
@@ -85,39 +66,25 @@ pub fn namespaces(pod: &Pod) -> cri::NamespaceOption {
     }
 }
 
-fn profile(
-    requested: Option<&SecurityProfile>,
-    seccomp_dir: &Path,
-) -> Option<cri::SecurityProfile> {
-    let requested = requested?;
-    let (kind, localhost_ref) = match requested.kind.as_str() {
-        "RuntimeDefault" => (
-            cri::security_profile::ProfileType::RuntimeDefault,
-            String::new(),
-        ),
-        "Localhost" => {
-            let file = seccomp_dir.join(requested.localhost_profile.as_deref().unwrap_or_default());
-            (
-                cri::security_profile::ProfileType::Localhost,
-                file.to_string_lossy().into_owned(),
-            )
-        }
-        _ => (
-            cri::security_profile::ProfileType::Unconfined,
-            String::new(),
-        ),
-    };
-    Some(cri::SecurityProfile {
-        profile_type: kind.into(),
-        localhost_ref,
-    })
+fn profile_type(requested: &SecurityProfile) -> ProfileType {
+    match requested.kind.as_str() {
+        "RuntimeDefault" => ProfileType::RuntimeDefault,
+        "Localhost" => ProfileType::Localhost,
+        _ => ProfileType::Unconfined,
+    }
 }
 
-fn unconfined() -> cri::SecurityProfile {
-    let profile_type = cri::security_profile::ProfileType::Unconfined.into();
+/// The requested seccomp profile, or else one of the type `default`.
+fn seccomp_profile(
+    requested: Option<&SecurityProfile>,
+    default: ProfileType,
+    seccomp_dir: &Path,
+) -> cri::SecurityProfile {
+    let local = requested.filter(|r| profile_type(r) == ProfileType::Localhost);
+    let file = local.map(|r| seccomp_dir.join(r.localhost_profile.as_deref().unwrap_or_default()));
     cri::SecurityProfile {
-        profile_type,
-        localhost_ref: String::new(),
+        profile_type: requested.map_or(default, profile_type).into(),
+        localhost_ref: file.unwrap_or_default().to_string_lossy().into_owned(),
     }
 }
 
@@ -171,14 +138,11 @@ pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContex
         supplemental_groups: supplemental_groups(pod),
         supplemental_groups_policy: groups_policy(pod).into(),
         privileged: pod.all_containers().any(privileged),
-        seccomp: Some(
-            profile(pod_context.seccomp_profile.as_ref(), seccomp_dir).unwrap_or(
-                cri::SecurityProfile {
-                    profile_type: 0, // RuntimeDefault
-                    localhost_ref: String::new(),
-                },
-            ),
-        ),
+        seccomp: Some(seccomp_profile(
+            pod_context.seccomp_profile.as_ref(),
+            ProfileType::RuntimeDefault,
+            seccomp_dir,
+        )),
     }
 }
 
@@ -198,7 +162,11 @@ pub fn container_security_context(
     let run_as_user = context.run_as_user.or(pod_context.run_as_user);
     let run_as_group = context.run_as_group.or(pod_context.run_as_group);
     if context.run_as_non_root.or(pod_context.run_as_non_root) == Some(true) {
-        check_not_root(pod, container, run_as_user, image)?;
+        check_not_root(run_as_user, image).map_err(|violation| SecurityError {
+            violation,
+            pod: pod.key(),
+            container: container.name.clone(),
+        })?;
     }
     // The runtime accepts a group only together with a user, so the image's user is set if the pod
     // has none.
@@ -244,10 +212,14 @@ pub fn container_security_context(
         no_new_privs: forbids_new_privileges(&context),
         masked_paths,
         readonly_paths,
-        seccomp: Some(profile(seccomp, seccomp_dir).unwrap_or_else(unconfined)),
+        seccomp: Some(seccomp_profile(
+            seccomp,
+            ProfileType::Unconfined,
+            seccomp_dir,
+        )),
         apparmor: apparmor.map(|a| cri::SecurityProfile {
             localhost_ref: a.localhost_profile.clone().unwrap_or_default(),
-            ..profile(Some(a), Path::new("")).unwrap_or_else(unconfined)
+            profile_type: profile_type(a).into(),
         }),
     })
 }
@@ -256,39 +228,18 @@ fn forbids_new_privileges(context: &SecurityContext) -> bool {
     context.allow_privilege_escalation == Some(false) && context.privileged != Some(true)
 }
 
-fn check_not_root(
-    pod: &Pod,
-    container: &Container,
-    user: Option<i64>,
-    image: &cri::Image,
-) -> Result<(), SecurityError> {
-    let root = || SecurityError::RunsAsRoot {
-        pod: pod.key(),
-        container: container.name.clone(),
-    };
+fn check_not_root(user: Option<i64>, image: &cri::Image) -> Result<(), NonRootViolation> {
     match (user, &image.uid) {
-        (Some(0), _) => Err(SecurityError::RunAsUserIsRoot {
-            pod: pod.key(),
-            container: container.name.clone(),
-        }),
+        (Some(0), _) => Err(NonRootViolation::RunAsUserIsRoot),
         (Some(_), _) => Ok(()),
         (None, _) if !image.username.is_empty() => {
-            let user = image.username.clone();
-            Err(SecurityError::NonNumericUser {
-                user,
-                pod: pod.key(),
-                container: container.name.clone(),
-            })
+            Err(NonRootViolation::NonNumericUser(image.username.clone()))
         }
         (None, Some(uid)) if !(0..=i64::from(i32::MAX)).contains(&uid.value) => {
-            Err(SecurityError::InvalidImageUser {
-                uid: uid.value,
-                pod: pod.key(),
-                container: container.name.clone(),
-            })
+            Err(NonRootViolation::InvalidImageUser(uid.value))
         }
         (None, Some(uid)) if uid.value != 0 => Ok(()),
-        (None, _) => Err(root()),
+        (None, _) => Err(NonRootViolation::RunsAsRoot),
     }
 }
 
@@ -363,12 +314,18 @@ mod tests {
         };
         assert!(matches!(
             container_context(spec.clone(), &root),
-            Err(SecurityError::RunsAsRoot { .. })
+            Err(SecurityError {
+                violation: NonRootViolation::RunsAsRoot,
+                ..
+            })
         ));
         assert!(container_context(spec.clone(), &user).is_ok());
         assert!(matches!(
             container_context(spec, &named),
-            Err(SecurityError::NonNumericUser { .. })
+            Err(SecurityError {
+                violation: NonRootViolation::NonNumericUser(_),
+                ..
+            })
         ));
     }
 
@@ -378,7 +335,10 @@ mod tests {
         let spec = json!({"securityContext": context, "containers": [{"name": "c"}]});
         assert!(matches!(
             container_context(spec, &cri::Image::default()),
-            Err(SecurityError::RunAsUserIsRoot { .. })
+            Err(SecurityError {
+                violation: NonRootViolation::RunAsUserIsRoot,
+                ..
+            })
         ));
     }
 
@@ -393,7 +353,10 @@ mod tests {
             };
             assert!(matches!(
                 container_context(spec.clone(), &image),
-                Err(SecurityError::InvalidImageUser { .. })
+                Err(SecurityError {
+                    violation: NonRootViolation::InvalidImageUser(_),
+                    ..
+                })
             ));
         }
     }

@@ -24,8 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The sandboxes cannot be listed within 30 s.
 pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
     let runtime = &Runtime::new(socket);
-    let list = || runtime.list_pod_sandbox(cri::ListPodSandboxRequest::default());
-    let sandboxes = retry_for(RUNTIME_START_TIMEOUT, list).await?.items;
+    let sandboxes = retry_for(RUNTIME_START_TIMEOUT, || runtime.sandboxes()).await?;
     join_all(sandboxes.into_iter().map(|s| async move {
         if let Err(e) = remove(runtime, s.id.clone()).await {
             tracing::warn!(
@@ -40,10 +39,7 @@ pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
 }
 
 async fn remove(runtime: &Runtime, id: String) -> Result<(), RuntimeError> {
-    let stop = cri::StopPodSandboxRequest {
-        pod_sandbox_id: id.clone(),
-    };
-    runtime.stop_pod_sandbox(stop).await?;
+    runtime.stop_sandbox(&id).await?;
     let remove = cri::RemovePodSandboxRequest { pod_sandbox_id: id };
     runtime.remove_pod_sandbox(remove).await.map(drop)
 }

@@ -25,18 +25,9 @@ pub fn read(
     messages: &mut HashMap<String, String>,
     config: &KubeletConfig,
 ) {
-    messages.retain(|id, _| {
-        observed
-            .containers
-            .iter()
-            .any(|container| container.id == *id)
-    });
-    for container in observed
-        .containers
-        .iter()
-        .filter(|container| container.state == ContainerState::Exited)
-    {
-        if messages.contains_key(&container.id) {
+    messages.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
+    for container in &observed.containers {
+        if container.state != ContainerState::Exited || messages.contains_key(&container.id) {
             continue;
         }
         let mut text = container
@@ -46,14 +37,8 @@ pub fn read(
             .unwrap_or_default();
         if text.is_empty() && container.falls_back_to_logs_on_error && container.exit_code != 0 {
             let log = if container.log_path.is_empty() {
-                let metadata = &pod.metadata;
-                logs::pod_log_dir(
-                    &config.pod_logs_dir,
-                    &metadata.namespace,
-                    &metadata.name,
-                    &metadata.uid,
-                )
-                .join(logs::container_log_path(&container.name, container.attempt))
+                logs::pod_log_dir(&config.pod_logs_dir, &pod.metadata)
+                    .join(logs::container_log_path(&container.name, container.attempt))
             } else {
                 Path::new(&container.log_path).to_owned()
             };

@@ -1,6 +1,11 @@
 //! `/metrics/cadvisor`: encodes cgroup usage with cAdvisor's metric names and labels, which
 //! dashboards and alerts rely on. Reads device names from `/sys/dev/block`.
 
+#![expect(
+    clippy::cast_precision_loss,
+    reason = "metrics are floating-point numbers"
+)]
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -8,6 +13,7 @@ use std::path::Path;
 use kontiki_host::cgroups::IoUsage;
 
 use super::cgroup_usage::{CgroupSample, StatsSources, TrafficCounters, escape_label_value};
+use super::stats::nanos_to_seconds;
 use crate::node::host_stats::FileSystemStats;
 use crate::node::machine_info::MachineInfo;
 
@@ -34,27 +40,15 @@ fn device_name(number: &str) -> String {
     name.map_or_else(|| number.to_owned(), |n| format!("/dev/{n}"))
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "metrics are floating-point numbers"
-)]
-fn seconds(nanos: u64) -> f64 {
-    nanos as f64 / 1e9
-}
-
 /// Reads the value of a metric; `None` if the cgroup does not have it.
 type CgroupMetricReader = fn(&CgroupSample) -> Option<f64>;
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "metrics are floating-point numbers"
-)]
 const USAGE: [(&str, &str, CgroupMetricReader); 24] = [
     ("container_cpu_user_seconds_total", "counter", |g| {
-        Some(seconds(g.usage.cpu_user_nanos))
+        Some(nanos_to_seconds(g.usage.cpu_user_nanos))
     }),
     ("container_cpu_system_seconds_total", "counter", |g| {
-        Some(seconds(g.usage.cpu_system_nanos))
+        Some(nanos_to_seconds(g.usage.cpu_system_nanos))
     }),
     ("container_cpu_cfs_periods_total", "counter", |g| {
         g.usage.cpu_quota_us.map(|_| g.usage.cpu_periods as f64)
@@ -72,7 +66,7 @@ const USAGE: [(&str, &str, CgroupMetricReader); 24] = [
         "counter",
         |g| {
             let nanos = g.usage.cpu_throttled_nanos;
-            g.usage.cpu_quota_us.map(|_| seconds(nanos))
+            g.usage.cpu_quota_us.map(|_| nanos_to_seconds(nanos))
         },
     ),
     ("container_memory_cache", "gauge", |g| {
@@ -167,10 +161,6 @@ impl MetricText {
         writeln!(self.0, "{name}{{{labels}}} {value}").expect("writing to a String does not fail");
     }
 
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "metrics are floating-point numbers"
-    )]
     fn machine(&mut self, machine: &MachineInfo, memory_bytes: u64) {
         let labels = format!(
             "boot_id=\"{}\",machine_id=\"{}\",system_uuid=\"{}\"",
@@ -191,7 +181,7 @@ impl MetricText {
         let name = "container_cpu_usage_seconds_total";
         self.add_type_line(name, "counter");
         for g in groups {
-            let value = seconds(g.usage.cpu_nanos);
+            let value = nanos_to_seconds(g.usage.cpu_nanos);
             self.add_sample(name, format_args!("{},cpu=\"total\"", g.labels), value);
         }
         for (name, kind, value) in USAGE {
@@ -204,10 +194,6 @@ impl MetricText {
         }
     }
 
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "metrics are floating-point numbers"
-    )]
     fn io(&mut self, groups: &[CgroupSample]) {
         let numbers = groups.iter().flat_map(|g| g.usage.io.keys());
         let devices: BTreeMap<&String, String> = numbers.map(|n| (n, device_name(n))).collect();
@@ -222,10 +208,6 @@ impl MetricText {
         }
     }
 
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "metrics are floating-point numbers"
-    )]
     fn network(&mut self, groups: &[CgroupSample]) {
         for direction in ["receive", "transmit"] {
             for (counter, read) in NETWORK {
@@ -247,10 +229,6 @@ impl MetricText {
     }
 
     /// Adds the file system with the pods' files, as a metric of the root cgroup.
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "metrics are floating-point numbers"
-    )]
     fn file_system(&mut self, fs: &FileSystemStats) {
         let labels = "container=\"\",id=\"/\",image=\"\",name=\"\",namespace=\"\",pod=\"\"";
         let number = format!(

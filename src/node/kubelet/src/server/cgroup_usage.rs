@@ -12,7 +12,7 @@ use super::response::runtime_error;
 use crate::blocking;
 use crate::node::host_stats::HostStats;
 use crate::node::machine_info::MachineInfo;
-use crate::pod::view::resources::{kubepods_cgroup, pod_cgroups_for_all_qos_classes};
+use crate::pod::view::resources::{Qos, pod_cgroups_for_all_qos_classes};
 use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::labels::{
     CONTAINER_NAME_LABEL, IMAGE_ANNOTATION, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL,
@@ -184,15 +184,10 @@ impl StatsSources {
         &self,
         runtime: &Runtime,
     ) -> Result<Vec<CgroupSample>, ApiError> {
-        let containers = runtime.list_containers(cri::ListContainersRequest::default());
-        let sandboxes = runtime.list_pod_sandbox(cri::ListPodSandboxRequest::default());
-        let listed = tokio::try_join!(containers, sandboxes);
+        let listed = tokio::try_join!(runtime.containers(), runtime.sandboxes());
         let (containers, sandboxes) = listed.map_err(|e| runtime_error(&e))?;
         let node = self.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            node.sample_cgroups_blocking(sandboxes.items, containers.containers)
-        });
-        Ok(blocking::join(read).await)
+        Ok(blocking::run(move || node.sample_cgroups_blocking(sandboxes, containers)).await)
     }
 
     fn sample_cgroups_blocking(
@@ -202,8 +197,7 @@ impl StatsSources {
     ) -> Vec<CgroupSample> {
         let no_labels = HashMap::new();
         let mut out = Vec::new();
-        let pods_root = kubepods_cgroup(&self.cgroup_root);
-        let classes = ["", "/burstable", "/besteffort"].map(|c| format!("{pods_root}{c}"));
+        let classes = Qos::ALL.map(|class| class.cgroup(&self.cgroup_root));
         for id in std::iter::once("/".to_owned()).chain(classes) {
             let Some(mut usage) = self.cgroups.usage(&id) else {
                 continue;

@@ -105,12 +105,9 @@ fn not_found(
             "previous terminated container {container:?} in pod {name:?} not found"
         ));
     }
-    let waiting = pod.container_status(container).and_then(|s| {
-        core_v1::ContainerState::of(&s.state)
-            .waiting()
-            .reason()
-            .opt()
-    });
+    let waiting = pod
+        .container_status(container)
+        .and_then(|s| s.typed_state().waiting().reason().opt());
     ApiError::bad_request(match waiting {
         Some(reason) => {
             format!("container {container:?} in pod {name:?} is waiting to start: {reason}")
@@ -122,17 +119,12 @@ fn not_found(
 fn running_check(runtime: &Runtime, id: &str) -> IsContainerRunning {
     let (runtime, id) = (runtime.clone(), id.to_owned());
     Box::new(move || {
-        let (runtime, container_id) = (runtime.clone(), id.clone());
+        let (runtime, id) = (runtime.clone(), id.clone());
         Box::pin(async move {
-            let request = cri::ContainerStatusRequest {
-                container_id,
-                verbose: false,
-            };
-            match runtime.container_status(request).await {
-                Ok(response) => response
-                    .status
-                    .is_some_and(|s| s.state() == cri::ContainerState::ContainerRunning),
-                Err(e) if e.is_not_found() => false,
+            match runtime.container(&id).await {
+                Ok(status) => {
+                    status.is_some_and(|s| s.state() == cri::ContainerState::ContainerRunning)
+                }
                 // Containers keep running while the runtime restarts.
                 Err(_) => true,
             }
@@ -157,26 +149,11 @@ pub(super) async fn handle(
     let no_log = || not_found(&container_ref, previous, pod, pods.is_some());
     let container =
         select(&found, previous, pod, container_ref.container_name).ok_or_else(no_log)?;
-    let request = cri::ContainerStatusRequest {
-        container_id: container.id.clone(),
-        verbose: false,
-    };
-    let path = match state.runtime.container_status(request).await {
-        Ok(response) => response
-            .status
-            .map(|s| s.log_path)
-            .filter(|p| !p.is_empty())
-            .ok_or_else(no_log)?,
-        Err(e) if e.is_not_found() => return Err(no_log()),
-        Err(e) => return Err(runtime_error(&e)),
-    };
-    let opened = ContainerLogReader::open(
-        path.as_ref(),
-        options,
-        running_check(&state.runtime, &container.id),
-    )
-    .await;
-    let reader = match opened {
+    let status = state.runtime.container(&container.id).await;
+    let path = status.map_err(|e| runtime_error(&e))?.map(|s| s.log_path);
+    let path = path.filter(|p| !p.is_empty()).ok_or_else(no_log)?;
+    let is_running = running_check(&state.runtime, &container.id);
+    let reader = match ContainerLogReader::open(path.as_ref(), options, is_running).await {
         Ok(r) => r,
         // The container was created but not started.
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(no_log()),

@@ -43,16 +43,8 @@ impl ContainerRef<'_> {
         &self,
         runtime: &Runtime,
     ) -> Result<Vec<cri::Container>, ApiError> {
-        let filter = cri::ContainerFilter {
-            label_selector: self.labels(),
-            ..cri::ContainerFilter::default()
-        };
-        let response = runtime
-            .list_containers(cri::ListContainersRequest {
-                filter: Some(filter),
-            })
-            .await;
-        let mut found = response.map_err(|e| runtime_error(&e))?.containers;
+        let found = runtime.containers_with_labels(self.labels()).await;
+        let mut found = found.map_err(|e| runtime_error(&e))?;
         found.sort_by_key(|c| std::cmp::Reverse(c.created_at));
         Ok(found)
     }
@@ -71,16 +63,8 @@ impl ContainerRef<'_> {
 
     /// The id of the pod's newest ready sandbox.
     pub(super) async fn ready_sandbox_id(&self, runtime: &Runtime) -> Result<String, ApiError> {
-        let filter = cri::PodSandboxFilter {
-            label_selector: self.labels(),
-            ..cri::PodSandboxFilter::default()
-        };
-        let response = runtime
-            .list_pod_sandbox(cri::ListPodSandboxRequest {
-                filter: Some(filter),
-            })
-            .await;
-        let items = response.map_err(|e| runtime_error(&e))?.items;
+        let items = runtime.sandboxes_with_labels(self.labels()).await;
+        let items = items.map_err(|e| runtime_error(&e))?;
         let ready = items
             .into_iter()
             .filter(|s| s.state() == cri::PodSandboxState::SandboxReady);

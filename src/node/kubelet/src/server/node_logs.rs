@@ -136,10 +136,7 @@ pub(super) async fn handle(
     let kind = opened.metadata().map_err(|_| not_found())?.file_type();
     if kind.is_dir() {
         let page = listing(&opened).map_err(|_| not_found())?;
-        return Ok(response::with_content_type(
-            "text/html; charset=utf-8",
-            response::full_body(page),
-        ));
+        return Ok(response::text("text/html; charset=utf-8", page));
     }
     if !kind.is_file() {
         return Err(not_found());

@@ -121,8 +121,7 @@ impl PodResourcesService {
 
     /// Returns the resources of a pod's main containers and sidecars.
     fn pod(&self, pod: &Pod) -> v1::PodResources {
-        let sidecars = pod.spec.init_containers.iter().filter(|c| c.is_sidecar());
-        let containers = sidecars.chain(&pod.spec.containers);
+        let containers = pod.lasting_containers();
         v1::PodResources {
             name: pod.metadata.name.clone(),
             namespace: pod.metadata.namespace.clone(),

@@ -24,6 +24,11 @@ const METRICS: [(&str, &str, ResourceMetricReader); 3] = [
     }),
 ];
 
+fn container_labels(owner: &CgroupOwner) -> String {
+    let (container, namespace, pod) = (&owner.container, &owner.namespace, &owner.pod);
+    format!("{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}}")
+}
+
 /// The metrics as Prometheus text, with the time of the measurement.
 pub(super) fn encode(groups: &[CgroupSample], node: &SystemUsage) -> String {
     let mut text = String::new();
@@ -33,21 +38,17 @@ pub(super) fn encode(groups: &[CgroupSample], node: &SystemUsage) -> String {
     };
     let time_ms = node.measured_at_nanos / 1_000_000;
     let groups_in = |scope| groups.iter().filter(move |g| g.scope == scope);
+    let containers = groups_in(CgroupScope::Container).map(|g| (container_labels(&g.owner), g));
+    let containers: Vec<_> = containers.collect();
     for (name, kind, value) in METRICS {
         let node_value = value(&node.usage);
         write(format_args!(
             "# TYPE node_{name} {kind}\nnode_{name} {node_value} {time_ms}\n"
         ));
         write(format_args!("# TYPE container_{name} {kind}\n"));
-        for g in groups_in(CgroupScope::Container) {
-            let CgroupOwner {
-                container,
-                namespace,
-                pod,
-                ..
-            } = &g.owner;
+        for (labels, g) in &containers {
             write(format_args!(
-                "container_{name}{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
+                "container_{name}{labels} {} {time_ms}\n",
                 value(&g.usage)
             ));
         }
@@ -61,30 +62,18 @@ pub(super) fn encode(groups: &[CgroupSample], node: &SystemUsage) -> String {
         }
     }
     write(format_args!("# TYPE container_swap_limit_bytes gauge\n"));
-    for g in groups_in(CgroupScope::Container) {
-        let CgroupOwner {
-            container,
-            namespace,
-            pod,
-            ..
-        } = &g.owner;
+    for (labels, g) in &containers {
         if let Some(limit) = g.usage.swap_limit_bytes {
             write(format_args!(
-                "container_swap_limit_bytes{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {limit} {time_ms}\n"
+                "container_swap_limit_bytes{labels} {limit} {time_ms}\n"
             ));
         }
     }
     write(format_args!("# TYPE container_start_time_seconds gauge\n"));
-    for g in groups_in(CgroupScope::Container) {
-        let CgroupOwner {
-            container,
-            namespace,
-            pod,
-            ..
-        } = &g.owner;
+    for (labels, g) in &containers {
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(
-            "container_start_time_seconds{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {}\n",
+            "container_start_time_seconds{labels} {}\n",
             nanos_to_seconds(nanos)
         ));
     }

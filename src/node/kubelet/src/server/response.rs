@@ -33,9 +33,14 @@ pub(super) fn with_content_type(
     response
 }
 
+/// A response with a fixed text of this content type.
+pub(super) fn text(content_type: &'static str, text: String) -> Response<KubeletResponseBody> {
+    with_content_type(content_type, full_body(text))
+}
+
 /// A JSON response.
 pub(super) fn json(value: &Value) -> Response<KubeletResponseBody> {
-    with_content_type("application/json", full_body(value.to_string()))
+    text("application/json", value.to_string())
 }
 
 /// An error as a `Status`.

@@ -20,6 +20,8 @@ use super::streams::StreamKind;
 use super::system_usage::SystemUsage;
 use super::{cadvisor, container_logs, node_logs, resource_metrics, stats, streams, summary};
 
+const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// The labels of the request counter.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(super) struct KubeletRequestLabels {
@@ -165,70 +167,53 @@ pub(super) async fn handle(
     response
 }
 
-fn prometheus(text: String) -> Response<KubeletResponseBody> {
-    response::with_content_type(
-        "text/plain; version=0.0.4; charset=utf-8",
-        response::full_body(text),
-    )
-}
-
 async fn dispatch(
     state: &Arc<ServerState>,
     route: KubeletRoute<'_>,
     req: Request<Incoming>,
 ) -> Result<Response<KubeletResponseBody>, ApiError> {
     let query = KubeletQuery::parse(req.uri().query());
-    match route {
-        KubeletRoute::Health => Ok(response::with_content_type(
-            "text/plain; charset=utf-8",
-            response::full_body("ok"),
-        )),
-        KubeletRoute::Pods => Ok(response::json(&stats::pod_list(
-            &state.pods.list().unwrap_or_default(),
-        ))),
-        KubeletRoute::RunningPods => stats::running_pods(&state.runtime)
-            .await
-            .map(|v| response::json(&v)),
-        KubeletRoute::Metrics => Ok(response::with_content_type(
-            metrics::CONTENT_TYPE,
-            response::full_body(state.metrics.encode()),
-        )),
+    Ok(match route {
+        KubeletRoute::Health => response::text("text/plain; charset=utf-8", "ok".into()),
+        KubeletRoute::Pods => {
+            response::json(&stats::pod_list(&state.pods.list().unwrap_or_default()))
+        }
+        KubeletRoute::RunningPods => response::json(&stats::running_pods(&state.runtime).await?),
+        KubeletRoute::Metrics => response::text(metrics::CONTENT_TYPE, state.metrics.encode()),
         KubeletRoute::ResourceMetrics => {
             let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
-            let node = SystemUsage::of_node();
-            Ok(prometheus(resource_metrics::encode(&groups, &node)))
+            let text = resource_metrics::encode(&groups, &SystemUsage::of_node());
+            response::text(PROMETHEUS_CONTENT_TYPE, text)
         }
         KubeletRoute::CadvisorMetrics => {
             let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
-            Ok(prometheus(cadvisor::encode(&state.stats_sources, &groups)))
+            let text = cadvisor::encode(&state.stats_sources, &groups);
+            response::text(PROMETHEUS_CONTENT_TYPE, text)
         }
-        KubeletRoute::ProbeMetrics => Ok(response::with_content_type(
-            metrics::CONTENT_TYPE,
-            response::full_body(state.probe_metrics.encode()),
-        )),
-        KubeletRoute::Configuration => Ok(response::json(&state.configuration)),
+        KubeletRoute::ProbeMetrics => {
+            response::text(metrics::CONTENT_TYPE, state.probe_metrics.encode())
+        }
+        KubeletRoute::Configuration => response::json(&state.configuration),
         KubeletRoute::NodeLogs(path) => {
-            node_logs::handle(node_logs::LOG_DIR.as_ref(), path, &query).await
+            node_logs::handle(node_logs::LOG_DIR.as_ref(), path, &query).await?
         }
         KubeletRoute::Summary => {
             let summary = summary::handle(state, query.flag("only_cpu_and_memory"));
-            Ok(response::json(&Box::pin(summary).await?))
+            response::json(&Box::pin(summary).await?)
         }
-        KubeletRoute::UsageHistory => Ok(response::json(&state.usage_history.samples())),
-        KubeletRoute::Diagnostics(part) => match &state.diagnostics {
-            Some(diagnostics) => Ok(response::json(&diagnostics.part(part).await?)),
-            None => Err(ApiError::new(
-                Reason::NotFound,
-                "this kubelet has no diagnostics",
-            )),
-        },
+        KubeletRoute::UsageHistory => response::json(&state.usage_history.samples()),
+        KubeletRoute::Diagnostics(part) => {
+            let missing = || ApiError::new(Reason::NotFound, "this kubelet has no diagnostics");
+            let diagnostics = state.diagnostics.as_ref().ok_or_else(missing)?;
+            response::json(&diagnostics.part(part).await?)
+        }
         KubeletRoute::ContainerLogs(container) => {
-            container_logs::handle(state, container, &query).await
+            container_logs::handle(state, container, &query).await?
         }
         KubeletRoute::Stream(kind, container) => {
-            streams::handle(state, kind, container, &query, req).await
+            streams::handle(state, kind, container, &query, req).await?
         }
-    }
+    })
 }
 
 #[cfg(test)]

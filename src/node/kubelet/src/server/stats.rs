@@ -53,13 +53,9 @@ pub(super) fn pod_list(pods: &[Arc<Pod>]) -> Value {
 
 /// The `PodList` of pods with running containers.
 pub(super) async fn running_pods(runtime: &Runtime) -> Result<Value, ApiError> {
-    let response = runtime
-        .list_containers(cri::ListContainersRequest::default())
-        .await
-        .map_err(|e| runtime_error(&e))?;
+    let containers = runtime.containers().await.map_err(|e| runtime_error(&e))?;
     let mut pods: BTreeMap<[String; 3], Vec<Value>> = BTreeMap::new();
-    for c in response
-        .containers
+    for c in containers
         .iter()
         .filter(|c| c.state() == cri::ContainerState::ContainerRunning)
     {
@@ -133,10 +129,9 @@ pub(super) async fn container_usage_from_runtime(
     runtime: &Runtime,
 ) -> Result<Vec<ContainerUsage>, ApiError> {
     let stats = runtime.list_container_stats(cri::ListContainerStatsRequest::default());
-    let containers = runtime.list_containers(cri::ListContainersRequest::default());
+    let containers = runtime.containers();
     let (stats, containers) = tokio::try_join!(stats, containers).map_err(|e| runtime_error(&e))?;
     let created_at: BTreeMap<String, i64> = containers
-        .containers
         .into_iter()
         .map(|c| (c.id, c.created_at))
         .collect();
@@ -164,19 +159,16 @@ pub(super) fn format_time(nanos: i64) -> String {
     format!("{t:.0}")
 }
 
-/// Builds a JSON object, omitting unknown values.
-fn object_of_present_values(pairs: &[(&str, Option<u64>)]) -> Value {
-    pairs
-        .iter()
-        .filter_map(|(k, v)| Some(((*k).to_owned(), Value::from((*v)?))))
-        .collect::<kontiki_json::Map>()
-        .into()
-}
-
+/// Builds a JSON object with the time of a measurement, omitting unknown values.
 fn object_with_time(nanos: i64, pairs: &[(&str, Option<u64>)]) -> Value {
-    let mut v = object_of_present_values(pairs);
-    v["time"] = format_time(nanos).into();
-    v
+    let mut object = json!({});
+    for &(key, value) in pairs {
+        if let Some(value) = value {
+            object[key] = value.into();
+        }
+    }
+    object["time"] = format_time(nanos).into();
+    object
 }
 
 fn sum(

@@ -221,12 +221,9 @@ async fn runtime_url(
 fn switching_protocols(upgrade: &'static str) -> Response<KubeletResponseBody> {
     let mut response = Response::new(response::full_body(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    response
-        .headers_mut()
-        .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    response
-        .headers_mut()
-        .insert(UPGRADE, HeaderValue::from_static(upgrade));
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static(upgrade));
     response
 }
 

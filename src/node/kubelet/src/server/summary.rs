@@ -57,11 +57,11 @@ pub(super) async fn handle(
         return Ok(summary);
     }
     let images_dir = state.runtime.images_dir().await;
-    let completed = tokio::task::spawn_blocking(move || {
+    let completed = blocking::run(move || {
         add_filesystem_stats(&mut summary, &sources, images_dir.as_deref());
         summary
     });
-    Ok(blocking::join(completed).await)
+    Ok(completed.await)
 }
 
 async fn measure(state: &ServerState) -> Result<Measurement, ApiError> {

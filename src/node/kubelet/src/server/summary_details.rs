@@ -7,7 +7,7 @@ use kontiki_host::DiskUsage;
 use kontiki_json::{Value, json};
 
 use super::cgroup_usage::StatsSources;
-use crate::runtime::logs::pod_log_dir;
+use crate::runtime::logs::pod_log_dir_name;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::plugins::empty_dir::EmptyDirPlugin;
 use crate::volumes::plugins::projected;
@@ -56,7 +56,8 @@ pub(super) fn add_filesystem_stats(
     for pod in items(summary, "pods") {
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|k| text(pod, &["podRef", k]).to_owned());
-        let logs = pod_log_dir(&sources.pod_logs_dir, &namespace, &name, &uid);
+        let dir_name = pod_log_dir_name(&namespace, &name, &uid);
+        let logs = sources.pod_logs_dir.join(dir_name);
         let mut total = DiskUsage::default();
         for c in items(pod, "containers") {
             let dir = logs.join(text(c, &["name"]));

@@ -7,6 +7,8 @@ use std::path::Path;
 use jiff::Timestamp;
 use kontiki_host::cgroups::{CgroupUsage, Pressure};
 
+use crate::node::host_stats::proc_field;
+
 /// The unit of times in `/proc` (`USER_HZ`), which is the same on all architectures.
 const NANOS_PER_TICK: u64 = 10_000_000;
 
@@ -16,14 +18,6 @@ pub(super) struct SystemUsage {
     pub(super) started_nanos: i64,
     pub(super) measured_at_nanos: i64,
     pub(super) usage: CgroupUsage,
-}
-
-/// The value of a line such as `MemTotal:  16 kB`, or of `btime 123`.
-fn proc_field(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|l| l.strip_prefix(name));
-    line.and_then(|l| l.split_whitespace().next())
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(0)
 }
 
 impl SystemUsage {

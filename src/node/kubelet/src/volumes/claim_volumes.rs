@@ -64,7 +64,6 @@ pub(crate) fn uses_claim(pod: &Pod, name: &str) -> bool {
 /// Checks that the containers of a pod use a volume according to its `volumeMode`.
 fn check_volume_mode(pod: &Pod, volume: &Volume, is_block: bool) -> Result<(), VolumeError> {
     let name = &volume.name;
-    let mut containers = pod.all_containers();
     let is_wrong = |c: &crate::pod::view::Container| {
         if is_block {
             c.volume_mounts.iter().any(|m| m.name == *name)
@@ -77,7 +76,7 @@ fn check_volume_mode(pod: &Pod, volume: &Volume, is_block: bool) -> Result<(), V
     } else {
         ("Filesystem", "volumeDevices")
     };
-    if containers.any(is_wrong) {
+    if pod.all_containers().any(is_wrong) {
         return Err(VolumeError::Invalid(format!(
             "volume {name} has volumeMode {mode}, but is specified in {field}"
         )));
@@ -141,11 +140,7 @@ impl Volumes {
         // For a directory from Kontiki's provisioner, the directory itself is measured instead of
         // its bind mount: its project quota is detected by comparing its capacity with that of its
         // parent directory.
-        let provisioned = volume
-            .spec
-            .local
-            .as_ref()
-            .filter(|_| volume.is_provisioned_by_kontiki());
+        let provisioned = volume.provisioned_source();
         let used = UsedClaim {
             labels: ClaimLabels {
                 namespace: claim.namespace.clone(),
@@ -153,9 +148,7 @@ impl Volumes {
             },
             path: provisioned.map_or(path, |local| &local.path).to_owned(),
             csi: volume.csi_volume(read_only),
-            size_bytes: volume
-                .is_provisioned_by_kontiki()
-                .then(|| volume.size_bytes()),
+            size_bytes: provisioned.map(|_| volume.size_bytes()),
         };
         self.used_claims
             .insert(&pod.metadata.uid, &pod_volume.name, used);
@@ -179,7 +172,8 @@ impl Volumes {
         if let Some(local) = &spec.local {
             // The path comes from an annotation of a Node, whose labels may be those of this one.
             let own = &self.local_volumes_dir;
-            if volume.is_provisioned_by_kontiki() && local.path.parent() != Some(own) {
+            let provisioned = volume.provisioned_source();
+            if provisioned.is_some() && local.path.parent() != Some(own) {
                 return Err(VolumeError::Invalid(format!(
                     "{} is not in {}, the directory of this node's volumes",
                     local.path.display(),
@@ -191,9 +185,7 @@ impl Volumes {
                 options: spec.mount_options.clone(),
                 read_only,
                 is_block: volume.is_block(),
-                provisioned_bytes: volume
-                    .is_provisioned_by_kontiki()
-                    .then(|| volume.size_bytes()),
+                provisioned_bytes: provisioned.map(|_| volume.size_bytes()),
             };
             let prepared = self.local.set_up(context, name, &source).await?;
             if prepared.size_limit == Some(SizeLimit::Unsupported) {
@@ -282,13 +274,7 @@ impl Volumes {
             let e = e.with_step("NodeExpandVolume.NodeExpandVolume", name);
             self.report_resize_failure(context.pod, &bound, "VolumeResizeFailed", &error_chain(&e));
         }
-        if let Some(local) = bound
-            .volume
-            .spec
-            .local
-            .as_ref()
-            .filter(|_| bound.volume.is_provisioned_by_kontiki())
-        {
+        if let Some(local) = bound.volume.provisioned_source() {
             // The volume's size may have changed.
             self.track_usage(context.pod, volume, &bound, &local.path, source.read_only);
         }
@@ -398,13 +384,11 @@ impl Volumes {
         if let Some(csi) = volume.csi_volume(false) {
             return self.csi.expand(pod, &csi, size_bytes).await.map(drop);
         }
-        match &volume.spec.local {
-            Some(local) if volume.is_provisioned_by_kontiki() => {
-                let limited = self.local.apply_size_limit(local, volume.size_bytes());
-                limited.await.map(drop)
-            }
-            _ => Ok(()),
+        if let Some(local) = volume.provisioned_source() {
+            let limited = self.local.apply_size_limit(local, volume.size_bytes());
+            limited.await?;
         }
+        Ok(())
     }
 
     fn report_expanded(&self, pod: &Pod, bound: &BoundClaim) {

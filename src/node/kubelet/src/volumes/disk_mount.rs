@@ -15,7 +15,7 @@ const BLKID: HostProgram = HostProgram {
     name: "blkid",
     package: "util-linux",
 };
-const MOUNT: HostProgram = HostProgram {
+pub(super) const MOUNT: HostProgram = HostProgram {
     name: "mount",
     package: "mount",
 };
@@ -111,8 +111,7 @@ async fn create_file_system(
         return Err(VolumeError::Invalid(message));
     };
     let probed = device.to_owned();
-    let has_data = tokio::task::spawn_blocking(move || has_data(&probed));
-    let has_data = blocking::join(has_data).await;
+    let has_data = blocking::run(move || has_data(&probed)).await;
     if has_data.map_err(file_error("read", device))? {
         let message = format!(
             "{} contains unrecognized data; refusing to format it",

@@ -9,7 +9,6 @@
 mod directories;
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,16 +51,16 @@ struct LocalVolumeRequests {
     failures: Mutex<HashMap<String, (String, Instant)>>,
 }
 
-/// Starts watching the node's annotations. The node's local volumes are in `root`.
+/// Starts watching the node's annotations.
 pub(crate) fn start(
     config: &KubeletConfig,
-    root: PathBuf,
-    (volumes, cgroups): (&Volumes, Arc<dyn Cgroups>),
+    volumes: &Volumes,
+    cgroups: Arc<dyn Cgroups>,
     informers: &SharedInformerFactory,
     tasks: &Tasks,
 ) {
     let directories = Directories {
-        root,
+        root: config.local_volumes_dir(),
         limits: volumes.size_limits(),
         cgroups,
         copy_tree: Box::new(reflink_tree),
@@ -171,8 +170,7 @@ impl LocalVolumeRequests {
         work: impl FnOnce(&Directories, &str) -> T + Send + 'static,
     ) -> T {
         let (directories, name) = (self.directories.clone(), name.to_owned());
-        let done = tokio::task::spawn_blocking(move || work(&directories, &name));
-        blocking::join(done).await
+        blocking::run(move || work(&directories, &name)).await
     }
 
     /// Creates a copy unless it exists, or has failed recently.

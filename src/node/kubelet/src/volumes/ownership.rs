@@ -17,8 +17,7 @@ const DIRECTORY_MODE: u32 = 0o2770;
 
 /// The pod's `fsGroup`, which its volumes belong to.
 pub(super) fn fs_group(pod: &Pod) -> Result<Option<u32>, VolumeError> {
-    let group = pod.spec.security_context.as_ref().and_then(|s| s.fs_group);
-    group.map(checked_id).transpose()
+    pod.fs_group().map(checked_id).transpose()
 }
 
 /// Returns the `runAsUser` of the containers if all have the same.
@@ -50,9 +49,7 @@ pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeEr
     let root = dir.to_owned();
     // A volume can have millions of files.
     let change = move || change_group(&root, Gid::from_raw(group), is_on_root_mismatch);
-    let changed = tokio::task::spawn_blocking(change);
-    // A panic of the task is passed on, so the result is that of `change_group`.
-    let changed = blocking::join(changed).await;
+    let changed = blocking::run(change).await;
     changed.map_err(file_error("change the group of", dir))
 }
 

@@ -42,7 +42,9 @@ pub fn bind(
         // replaced since.
         mounts.unmount(target)?;
     }
-    let root = open(CWD, base).map_err(file_error("open", base))?;
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let root = rustix::fs::openat(CWD, base, flags, Mode::empty());
+    let root = root.map_err(|e| file_error("open", base)(e.into()))?;
     let path = base.join(sub_path);
     let fd = match open_below(&root, sub_path) {
         Err(rustix::io::Errno::NOENT) if create => {
@@ -82,15 +84,6 @@ pub fn bind(
         target,
     )?;
     Ok(target.to_owned())
-}
-
-fn open(dir: impl rustix::fd::AsFd, path: &Path) -> Result<OwnedFd, std::io::Error> {
-    Ok(rustix::fs::openat(
-        dir,
-        path,
-        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?)
 }
 
 fn open_below(root: &OwnedFd, sub_path: &str) -> Result<OwnedFd, rustix::io::Errno> {

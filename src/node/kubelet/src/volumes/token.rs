@@ -20,7 +20,7 @@ use crate::pod::view::Pod;
 /// The maximum time until a token is renewed, regardless of its lifetime.
 const RENEW_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The percentage of its lifetime after which a token is renewed.
-const RENEW_AFTER_PERCENT: u64 = 80;
+const RENEW_AFTER_PERCENT: u32 = 80;
 /// When the cache holds this many tokens, the tokens that are due for renewal are dropped.
 const CACHED_MAX: usize = 4096;
 
@@ -103,9 +103,7 @@ impl TokenCache {
             (Ok(token), _) => {
                 let validity =
                     Duration::from_secs(u64::try_from(expiration_seconds).unwrap_or(3600));
-                let renew_after = (validity * u32::try_from(RENEW_AFTER_PERCENT).unwrap_or(80)
-                    / 100)
-                    .min(RENEW_AFTER_MAX);
+                let renew_after = (validity * RENEW_AFTER_PERCENT / 100).min(RENEW_AFTER_MAX);
                 let mut tokens = self.tokens.lock();
                 if tokens.len() >= CACHED_MAX {
                     tokens.retain(|_, t| t.is_fresh());

@@ -139,12 +139,12 @@ impl UsedClaims {
             return Ok(None);
         }
         let reading = self.paths_being_read.clone();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking::run(move || {
             let usage = usage_of_directory(&path, size_bytes);
             reading.lock().remove(&path);
             usage
         });
-        let usage = match tokio::time::timeout(READ_TIMEOUT, blocking::join(read)).await {
+        let usage = match tokio::time::timeout(READ_TIMEOUT, read).await {
             Ok(usage) => usage,
             Err(elapsed) => Err(elapsed.into()),
         };

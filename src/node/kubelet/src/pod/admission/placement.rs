@@ -10,7 +10,6 @@ use kontiki_reconcile::views::{NodeSpec, NodeStatus, NodeView};
 
 use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
-use crate::node::status as node_status;
 use crate::pod::state::StatusReason;
 use crate::pod::view::Pod;
 use crate::resources::device_manager::is_extended_resource;
@@ -20,7 +19,7 @@ pub(crate) fn as_at_registration(config: &KubeletConfig, machine: &MachineInfo) 
     NodeView {
         metadata: ObjectMeta {
             name: config.node_name.clone(),
-            labels: node_status::labels(config, machine).into_iter().collect(),
+            labels: machine.node_labels(config).into_iter().collect(),
             ..ObjectMeta::default()
         },
         spec: NodeSpec {
@@ -60,10 +59,8 @@ pub(crate) fn created_at(node: &NodeView) -> Option<Timestamp> {
 /// Returns the reason for rejecting a new pod, or `None` to admit it.
 pub(crate) fn rejection(node: &NodeView, pod: &Pod) -> Option<StatusReason> {
     let failed = |predicate: &str, cause: &str| {
-        Some(StatusReason {
-            reason: predicate.to_owned(),
-            message: format!("Predicate {predicate} failed: {cause}"),
-        })
+        let message = format!("Predicate {predicate} failed: {cause}");
+        Some(StatusReason::new(predicate, message))
     };
     let mut selector = pod.spec.node_selector.iter();
     let is_selected = selector.all(|(key, value)| node.metadata.labels.get(key) == Some(value));

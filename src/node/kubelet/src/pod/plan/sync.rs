@@ -67,10 +67,7 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         }
         // A container that has exited and is not to be restarted does not run again in a new
         // sandbox either.
-        let exited = input
-            .observed()
-            .latest_container(&c.name)
-            .filter(|s| s.state == ContainerState::Exited);
+        let exited = input.observed().exited_container(&c.name);
         if exited.is_none_or(|s| s.should_be_restarted(input.pod, c))
             && !input.is_lost_and_not_restartable(c)
         {
@@ -139,12 +136,7 @@ pub(crate) fn is_volume_refresh_due(state: &PodState, now: Timestamp) -> bool {
 }
 
 fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at: Timestamp) {
-    if input.pod.spec.volumes.is_empty()
-        || input
-            .state
-            .running_operations
-            .contains(&PodOperation::RefreshVolumes)
-    {
+    if input.pod.spec.volumes.is_empty() || input.is_in_progress(&PodOperation::RefreshVolumes) {
         return;
     }
     let due = saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL);
@@ -158,12 +150,7 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
 fn resize(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let limits = input.state.cgroup_limits.as_ref();
     let diff = ResizeDiff::new(input.pod, input.observed(), input.applied_resources, limits);
-    if !diff.needs_in_place_update()
-        || input
-            .state
-            .running_operations
-            .contains(&PodOperation::Resize)
-    {
+    if !diff.needs_in_place_update() || input.is_in_progress(&PodOperation::Resize) {
         return;
     }
     match input.state.resize.failure {
@@ -179,7 +166,7 @@ fn replace_sandbox(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
         plan.push_stop(input, c, input.pod.grace_seconds(), message, None);
     }
-    let mut containers = input.pod.container_lists().into_iter().flat_map(|(_, l)| l);
+    let mut containers = input.pod.containers_with_ephemeral();
     if !running.is_empty() || containers.any(|c| input.is_starting(&c.name)) {
         return;
     }

@@ -28,9 +28,7 @@ pub(super) fn sync_terminating_pod(
 ) {
     stop_containers(input, plan, since);
     // A container that is still being started is stopped by a later plan.
-    if input.observed().running_containers().next().is_some()
-        || !input.state.running_operations.is_empty()
-    {
+    if input.observed().has_running_containers() || !input.state.running_operations.is_empty() {
         return;
     }
     if let Some(s) = input.observed().ready_sandbox() {
@@ -53,11 +51,7 @@ pub(super) fn sync_terminated_pod(
     }
     let is_deleted = input.state.is_removed_from_api;
     if !is_deleted && !input.pod.metadata.is_deleting() {
-        let is_released = matches!(
-            input.state.setup,
-            PodSetupState::RemovedExceptLogs | PodSetupState::Removed
-        );
-        if !is_released {
+        if !input.state.setup.is_released() {
             plan.push_pod_command_when_due(input, PodCommand::CleanUp);
         }
         // A sandbox that has died, or whose stop has failed, still has its address and host ports.

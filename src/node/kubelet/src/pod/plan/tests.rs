@@ -12,7 +12,7 @@ use crate::pod::prober::FailedProbe;
 use crate::pod::state::{ContainerFailures, OperationFailure, PodSetupState};
 use crate::pod::view::resources::pod_limits;
 use crate::runtime::container_config::hash;
-use crate::runtime::runtime_status::SandboxStatus;
+use crate::runtime::runtime_status::{ContainerState, SandboxStatus};
 use crate::volumes::VolumePaths;
 
 mod clock_rollback;

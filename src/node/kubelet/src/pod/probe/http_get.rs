@@ -5,7 +5,7 @@ use http::response::Parts;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 
-use super::{ProbeTarget, RESPONSE_BYTES_MAX, connect_tcp};
+use super::{ProbeTarget, RESPONSE_BYTES_MAX, authority, connect_tcp};
 use crate::pod::view::HttpGetAction;
 
 /// The maximum number of requests in a chain of redirects.
@@ -101,19 +101,15 @@ pub(super) async fn status_after_redirects(
     target: &ProbeTarget<'_>,
     action: &HttpGetAction,
 ) -> Result<(u16, Bytes), String> {
-    let port = action.port.resolve(target.container);
+    let (host, port) = target.address(action.host.as_deref(), &action.port)?;
     let path = action.path.as_deref().unwrap_or_default();
     let mut location = ProbeLocation {
         is_https: action
             .scheme
             .as_deref()
             .is_some_and(|s| s.eq_ignore_ascii_case("https")),
-        host: action
-            .host
-            .as_deref()
-            .filter(|h| !h.is_empty())
-            .unwrap_or(target.ip),
-        port: port.ok_or("the container has no port with this name")?,
+        host,
+        port,
         path: format!("/{}", path.strip_prefix('/').unwrap_or(path)),
         keeps_host_header: true,
     };
@@ -136,11 +132,7 @@ async fn get(
     action: &HttpGetAction,
 ) -> Result<(Parts, Bytes), String> {
     let (host, port) = (location.host, location.port);
-    let authority = if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    };
+    let authority = authority(host, port);
     let mut request = http::Request::get(&location.path).header(http::header::CONNECTION, "close");
     for header in &action.http_headers {
         if location.keeps_host_header || !header.name.eq_ignore_ascii_case("host") {

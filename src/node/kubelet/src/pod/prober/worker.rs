@@ -131,6 +131,11 @@ impl ProbeWorker {
         tokio::join!(readiness, liveness);
     }
 
+    fn record_warning(&self, reason: &str, message: String) {
+        let object_ref = events::container_ref(&self.pod, &self.container.name);
+        self.prober.recorder.warning(object_ref, reason, message);
+    }
+
     /// Runs a probe periodically. A startup probe runs only until it succeeds.
     async fn probe_periodically(
         &self,
@@ -139,18 +144,9 @@ impl ProbeWorker {
         update: impl Fn(&mut ProbeResults, bool),
     ) {
         let seconds = |n: u32| Duration::from_secs(n.into());
-        let period = seconds(
-            probe
-                .period_seconds
-                .unwrap_or(PERIOD_SECONDS_DEFAULT)
-                .max(1),
-        );
-        let timeout = seconds(
-            probe
-                .timeout_seconds
-                .unwrap_or(TIMEOUT_SECONDS_DEFAULT)
-                .max(1),
-        );
+        let positive = |n: Option<u32>, default: u32| seconds(n.unwrap_or(default).max(1));
+        let period = positive(probe.period_seconds, PERIOD_SECONDS_DEFAULT);
+        let timeout = positive(probe.timeout_seconds, TIMEOUT_SECONDS_DEFAULT);
         let initial_delay = seconds(probe.initial_delay_seconds.unwrap_or(0));
         let is_startup = kind == "Startup";
         let exec = expanded_exec(probe, &self.container);
@@ -188,14 +184,11 @@ impl ProbeWorker {
             };
             let started = Instant::now();
             let result = run_action(&target, action, timeout).await;
-            let object_ref = || events::container_ref(&self.pod, &self.container.name);
             // As upstream, the result is discarded: an outage of the runtime must not restart
             // healthy containers.
             if let Err(ActionError::NotExecuted(e)) = &result {
                 let message = format!("{kind} probe errored and resulted in unknown state: {e}");
-                self.prober
-                    .recorder
-                    .warning(object_ref(), "Unhealthy", message);
+                self.record_warning("Unhealthy", message);
                 continue;
             }
             self.prober.metrics.record(
@@ -207,15 +200,11 @@ impl ProbeWorker {
             );
             if let Ok(Some(warning)) = &result {
                 let message = format!("{kind} probe warning: {warning}");
-                self.prober
-                    .recorder
-                    .warning(object_ref(), "ProbeWarning", message);
+                self.record_warning("ProbeWarning", message);
             }
             if let Err(e) = &result {
                 let message = format!("{kind} probe failed: {e}");
-                self.prober
-                    .recorder
-                    .warning(object_ref(), "Unhealthy", message);
+                self.record_warning("Unhealthy", message);
             }
             if let Some(success) = counter.add(result.is_ok()) {
                 self.prober.update(&self.id, |r| update(r, success));

@@ -22,7 +22,7 @@ pub(super) fn conditions(
     init: &[Value],
     main: &[Value],
 ) -> Vec<Condition> {
-    let spec = &input.pod.spec;
+    let (spec, written) = (&input.pod.spec, &input.pod.status.conditions);
     let is_completed = matches!(phase, "Succeeded" | "Failed");
     let names_without = |statuses: &[Value], predicate: &dyn Fn(&Value) -> bool| -> Vec<String> {
         statuses
@@ -44,14 +44,10 @@ pub(super) fn conditions(
         }
     };
     let listed = |names: &[String]| format!("[{}]", names.join(" "));
-    let mut out = Vec::new();
+    let mut out: Vec<Condition> = Vec::new();
     let mut add = |kind: &str, is_true: bool, reason: Option<&str>, message: Option<String>| {
-        let reason = if is_true && !is_completed {
-            None
-        } else {
-            reason.map(str::to_owned)
-        };
-        let message = if is_true { None } else { message };
+        let reason = reason.filter(|_| !is_true || is_completed);
+        let message = message.filter(|_| !is_true);
         out.push(condition(input, kind, is_true, reason, message));
     };
     let has_sandbox = input.observed().ready_sandbox().is_some();
@@ -64,10 +60,8 @@ pub(super) fn conditions(
     let uninitialized = names_without(init, &is_initialized);
     // The runtime can have lost init containers after the main containers were started.
     let main_started = spec.containers.iter().any(|c| {
-        input
-            .observed()
-            .latest_container(&c.name)
-            .is_some_and(|s| s.state != ContainerState::Created)
+        let latest = input.observed().latest_container(&c.name);
+        latest.is_some_and(|s| s.state != ContainerState::Created)
     });
     let init_ok = uninitialized.is_empty() || phase == "Succeeded" || main_started;
     let message = format!(
@@ -94,14 +88,7 @@ pub(super) fn conditions(
         .readiness_gates
         .iter()
         .map(|g| g.condition_type.as_str())
-        .filter(|g| {
-            !input
-                .pod
-                .status
-                .conditions
-                .iter()
-                .any(|c| c.kind == *g && c.status == "True")
-        })
+        .filter(|g| !written.iter().any(|c| c.kind == *g && c.status == "True"))
         .collect();
     let ready = containers_ready && gates.is_empty();
     let (ready_reason, ready_message) = if containers_ready && !ready {
@@ -126,34 +113,20 @@ pub(super) fn conditions(
         .forced_termination
         .is_some_and(|t| t.sets_disruption_target)
     {
-        let reason = "TerminationByKubelet".to_owned();
+        let reason = Some("TerminationByKubelet");
         let message = input.state.failure.as_ref().map(|f| match &*f.reason {
             preemption::REASON => preemption::CONDITION_MESSAGE.to_owned(),
             _ => f.message.clone(),
         });
-        out.push(condition(
-            input,
-            DISRUPTION_TARGET,
-            true,
-            Some(reason),
-            message,
-        ));
+        out.push(condition(input, DISRUPTION_TARGET, true, reason, message));
     }
 
-    let kubelet_types: Vec<String> = out
-        .iter()
-        .map(|c: &Condition| c.kind.clone())
-        .chain([RESIZE_PENDING.to_owned(), RESIZE_IN_PROGRESS.to_owned()])
-        .collect();
-    out.extend(
-        input
-            .pod
-            .status
-            .conditions
-            .iter()
-            .filter(|c| !kubelet_types.contains(&c.kind))
-            .cloned(),
-    );
+    let is_own = |kind: &str| {
+        matches!(kind, RESIZE_PENDING | RESIZE_IN_PROGRESS) || out.iter().any(|c| c.kind == kind)
+    };
+    let others = written.iter().filter(|c| !is_own(&c.kind));
+    let others: Vec<Condition> = others.cloned().collect();
+    out.extend(others);
     out
 }
 
@@ -169,39 +142,23 @@ fn all_containers_restarting(input: &StatusInput<'_>, phase: &str) -> Condition 
         _ => (false, None),
     };
     let message = is_restarting.then(|| "container exited with restart policy rule".to_owned());
-    condition(
-        input,
-        "AllContainersRestarting",
-        is_restarting,
-        reason.map(str::to_owned),
-        message,
-    )
+    let kind = "AllContainersRestarting";
+    condition(input, kind, is_restarting, reason, message)
 }
 
 /// Returns the conditions of an unfinished in-place resize.
 fn resize(input: &StatusInput<'_>) -> Vec<Condition> {
     let mut out = Vec::new();
     if let Some(p) = &input.state.resize.pending {
-        let (reason, message) = (p.reason.clone(), p.message.clone());
-        out.push(condition(
-            input,
-            RESIZE_PENDING,
-            true,
-            Some(reason),
-            Some(message),
-        ));
+        let (reason, message) = (Some(p.reason.as_str()), Some(p.message.clone()));
+        out.push(condition(input, RESIZE_PENDING, true, reason, message));
     }
     if let Some(progress) = input.resize_in_progress {
-        let reason = progress.error.as_ref().map(|_| "Error".to_owned());
+        let message = progress.error.clone();
+        let reason = message.is_some().then_some("Error");
         out.push(Condition {
             observed_generation: Some(progress.generation).filter(|g| *g > 0),
-            ..condition(
-                input,
-                RESIZE_IN_PROGRESS,
-                true,
-                reason,
-                progress.error.clone(),
-            )
+            ..condition(input, RESIZE_IN_PROGRESS, true, reason, message)
         });
     }
     out
@@ -211,7 +168,7 @@ fn condition(
     input: &StatusInput<'_>,
     kind: &str,
     is_true: bool,
-    reason: Option<String>,
+    reason: Option<&str>,
     message: Option<String>,
 ) -> Condition {
     let status = if is_true { "True" } else { "False" };
@@ -222,7 +179,7 @@ fn condition(
         last_heartbeat_time: None,
         last_probe_time: None,
         last_transition_time: Some(time_text(input.now)),
-        reason,
+        reason: reason.map(str::to_owned),
         message,
     };
     keep_transition_time(&input.pod.status.conditions, new)

@@ -2,7 +2,6 @@
 //! No I/O.
 
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1;
 
 use crate::pod::view::ContainerStatusView;
 use crate::runtime::runtime_status::ContainerStatus;
@@ -22,15 +21,9 @@ pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerSt
     let id = written.container_id.as_deref().unwrap_or_default();
     if !is_predecessor || !written.was_created() {
         written.last_state.clone()
-    } else if core_v1::ContainerState::of(&written.state)
-        .terminated()
-        .is_set()
-    {
+    } else if written.typed_state().terminated().is_set() {
         written.state.clone()
-    } else if core_v1::ContainerState::of(&written.state)
-        .running()
-        .is_set()
-    {
+    } else if written.typed_state().running().is_set() {
         vanished_state(id)
     } else {
         written.last_state.clone()
@@ -40,10 +33,7 @@ pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerSt
 /// Returns the written status of an exited container, which is final because the pod has
 /// terminated.
 pub(super) fn final_status(written: &ContainerStatusView) -> Option<Value> {
-    if !core_v1::ContainerState::of(&written.state)
-        .terminated()
-        .is_set()
-    {
+    if !written.typed_state().terminated().is_set() {
         return None;
     }
     let mut out = json!({

@@ -2,7 +2,7 @@
 //! the node. No I/O.
 
 use super::*;
-use crate::pod::state::StatusReason;
+use crate::pod::state::{PodWorkerState, StatusReason};
 use crate::runtime::runtime_status::{RestartReason, SandboxStatus};
 
 #[allow(

@@ -64,6 +64,12 @@ impl ResourceRequirements {
             .map(|q| bounded(resource, q))
             .or_else(|| self.limit(resource))
     }
+
+    /// The bytes of memory that are requested.
+    pub(crate) fn memory_request_bytes(&self) -> i64 {
+        let request = self.request("memory");
+        request.map_or(0, Quantity::to_int_rounded_up)
+    }
 }
 
 /// The quality-of-service class of a pod.
@@ -76,6 +82,8 @@ pub enum Qos {
 }
 
 impl Qos {
+    pub(crate) const ALL: [Qos; 3] = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
+
     /// The class in the pod's status, or else computed by the same rules as in the API server.
     pub fn of(pod: &Pod) -> Qos {
         match pod.status.qos_class.as_deref() {
@@ -115,13 +123,14 @@ impl Qos {
         }
     }
 
-    /// The path of the QoS class's cgroup below the parent cgroup of all pods.
-    fn cgroup(self) -> &'static str {
-        match self {
+    /// The cgroup of the class, such as `/kubepods/burstable`.
+    pub(crate) fn cgroup(self, cgroup_root: &str) -> String {
+        let below_kubepods = match self {
             Qos::Guaranteed => "",
             Qos::Burstable => "/burstable",
             Qos::BestEffort => "/besteffort",
-        }
+        };
+        kubepods_cgroup(cgroup_root) + below_kubepods
     }
 }
 
@@ -132,18 +141,13 @@ pub fn kubepods_cgroup(cgroup_root: &str) -> String {
 
 /// The cgroup of a pod, such as `/kubepods/burstable/pod<uid>`.
 pub fn pod_cgroup(cgroup_root: &str, pod: &Pod) -> String {
-    format!(
-        "{}{}/pod{}",
-        kubepods_cgroup(cgroup_root),
-        Qos::of(pod).cgroup(),
-        pod.metadata.uid
-    )
+    let class = Qos::of(pod).cgroup(cgroup_root);
+    format!("{class}/pod{}", pod.metadata.uid)
 }
 
 /// The control groups that a pod of this uid can have, one for each QoS class.
 pub fn pod_cgroups_for_all_qos_classes(cgroup_root: &str, uid: &str) -> [String; 3] {
-    [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort]
-        .map(|q| format!("{}{}/pod{uid}", kubepods_cgroup(cgroup_root), q.cgroup()))
+    Qos::ALL.map(|q| format!("{}/pod{uid}", q.cgroup(cgroup_root)))
 }
 
 /// CPU shares for a CPU request.
@@ -316,22 +320,29 @@ pub fn container_resources(
     node_memory_bytes: i64,
 ) -> cri::LinuxContainerResources {
     let limit = container_limit(pod, container, "cpu").map(Quantity::millis);
-    let explicit_request = container
-        .resources
-        .requests
-        .get("cpu")
-        .map(JsonQuantity::quantity);
-    let request = explicit_request
-        .map(Quantity::millis)
+    let request = container.resources.requests.get("cpu");
+    let request = request
+        .map(|q| q.quantity().millis())
         .or(limit)
         .unwrap_or(0);
+    cri::LinuxContainerResources {
+        oom_score_adj: oom_score_adj(pod, container, node_memory_bytes),
+        ..linux_resources(Some(request), limit, memory_limit_bytes(pod, container))
+    }
+}
+
+/// The CRI form of a CPU request and limit in thousandths of a core, and of a memory limit.
+fn linux_resources(
+    request: Option<i64>,
+    limit: Option<i64>,
+    memory_bytes: Option<i64>,
+) -> cri::LinuxContainerResources {
     let quota = limit.map_or(0, milli_cpu_to_quota);
     cri::LinuxContainerResources {
-        cpu_shares: milli_cpu_to_shares(request),
+        cpu_shares: request.map_or(0, milli_cpu_to_shares),
         cpu_quota: quota,
         cpu_period: if quota > 0 { CPU_PERIOD_US } else { 0 },
-        memory_limit_in_bytes: memory_limit_bytes(pod, container).unwrap_or(0),
-        oom_score_adj: oom_score_adj(pod, container, node_memory_bytes),
+        memory_limit_in_bytes: memory_bytes.unwrap_or(0),
         ..cri::LinuxContainerResources::default()
     }
 }
@@ -341,24 +352,14 @@ pub fn container_resources(
 pub fn sandbox_resources(
     pod: &Pod,
 ) -> (cri::LinuxContainerResources, cri::LinuxContainerResources) {
-    let resources = |request: Option<i64>, limit: Option<i64>, memory: Option<i64>| {
-        let quota = limit.map_or(0, milli_cpu_to_quota);
-        cri::LinuxContainerResources {
-            cpu_shares: request.or(limit).map_or(0, milli_cpu_to_shares),
-            cpu_quota: quota,
-            cpu_period: if quota > 0 { CPU_PERIOD_US } else { 0 },
-            memory_limit_in_bytes: memory.unwrap_or(0),
-            ..cri::LinuxContainerResources::default()
-        }
-    };
     let cpu = overhead(pod, "cpu").map(Quantity::millis);
     let memory = overhead(pod, "memory").map(Quantity::to_int_rounded_up);
-    let without_overhead = resources(
+    let without_overhead = linux_resources(
         Some(cpu_request_millis(pod) - cpu.unwrap_or(0)),
         pod_limit(pod, "cpu", Quantity::millis).map(|n| n - cpu.unwrap_or(0)),
         pod_limit(pod, "memory", Quantity::to_int_rounded_up).map(|n| n - memory.unwrap_or(0)),
     );
-    (without_overhead, resources(cpu, cpu, memory))
+    (without_overhead, linux_resources(cpu, cpu, memory))
 }
 
 /// The `oom_score_adj` of a container, by upstream's rules.
@@ -370,11 +371,7 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i6
         Qos::Guaranteed => OOM_SCORE_GUARANTEED,
         Qos::BestEffort => 1000,
         Qos::Burstable => {
-            let request = |c: &Container| {
-                c.resources
-                    .request("memory")
-                    .map_or(0, Quantity::to_int_rounded_up)
-            };
+            let request = |c: &Container| c.resources.memory_request_bytes();
             let mut bytes = request(container);
             if container.is_sidecar() {
                 // Sidecars are not killed before the main containers.
@@ -394,18 +391,9 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
     let Some(requested) = pod_level.and_then(|r| r.request("memory")) else {
         return 0;
     };
-    let containers_sum = peak_sum_over_containers(pod, |c| {
-        c.resources
-            .request("memory")
-            .map(Quantity::to_int_rounded_up)
-    });
-    let containers = pod.spec.containers.len()
-        + pod
-            .spec
-            .init_containers
-            .iter()
-            .filter(|c| c.is_sidecar())
-            .count();
+    let request = |c: &Container| Some(c.resources.memory_request_bytes());
+    let containers_sum = peak_sum_over_containers(pod, request);
+    let containers = pod.lasting_containers().count();
     let count = i64::try_from(containers.max(1)).unwrap_or(i64::MAX);
     (requested.to_int_rounded_up() - containers_sum).max(0) / count
 }

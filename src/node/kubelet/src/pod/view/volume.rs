@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use kontiki_api::meta::null_is_default;
-use kontiki_api::view;
+use kontiki_api::{Quantity, view};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -325,6 +325,14 @@ pub struct ResourceFieldRef {
     pub container_name: Option<String>,
     pub resource: String,
     pub divisor: Option<JsonQuantity>,
+}
+
+impl ResourceFieldRef {
+    /// The divisor; zero if there is none.
+    pub(crate) fn divisor(&self) -> Quantity {
+        let divisor = self.divisor.as_ref();
+        divisor.map_or(Quantity::ZERO, JsonQuantity::quantity)
+    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::pod_ranges::PodRanges;
 use crate::pod::admission::placement;
 use crate::pod::state::{ForcedTermination, PodState, StatusReason};
 use crate::pod::view::Pod;
-use crate::pod::{admission, events, preemption};
+use crate::pod::{admission, preemption};
 use crate::runtime::security;
 
 mod resize;
@@ -149,10 +149,8 @@ impl PodAdmission {
             // termination for a shutdown may have begun.
             let reason = pod.status.reason.as_deref();
             if let Some(reason @ ("Evicted" | "Terminated" | preemption::REASON)) = reason {
-                state.failure = Some(StatusReason {
-                    reason: reason.to_owned(),
-                    message: pod.status.message.clone().unwrap_or_default(),
-                });
+                let message = pod.status.message.clone().unwrap_or_default();
+                state.failure = Some(StatusReason::new(reason, message));
             }
             let dir = context.volumes.pod_dir(&pod.metadata.uid);
             return context.allocations.restore(pod, &dir);
@@ -202,12 +200,8 @@ impl PodAdmission {
             .spawn_transient("preemption", async move {
                 for pod in pods {
                     let (reason, message) = (preemption::REASON, preemption::MESSAGE);
-                    let recorder = &context.recorder;
-                    recorder.warning(events::pod_ref(&pod), reason, message);
-                    let status_reason = StatusReason {
-                        reason: reason.to_owned(),
-                        message: message.to_owned(),
-                    };
+                    context.record_warning(&pod, reason, message);
+                    let status_reason = StatusReason::new(reason, message);
                     let termination = ForcedTermination {
                         grace_seconds_max: i64::MAX,
                         sets_disruption_target: true,
@@ -221,13 +215,9 @@ impl PodAdmission {
     pub(super) fn reject(&self, state: &mut PodState, pod: &Pod, why: StatusReason) {
         let StatusReason { reason, message } = why;
         let status_message = format!("Pod was rejected: {message}");
-        self.context
-            .recorder
-            .warning(events::pod_ref(pod), &reason, message);
-        state.failure.get_or_insert(StatusReason {
-            reason,
-            message: status_message,
-        });
+        self.context.record_warning(pod, &reason, message);
+        let failure = StatusReason::new(reason, status_message);
+        state.failure.get_or_insert(failure);
     }
 }
 

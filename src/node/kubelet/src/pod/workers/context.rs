@@ -15,10 +15,11 @@ use crate::config::KubeletConfig;
 use crate::metrics::{KubeletMetrics, SignalLabel};
 use crate::node::health::SharedNodeHealth;
 use crate::node::machine_info::MachineInfo;
+use crate::pod::events;
 use crate::pod::state::{ForcedTermination, PodStates, StatusReason};
 use crate::pod::static_pods::{PodKey, StaticPods};
-use crate::pod::view::NodePods;
 use crate::pod::view::resources::kubepods_cgroup;
+use crate::pod::view::{NodePods, Pod};
 use crate::resources::allocation::Allocations;
 use crate::resources::dra::DraManager;
 use crate::resources::resource_manager::ResourceManager;
@@ -115,6 +116,11 @@ impl WorkerContext {
         }
     }
 
+    /// Records an Event of type `Warning` about a pod.
+    pub(crate) fn record_warning(&self, pod: &Pod, reason: &str, message: impl Into<String>) {
+        self.recorder.warning(events::pod_ref(pod), reason, message);
+    }
+
     /// Fails a pod and stops its containers.
     pub(crate) fn terminate(
         &self,
@@ -126,9 +132,7 @@ impl WorkerContext {
             return;
         };
         let mut locked_state = state.lock();
-        if locked_state.failure.is_none() {
-            locked_state.failure = Some(reason);
-        }
+        locked_state.failure.get_or_insert(reason);
         locked_state.forced_termination = Some(termination);
         locked_state.terminating.cancel();
         drop(locked_state);

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use kontiki_base::error_chain;
 use kontiki_reconcile::views::ServiceView;
 use kontiki_reconcile::{Api, Informer, Selection};
@@ -140,15 +139,13 @@ impl PodExecutor {
     }
 
     fn downward_context(&self, ips: &[String]) -> DownwardContext {
-        let context = &self.context;
+        let (config, machine) = (&self.context.config, &self.context.machine);
         DownwardContext {
             pod_ips: ips.to_vec(),
-            host_ips: context.config.node_ips(),
-            node_allocatable_cpu_millis: context.machine.allocatable_cpu_millis(&context.config),
-            node_allocatable_memory_bytes: context
-                .machine
-                .allocatable_memory_bytes(&context.config),
-            node_storage_bytes: context.machine.allocatable_storage_bytes(&context.config),
+            host_ips: config.node_ips(),
+            node_allocatable_cpu_millis: machine.allocatable_cpu_millis(config),
+            node_allocatable_memory_bytes: machine.allocatable_memory_bytes(config),
+            node_storage_bytes: machine.allocatable_storage_bytes(config),
         }
     }
 
@@ -161,15 +158,10 @@ impl PodExecutor {
         retry: RetryDelay,
     ) {
         let mut locked_state = state.lock();
-        let now: Timestamp = self.context.clock.now();
-        locked_state.pod_operation_failure = match result {
-            Ok(_) => None,
-            Err(_) => Some(OperationFailure::next(
-                locked_state.pod_operation_failure.as_ref(),
-                now,
-                retry,
-            )),
-        };
+        let now = self.context.clock.now();
+        let failure = &mut locked_state.pod_operation_failure;
+        let next = || OperationFailure::next(failure.as_ref(), now, retry);
+        *failure = result.is_err().then(next);
     }
 
     async fn remove_container(&self, container_id: String) {

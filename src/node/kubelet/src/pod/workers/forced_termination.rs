@@ -6,7 +6,7 @@ use kontiki_base::error_chain;
 use kontiki_model::core_v1::{self, PodPhase};
 
 use super::PodWorkers;
-use crate::pod::state::{PodSetupState, PodWorkerState};
+use crate::pod::state::PodWorkerState;
 use crate::pod::view::Pod;
 use crate::pod::view::resources::kubepods_cgroup;
 use crate::runtime::cri::v1 as cri;
@@ -44,12 +44,7 @@ impl PodWorkers {
             let is_synced = locked_state.is_admission_decided
                 && locked_state.worker_state == PodWorkerState::Sync;
             let is_stopping = pod.metadata.is_deleting()
-                && locked_state
-                    .runtime
-                    .observed
-                    .running_containers()
-                    .next()
-                    .is_some();
+                && locked_state.runtime.observed.has_running_containers();
             let runs =
                 (is_synced || is_stopping) && locked_state.failure.is_none() && !pod.is_terminal();
             runs.then(|| ActivePod {
@@ -64,11 +59,7 @@ impl PodWorkers {
     pub(crate) fn is_cleaned_up(&self, uid: &str) -> bool {
         self.context.pod_states.get(uid).is_none_or(|state| {
             let locked_state = state.lock();
-            matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
-                && matches!(
-                    locked_state.setup,
-                    PodSetupState::RemovedExceptLogs | PodSetupState::Removed
-                )
+            locked_state.is_terminated() && locked_state.setup.is_released()
         })
     }
 
@@ -104,8 +95,7 @@ impl PodWorkers {
             };
             let dead: Vec<String> = {
                 let locked_state = state.lock();
-                let is_terminated =
-                    matches!(locked_state.worker_state, PodWorkerState::Terminated { .. });
+                let is_terminated = locked_state.is_terminated();
                 // The containers are kept until their exit codes are in the pod's status.
                 if !is_terminated || !pod.is_terminal() || locked_state.status.is_writing {
                     continue;

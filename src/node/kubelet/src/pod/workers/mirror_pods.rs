@@ -14,7 +14,7 @@ use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
 
-use super::PodWorkers;
+use super::context::WorkerContext;
 use crate::pod::static_pods::{PodKey, StaticPod};
 use crate::pod::view::{Condition, Pod, PodStatus};
 
@@ -25,33 +25,13 @@ const NODE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The reconciler of mirror pods.
 pub(super) struct MirrorPods {
-    pub(super) workers: PodWorkers,
+    context: Arc<WorkerContext>,
 }
 
-/// The next action for a mirror pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MirrorStep {
-    Nothing,
-    Create,
-    Delete,
-    CopyStatus,
-}
-
-/// Decides the next action. `uid` is the UID of the running static pod, if any.
-fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
-    let Some(mirror) = mirror else {
-        return uid.map_or(MirrorStep::Nothing, |_| MirrorStep::Create);
-    };
-    let metadata = &mirror.metadata;
-    let mirrored_uid = metadata
-        .annotations
-        .get(MIRROR_POD_ANNOTATION)
-        .map(String::as_str);
-    if uid.is_some() && mirrored_uid == uid && !metadata.is_deleting() {
-        MirrorStep::CopyStatus
-    } else {
-        MirrorStep::Delete
-    }
+/// Whether a mirror pod still represents the static pod with this UID.
+fn represents(mirror: &Pod, uid: &str) -> bool {
+    let mirrored_uid = mirror.metadata.annotations.get(MIRROR_POD_ANNOTATION);
+    mirrored_uid.is_some_and(|mirrored| mirrored == uid) && !mirror.metadata.is_deleting()
 }
 
 /// Whether the mirror pod's status still matches the static pod's, meaning that no other component
@@ -66,17 +46,17 @@ fn is_unchanged(mirror: &PodStatus, status: &PodStatus) -> bool {
 
 impl MirrorPods {
     /// Starts the reconciler.
-    pub(super) fn run(self) {
-        let (tasks, queue) = (
-            self.workers.context.tasks.clone(),
-            self.workers.context.mirror_pod_queue.clone(),
-        );
-        kontiki_reconcile::run(&tasks, &queue, WORKERS, Arc::new(self));
+    pub(super) fn start(context: &Arc<WorkerContext>) {
+        let reconciler = Arc::new(MirrorPods {
+            context: context.clone(),
+        });
+        let queue = &context.mirror_pod_queue;
+        kontiki_reconcile::run(&context.tasks, queue, WORKERS, reconciler);
     }
 
     /// The static pod that runs under this name, and its manifest.
     fn running_static_pod(&self, key: &PodKey) -> Option<Arc<StaticPod>> {
-        let context = &self.workers.context;
+        let context = &self.context;
         let running = context.pods.running_static_pods.get(&key.0, &key.1)?;
         let manifests = context.static_pods.desired_pods.lock();
         let manifest = manifests.get(key)?;
@@ -84,7 +64,7 @@ impl MirrorPods {
     }
 
     async fn create(&self, pod: &StaticPod) -> Result<Action, CallError> {
-        let context = &self.workers.context;
+        let context = &self.context;
         let name = &context.config.node_name;
         let node: OwnershipView = match context.client.get(known::nodes(), "", name).await {
             Err(e) if e.is_not_found() => return Ok(Action::RequeueAfter(NODE_RETRY_DELAY)),
@@ -118,7 +98,7 @@ impl MirrorPods {
             grace_period_seconds: Some(0),
             ..DeleteOptions::for_uid(&metadata.uid)
         };
-        let client = &self.workers.context.client;
+        let client = &self.context.client;
         let deleted = client.delete(known::pods(), &metadata.namespace, &metadata.name, &options);
         match deleted.await {
             // NotFound and Conflict mean that the pod is deleted or replaced, which the watch will
@@ -134,7 +114,7 @@ impl MirrorPods {
         uid: &str,
         mirror: &Pod,
     ) -> Result<Action, CallError> {
-        let context = &self.workers.context;
+        let context = &self.context;
         let metadata = &mirror.metadata;
         let state = context.pod_states.get(uid);
         let written = state.and_then(|s| s.lock().status.written.clone());
@@ -177,7 +157,7 @@ impl Reconciler<PodKey> for MirrorPods {
     }
 
     async fn reconcile(&self, key: &PodKey) -> Result<Action, CallError> {
-        let context = &self.workers.context;
+        let context = &self.context;
         context.static_pods.wait_for_manifests().await;
         context.pods.assigned_in_api.wait_for_sync().await;
         let running = self.running_static_pod(key);
@@ -189,18 +169,16 @@ impl Reconciler<PodKey> for MirrorPods {
             // The key is queued again when the static pod starts or terminates.
             return Ok(Action::AwaitChange);
         }
-        let mirror = context.pods.mirror_pod(&key.0, &key.1);
-        let uid = running.as_ref().map(|r| r.uid());
-        match (next_step(uid, mirror.as_deref()), running, mirror) {
-            (MirrorStep::Create, Some(pod), _) => self.create(&pod).await,
-            (MirrorStep::CopyStatus, Some(pod), Some(mirror)) => {
+        match (running, context.pods.mirror_pod(&key.0, &key.1)) {
+            (None, None) => Ok(Action::AwaitChange),
+            (Some(pod), None) => self.create(&pod).await,
+            (Some(pod), Some(mirror)) if represents(&mirror, pod.uid()) => {
                 self.copy_status(key, pod.uid(), &mirror).await
             }
-            (MirrorStep::Delete, _, Some(mirror)) => {
+            (_, Some(mirror)) => {
                 context.static_pods.mirror_statuses.lock().remove(key);
                 self.delete(&mirror).await
             }
-            _ => Ok(Action::AwaitChange),
         }
     }
 }

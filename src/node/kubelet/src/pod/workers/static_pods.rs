@@ -143,11 +143,7 @@ impl PodWorkers {
                 context.pods.running_static_pods.remove(namespace, name);
             }
             (None, Some(manifest))
-                if context
-                    .static_pods
-                    .start_progress
-                    .borrow()
-                    .has_listed_runtime_pods
+                if context.static_pods.has_listed_runtime_pods()
                     && !context.pod_states.is_terminating(key) =>
             {
                 context

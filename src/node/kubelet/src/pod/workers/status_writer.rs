@@ -118,12 +118,8 @@ impl StatusWriter {
                 continue;
             };
             let failures = state.container_failures.entry(c.name.clone()).or_default();
-            if failures
-                .oom_event_container_id
-                .replace(killed.id.clone())
-                .as_ref()
-                != Some(&killed.id)
-            {
+            if failures.oom_event_container_id.as_ref() != Some(&killed.id) {
+                failures.oom_event_container_id = Some(killed.id.clone());
                 let message = format!(
                     "Container {} ran out of memory: raise its request and limit",
                     c.name
@@ -149,12 +145,10 @@ impl StatusWriter {
             return out;
         }
         for c in pod.all_containers() {
-            let latest = state.runtime.observed.latest_container(&c.name);
-            let Some(exited) = latest.filter(|l| {
-                l.state == ContainerState::Exited
-                    && l.is_subject_to_crash_backoff()
-                    && l.should_be_restarted(pod, c)
-            }) else {
+            let exited = state.runtime.observed.exited_container(&c.name);
+            let Some(exited) =
+                exited.filter(|l| l.is_subject_to_crash_backoff() && l.should_be_restarted(pod, c))
+            else {
                 continue;
             };
             let finished_at = exited.finished_at.unwrap_or(exited.created_at);
@@ -322,13 +316,7 @@ async fn patch_status(client: &Client, pod: &Pod, status: &Value) -> Result<Valu
         "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
         "status": status,
     });
-    client
-        .patch(
-            known::pods(),
-            (&metadata.namespace, &metadata.name),
-            "status",
-            PatchKind::Merge,
-            &patch,
-        )
-        .await
+    let (pods, name) = (known::pods(), (&*metadata.namespace, &*metadata.name));
+    let patched = client.patch(pods, name, "status", PatchKind::Merge, &patch);
+    patched.await
 }

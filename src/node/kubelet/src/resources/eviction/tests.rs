@@ -30,14 +30,7 @@ fn manager(kubelet: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
         node.file_systems.insert("/".into(), disk);
     }
     let context = &kubelet.workers.context;
-    let images = ImageGc::new(
-        &context.config,
-        context.runtime.clone(),
-        host.clone(),
-        Arc::new(context.pods.clone()),
-        context.recorder.clone(),
-        context.metrics.clone(),
-    );
+    let images = Arc::new(ImageGc::new(context.clone(), host.clone()));
     let manager = EvictionManager::new(kubelet.workers.clone(), host.clone(), images);
     (manager, host)
 }

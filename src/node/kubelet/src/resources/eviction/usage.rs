@@ -9,13 +9,14 @@ use std::sync::Arc;
 use kontiki_api::Quantity;
 use kontiki_base::error_chain;
 use kontiki_host::DiskUsage;
-use kontiki_host::cgroups::Cgroups;
 
 use super::local_storage::{StorageUsage, empty_dirs_on_disk};
 use super::message::ContainerResourceUsage;
+use super::signed;
 use crate::config::threshold::{Signal, StarvedResource};
 use crate::node::host_stats::HostStats;
 use crate::pod::view::resources::{EPHEMERAL_STORAGE, pod_cgroup};
+use crate::pod::workers::WorkerContext;
 use crate::pod::workers::forced_termination::ActivePod;
 use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::logs::pod_log_dir;
@@ -81,24 +82,18 @@ impl WritableLayerUsage {
 
 /// Measures pods.
 pub(super) struct PodUsageReader {
+    pub(super) context: Arc<WorkerContext>,
     pub(super) host: Arc<dyn HostStats>,
-    pub(super) cgroups: Arc<dyn Cgroups>,
-    pub(super) cgroup_root: String,
-    pub(super) root_dir: PathBuf,
-    pub(super) pod_logs_dir: PathBuf,
     pub(super) layers: WritableLayerUsage,
     /// Whether images and writable layers have a file system of their own.
     pub(super) has_dedicated_image_fs: bool,
 }
 
-fn signed(n: u64) -> i64 {
-    i64::try_from(n).unwrap_or(i64::MAX)
-}
-
 impl PodUsageReader {
     /// Returns a pod's usage of the resource of a signal.
     pub(super) fn pod_usage(&self, active_pod: &ActivePod, signal: Signal) -> Option<i64> {
-        let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
+        let cgroups = &self.context.cgroups;
+        let group = pod_cgroup(&self.context.config.cgroup_root, &active_pod.pod);
         let pod_disk_usage = || {
             let usage = self.storage_usage(active_pod);
             let layers = usage.layers.values().copied().sum();
@@ -114,10 +109,8 @@ impl PodUsageReader {
             }
         };
         match signal.resource() {
-            StarvedResource::Memory => {
-                Some(signed(self.cgroups.usage(&group)?.working_set_bytes()))
-            }
-            StarvedResource::Pids => Some(signed(self.cgroups.usage(&group)?.tasks)),
+            StarvedResource::Memory => Some(signed(cgroups.usage(&group)?.working_set_bytes())),
+            StarvedResource::Pids => Some(signed(cgroups.usage(&group)?.tasks)),
             StarvedResource::Storage => Some(signed(pod_disk_usage().bytes)),
             StarvedResource::Inodes => Some(signed(pod_disk_usage().inodes)),
         }
@@ -126,7 +119,7 @@ impl PodUsageReader {
     /// Returns a pod's usage of the node's disks.
     pub(super) fn storage_usage(&self, active_pod: &ActivePod) -> StorageUsage {
         let metadata = &active_pod.pod.metadata;
-        let pod_dir = self.root_dir.join("pods").join(&metadata.uid);
+        let pod_dir = self.context.volumes.pod_dir(&metadata.uid);
         let hosts = std::fs::metadata(pod_dir.join(hosts_file::FILE_NAME)).map(|found| DiskUsage {
             bytes: found.blocks() * BLOCK_BYTES,
             inodes: 1,
@@ -135,12 +128,7 @@ impl PodUsageReader {
             .host
             .disk_usage(&pod_dir.join(termination_message::DIR_NAME));
         let volumes = pod_dir.join("volumes").join(EmptyDirPlugin::DIR_NAME);
-        let logs = pod_log_dir(
-            &self.pod_logs_dir,
-            &metadata.namespace,
-            &metadata.name,
-            &metadata.uid,
-        );
+        let logs = pod_log_dir(&self.context.config.pod_logs_dir, metadata);
         let measured = |name: &str, dir: PathBuf| (name.to_owned(), self.host.disk_usage(&dir));
         let mut layers: HashMap<String, DiskUsage> = HashMap::new();
         for c in &active_pod.runtime_status.containers {
@@ -169,7 +157,7 @@ impl PodUsageReader {
         active_pod: &ActivePod,
         resource: StarvedResource,
     ) -> Vec<ContainerResourceUsage> {
-        let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
+        let group = pod_cgroup(&self.context.config.cgroup_root, &active_pod.pod);
         let name = match resource {
             StarvedResource::Memory => "memory",
             StarvedResource::Storage => EPHEMERAL_STORAGE,
@@ -185,7 +173,7 @@ impl PodUsageReader {
             }
             None => {
                 let id = &active_pod.runtime_status.latest_container(container)?.id;
-                let usage = self.cgroups.usage(&format!("{group}/{id}"))?;
+                let usage = self.context.cgroups.usage(&format!("{group}/{id}"))?;
                 Some(signed(usage.working_set_bytes()))
             }
         };

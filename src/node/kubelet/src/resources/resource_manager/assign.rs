@@ -32,10 +32,8 @@ pub(crate) enum AssignError {
 }
 
 fn unexpected_admission_error(cause: &str) -> StatusReason {
-    StatusReason {
-        reason: "UnexpectedAdmissionError".into(),
-        message: format!("Allocate failed due to {cause}, which is unexpected"),
-    }
+    let message = format!("Allocate failed due to {cause}, which is unexpected");
+    StatusReason::new("UnexpectedAdmissionError", message)
 }
 
 impl AssignError {
@@ -181,10 +179,8 @@ impl ResourceManager {
             hints.extend(devices.and_then(|n| pool.hints(numa_nodes, n)));
         }
         merge(policy, numa_nodes, hints).ok_or_else(|| {
-            AssignError::Shortage(StatusReason {
-                reason: "TopologyAffinityError".into(),
-                message: "Resources cannot be allocated with Topology locality".into(),
-            })
+            let message = "Resources cannot be allocated with Topology locality";
+            AssignError::Shortage(StatusReason::new("TopologyAffinityError", message))
         })
     }
 

@@ -47,24 +47,21 @@ impl Runtime {
         };
         let mut client = self.snapshots.clone();
         let call = "ViewSnapshotRequest";
-        let mounts =
-            match with_timeout(call, CALL_TIMEOUT, client.view(in_namespace(request))).await {
-                Ok(response) => response.mounts,
-                Err(RuntimeError::Failed {
-                    code: Code::AlreadyExists,
-                    ..
-                }) => {
-                    let request = snapshots::MountsRequest {
-                        snapshotter,
-                        key: key.to_owned(),
-                    };
-                    let response = client.mounts(in_namespace(request));
-                    with_timeout("MountsRequest", CALL_TIMEOUT, response)
-                        .await?
-                        .mounts
-                }
-                Err(e) => return Err(e),
-            };
+        let viewed = with_timeout(call, CALL_TIMEOUT, client.view(in_namespace(request))).await;
+        let mounts = match viewed {
+            Ok(response) => response.mounts,
+            Err(e) if e.has_code(Code::AlreadyExists) => {
+                let request = snapshots::MountsRequest {
+                    snapshotter,
+                    key: key.to_owned(),
+                };
+                let response = client.mounts(in_namespace(request));
+                with_timeout("MountsRequest", CALL_TIMEOUT, response)
+                    .await?
+                    .mounts
+            }
+            Err(e) => return Err(e),
+        };
         let layers = mounts.iter().flat_map(layers).collect::<Vec<_>>();
         if layers.is_empty() {
             let part = "layers of the image";
@@ -118,10 +115,7 @@ impl Runtime {
     /// The chain id of an image: the digest of all its layers, which names their snapshot.
     async fn chain_id(&self, image: &str) -> Result<String, RuntimeError> {
         let request = v1::ImageStatusRequest {
-            image: Some(v1::ImageSpec {
-                image: image.to_owned(),
-                ..v1::ImageSpec::default()
-            }),
+            image: Some(v1::ImageSpec::named(image)),
             verbose: true,
         };
         let info = self.image_status(request).await?.info;

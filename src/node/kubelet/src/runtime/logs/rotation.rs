@@ -89,14 +89,8 @@ fn dir_name_of(labels: &HashMap<String, String>) -> Option<String> {
 async fn list_runtime(
     runtime: &Runtime,
 ) -> Result<(RuntimeContainers, HashSet<String>), RuntimeError> {
-    let containers = runtime
-        .list_containers(cri::ListContainersRequest::default())
-        .await?
-        .containers;
-    let sandboxes = runtime
-        .list_pod_sandbox(cri::ListPodSandboxRequest::default())
-        .await?
-        .items;
+    let containers = runtime.containers().await?;
+    let sandboxes = runtime.sandboxes().await?;
     let mut by_log_dir = RuntimeContainers::new();
     for c in containers {
         let (Some(dir), Some(name)) = (dir_name_of(&c.labels), c.labels.get(CONTAINER_NAME_LABEL))
@@ -114,13 +108,8 @@ async fn list_runtime(
                 is_running,
             });
     }
-    Ok((
-        by_log_dir,
-        sandboxes
-            .into_iter()
-            .filter_map(|s| s.metadata.map(|m| m.uid))
-            .collect(),
-    ))
+    let pod_uids = sandboxes.into_iter().filter_map(|s| Some(s.metadata?.uid));
+    Ok((by_log_dir, pod_uids.collect()))
 }
 
 /// The uids of the node's pods; `None` until they have been listed from the API server once.

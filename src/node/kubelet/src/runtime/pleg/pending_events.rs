@@ -5,8 +5,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::{ItemPhase, ListedItems};
+use super::ListedItems;
 use crate::runtime::cri::events::{RuntimeChange, RuntimeEvent};
+use crate::runtime::runtime_status::ContainerState;
 
 /// The delay after the first relist that does not show an event's change. It doubles with each
 /// further relist.
@@ -55,11 +56,11 @@ impl PendingEvents {
 }
 
 /// Whether an item has reached the phase that follows from a change, or a later one.
-fn is_visible(change: RuntimeChange, phase: Option<ItemPhase>) -> bool {
+fn is_visible(change: RuntimeChange, phase: Option<ContainerState>) -> bool {
     match change {
         RuntimeChange::Created => phase.is_some(),
-        RuntimeChange::Started => phase.is_some_and(|p| p != ItemPhase::Created),
-        RuntimeChange::Exited => phase.is_none_or(|p| p == ItemPhase::Exited),
+        RuntimeChange::Started => phase.is_some_and(|p| p != ContainerState::Created),
+        RuntimeChange::Exited => phase.is_none_or(|p| p == ContainerState::Exited),
         RuntimeChange::Removed => phase.is_none(),
     }
 }
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
     use crate::runtime::pleg::ListedItem;
 
-    fn listed(phase: ItemPhase) -> ListedItems {
+    fn listed(phase: ContainerState) -> ListedItems {
         let pod_uid = "u".to_owned();
         [("c".to_owned(), ListedItem { pod_uid, phase })].into()
     }
@@ -80,21 +81,21 @@ mod tests {
             (
                 RuntimeChange::Created,
                 ListedItems::new(),
-                listed(ItemPhase::Created),
+                listed(ContainerState::Created),
             ),
             (
                 RuntimeChange::Started,
-                listed(ItemPhase::Created),
-                listed(ItemPhase::Running),
+                listed(ContainerState::Created),
+                listed(ContainerState::Running),
             ),
             (
                 RuntimeChange::Exited,
-                listed(ItemPhase::Running),
-                listed(ItemPhase::Exited),
+                listed(ContainerState::Running),
+                listed(ContainerState::Exited),
             ),
             (
                 RuntimeChange::Removed,
-                listed(ItemPhase::Exited),
+                listed(ContainerState::Exited),
                 ListedItems::new(),
             ),
         ];

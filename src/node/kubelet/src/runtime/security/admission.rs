@@ -15,10 +15,7 @@ pub(crate) fn rejection(
     machine: &MachineInfo,
     features: &PodRuntimeFeatures,
 ) -> Option<StatusReason> {
-    let reject = |reason: &str, message: String| {
-        let reason = reason.to_owned();
-        Some(StatusReason { reason, message })
-    };
+    let reject = |reason: &str, message: &str| Some(StatusReason::new(reason, message));
     let spec = &pod.spec;
     let host = HostNamespaces {
         network: spec.host_network,
@@ -26,11 +23,11 @@ pub(crate) fn rejection(
     };
     let mut sysctls = spec.security_context.iter().flat_map(|s| &s.sysctls);
     if let Some(why) = sysctls.find_map(|s| config.sysctls.rejection_reason(&s.name, host)) {
-        return reject("SysctlForbidden", format!("forbidden sysctl: {why}"));
+        return reject("SysctlForbidden", &format!("forbidden sysctl: {why}"));
     }
     if pod.has_strict_supplemental_groups() && !features.supplemental_groups_policy {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-        return reject("SupplementalGroupsPolicyNotSupported", message.to_owned());
+        return reject("SupplementalGroupsPolicyNotSupported", message);
     }
     let pod_profile = spec.security_context.iter().map(|s| &s.app_armor_profile);
     let container_contexts = pod.all_containers().flat_map(|c| &c.security_context);
@@ -39,7 +36,7 @@ pub(crate) fn rejection(
         .flatten();
     if !machine.has_apparmor && profiles.any(|p| p.kind != "Unconfined") {
         let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host";
-        return reject("AppArmor", message.to_owned());
+        return reject("AppArmor", message);
     }
     None
 }

@@ -12,13 +12,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kontiki_api::local_volumes::{CopyRequest, VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
-use kontiki_base::files::ignore_not_found;
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
 
 use crate::volumes::size_limits::SizeLimits;
-use crate::volumes::{VolumeError, existence_marker, file_error};
+use crate::volumes::{VolumeError, existence_marker, file_error, remove_if_present};
 
 /// The maximum time for which pods are frozen. It is shorter than the time in which default probes
 /// fail three times.
@@ -62,10 +61,6 @@ pub(super) struct Directories {
     pub(super) limits: Arc<SizeLimits>,
     pub(super) cgroups: Arc<dyn Cgroups>,
     pub(super) copy_tree: CopyTree,
-}
-
-fn remove_if_present(dir: &Path) -> Result<(), VolumeError> {
-    ignore_not_found(kontiki_host::remove_tree(dir)).map_err(file_error("remove", dir))
 }
 
 impl Directories {

@@ -3,7 +3,7 @@
 //! plane's requests and the kubelet's results are annotations of the Node.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kontiki_host::cgroups::{CgroupLimits, FakeCgroups, Freezer};
 use kontiki_host::project_quotas::FakeProjectQuotas;

@@ -64,11 +64,14 @@ impl PreparedVolume {
 }
 
 impl PersistentVolume {
-    /// Whether the volume is a directory that Kontiki has provisioned.
-    pub(in crate::volumes) fn is_provisioned_by_kontiki(&self) -> bool {
+    /// The source of the volume, if it is a directory that Kontiki has provisioned.
+    pub(in crate::volumes) fn provisioned_source(&self) -> Option<&LocalSource> {
         let annotations = &self.metadata.annotations;
-        let provisioner = annotations.get("pv.kubernetes.io/provisioned-by");
-        self.spec.local.is_some() && provisioner.is_some_and(|p| p == PROVISIONER)
+        let provisioner = annotations.get("pv.kubernetes.io/provisioned-by")?;
+        self.spec
+            .local
+            .as_ref()
+            .filter(|_| provisioner == PROVISIONER)
     }
 
     /// The volume's capacity; 0 if it has none.
@@ -102,19 +105,12 @@ impl VolumePlugin for LocalVolumes {
         if let Some(size_bytes) = volume.provisioned_bytes {
             if !path.is_dir() {
                 existence_marker::check_never_existed(&path)?;
-                let (limits, dir, group) = (
-                    self.size_limits.clone(),
-                    path.clone(),
-                    fs_group(context.pod)?,
-                );
-                let created = tokio::task::spawn_blocking(move || create(&limits, &dir, group));
-                blocking::join(created).await?;
+                let (limits, dir) = (self.size_limits.clone(), path.clone());
+                let group = fs_group(context.pod)?;
+                blocking::run(move || create(&limits, &dir, group)).await?;
             }
             let dir = path.clone();
-            blocking::join(tokio::task::spawn_blocking(move || {
-                existence_marker::write(&dir);
-            }))
-            .await;
+            blocking::run(move || existence_marker::write(&dir)).await;
             limit = Some(self.apply_size_limit(source, size_bytes).await?);
         } else {
             // The path must exist: the runtime would create a missing directory, on a different
@@ -198,8 +194,7 @@ impl LocalVolumes {
         size_bytes: u64,
     ) -> Result<SizeLimit, VolumeError> {
         let (limits, dir) = (self.size_limits.clone(), source.path.clone());
-        let limited = tokio::task::spawn_blocking(move || limits.set_limit(&dir, size_bytes));
-        blocking::join(limited).await
+        blocking::run(move || limits.set_limit(&dir, size_bytes)).await
     }
 }
 

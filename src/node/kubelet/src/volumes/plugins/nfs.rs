@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_host::command::{CommandError, HostProgram};
+use kontiki_host::command::CommandError;
 use kontiki_host::mounts::{BindOptions, Mounts};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use crate::pod::view::volume::NfsSource;
+use crate::volumes::disk_mount::MOUNT;
 use crate::volumes::locks::PathLocks;
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, file_error};
 
@@ -23,10 +24,6 @@ mod kernel;
 
 use kernel::MountPlan;
 
-const MOUNT: HostProgram = HostProgram {
-    name: "mount",
-    package: "mount",
-};
 /// The program that `mount` runs for NFS. It reads the host's NFS configuration, and starts the
 /// daemon for locks.
 const MOUNT_HELPER: &str = "/sbin/mount.nfs";
@@ -91,10 +88,9 @@ impl VolumePlugin for NfsPlugin {
 
 impl NfsPlugin {
     pub(in crate::volumes) fn new(mounts: Arc<dyn Mounts>) -> NfsPlugin {
-        let attempts = PathLocks::default();
         NfsPlugin {
             mounts,
-            attempt_locks: attempts,
+            attempt_locks: PathLocks::default(),
         }
     }
 

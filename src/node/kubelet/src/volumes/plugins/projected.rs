@@ -5,16 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::Quantity;
 use kontiki_host::mounts::Mounts;
 
 use crate::blocking;
 use crate::pod::config_cache::ConfigData;
+use crate::pod::view::Pod;
 use crate::pod::view::volume::{
     ConfigMapSource, DownwardApiSource, KeyToPath, ProjectedSource, SecretSource,
     ServiceAccountTokenProjection, VolumeProjection,
 };
-use crate::pod::view::{JsonQuantity, Pod};
 use crate::runtime::downward_api::{field_value, resource_value};
 use crate::volumes::atomic_writer::{self, VolumeFile, VolumeFiles};
 use crate::volumes::locks::PathLocks;
@@ -142,11 +141,11 @@ impl VolumePlugin for ProjectedPlugin {
         let locked = self.write_locks.lock(&key).await;
         // A ConfigMap can have ten thousand keys, so this must not run on a thread of the async
         // runtime.
-        let written = tokio::task::spawn_blocking(move || {
+        let written = blocking::run(move || {
             let _locked = locked;
             atomic_writer::write(&dir, &files, group).map(|()| dir)
         });
-        blocking::join(written).await
+        written.await
     }
 
     /// Only waits until the writes that are still running have ended.
@@ -183,14 +182,10 @@ impl ProjectedPlugin {
         volume: &ProjectedVolume,
     ) -> Result<VolumeFiles, VolumeError> {
         let mode = volume.mode;
-        let volumes = context.pod.spec.volumes.iter();
-        let mut room = VolumeRoom(
-            POD_BYTES_MAX
-                / volumes
-                    .filter(|v| v.source.projects_api_objects())
-                    .count()
-                    .max(1),
-        );
+        let (pod, objects) = (context.pod, context.config_maps_and_secrets);
+        let volumes = pod.spec.volumes.iter();
+        let count = volumes.filter(|v| v.source.projects_api_objects()).count();
+        let mut room = VolumeRoom(POD_BYTES_MAX / count.max(1));
         let mut out = VolumeFiles::new();
         for projection in &volume.projections {
             if let Some(m) = &projection.config_map {
@@ -201,11 +196,7 @@ impl ProjectedPlugin {
                     optional: m.optional == Some(true),
                     mode,
                 };
-                out.extend(selection.files(
-                    context.pod,
-                    context.config_maps_and_secrets.config_map(&m.name),
-                    &mut room,
-                )?);
+                out.extend(selection.files(pod, objects.config_map(&m.name), &mut room)?);
             }
             if let Some(s) = &projection.secret {
                 let selection = KeySelection {
@@ -215,11 +206,7 @@ impl ProjectedPlugin {
                     optional: s.optional == Some(true),
                     mode,
                 };
-                out.extend(selection.files(
-                    context.pod,
-                    context.config_maps_and_secrets.secret(&s.secret_name),
-                    &mut room,
-                )?);
+                out.extend(selection.files(pod, objects.secret(&s.secret_name), &mut room)?);
             }
             if let Some(d) = &projection.downward_api {
                 out.extend(downward_api_files(context, d, mode, &mut room)?);
@@ -335,16 +322,12 @@ fn downward_api_files(
             field_value(context.pod, &field.field_path, context.downward_api)
         } else if let Some(r) = &item.resource_field_ref {
             let name = r.container_name.as_deref().unwrap_or_default();
-            let divisor = r
-                .divisor
-                .as_ref()
-                .map_or(Quantity::ZERO, JsonQuantity::quantity);
             match context.pod.container(name) {
                 Some(container) => resource_value(
                     context.pod,
                     container,
                     &r.resource,
-                    divisor,
+                    r.divisor(),
                     context.downward_api,
                 ),
                 None => Err(format!("container {name:?} not found")),

@@ -66,9 +66,7 @@ impl PodAdmission {
                     let details = summary(pod, Some(&why.message));
                     let message = format!("Pod resize {}: {details}", why.reason);
                     let event = format!("Resize{}", why.reason);
-                    context
-                        .recorder
-                        .warning(events::pod_ref(pod), &event, message);
+                    context.record_warning(pod, &event, message);
                 }
                 state.resize.pending = Some(why);
                 context.allocations.with_allocated_resources(pod)

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::PodAdmission;
-use crate::pod::events;
 use crate::pod::state::{PodState, PodWorkerState, StatusReason};
 use crate::pod::view::{Container, Pod};
 use crate::resources::resource_manager::{AssignError, RunContainerOptions};
@@ -82,12 +81,7 @@ impl PodAdmission {
     pub(crate) async fn assign_resources(&self, state: &Mutex<PodState>, pod: &Pod) -> bool {
         let (is_running, terminating) = {
             let locked_state = state.lock();
-            let is_running = locked_state
-                .runtime
-                .observed
-                .running_containers()
-                .next()
-                .is_some();
+            let is_running = locked_state.runtime.observed.has_running_containers();
             (is_running, locked_state.terminating.clone())
         };
         // Running containers are not touched, even if a policy is new or their assignment is lost.
@@ -150,8 +144,8 @@ impl PodAdmission {
                 Err(AssignError::AwaitsPlugin { resource, until }) => {
                     if awaited_resource != resource {
                         let message = format!("Waiting for the device plugin of {resource}");
-                        let (pod_ref, reason) = (events::pod_ref(pod), "WaitingForDevicePlugin");
-                        self.context.recorder.warning(pod_ref, reason, message);
+                        self.context
+                            .record_warning(pod, "WaitingForDevicePlugin", message);
                         awaited_resource = resource;
                     }
                     until
@@ -188,8 +182,7 @@ impl PodAdmission {
             let has_ended = match context.pod_states.get(&uid) {
                 Some(state) => {
                     let locked_state = state.lock();
-                    let is_terminated =
-                        matches!(locked_state.worker_state, PodWorkerState::Terminated { .. });
+                    let is_terminated = locked_state.is_terminated();
                     let is_terminating =
                         locked_state.terminating.is_cancelled() || locked_state.pod.is_terminal();
                     is_any_terminating |= is_terminating && !is_terminated;
@@ -199,11 +192,7 @@ impl PodAdmission {
                     // A pod without a state has ended if neither the API server nor the static pods
                     // have it, once both are known.
                     context.pods.assigned_in_api.has_synced()
-                        && context
-                            .static_pods
-                            .start_progress
-                            .borrow()
-                            .has_listed_runtime_pods
+                        && context.static_pods.has_listed_runtime_pods()
                         && !context.static_pods.has_pod(&uid)
                         && !context.pods.list().iter().any(|p| p.metadata.uid == uid)
                 }

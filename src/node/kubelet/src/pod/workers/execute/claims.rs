@@ -7,7 +7,6 @@ use kontiki_base::error_chain;
 use parking_lot::Mutex;
 
 use super::PodExecutor;
-use crate::pod::events;
 use crate::pod::state::{PodState, RetryDelay};
 use crate::pod::view::{Container, Pod};
 use crate::runtime::cri::v1 as cri;
@@ -38,9 +37,7 @@ impl PodExecutor {
             let message =
                 format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
             let reason = "FailedPrepareDynamicResources";
-            self.context
-                .recorder
-                .warning(events::pod_ref(pod), reason, message);
+            self.context.record_warning(pod, reason, message);
         }
         result.is_ok()
     }

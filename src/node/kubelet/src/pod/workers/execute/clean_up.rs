@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
-use kontiki_reconcile::client::{DeleteOptions, Preconditions};
+use kontiki_reconcile::client::DeleteOptions;
 use parking_lot::Mutex;
 
 use super::PodExecutor;
@@ -58,12 +58,7 @@ impl PodExecutor {
             if metadata.name.is_empty() {
                 dirs.extend(logs::find_pod_log_dir(root, &metadata.uid));
             } else {
-                dirs.push(logs::pod_log_dir(
-                    root,
-                    &metadata.namespace,
-                    &metadata.name,
-                    &metadata.uid,
-                ));
+                dirs.push(logs::pod_log_dir(root, metadata));
             }
             dirs.push(context.volumes.pod_dir(&metadata.uid));
         } else {
@@ -80,11 +75,7 @@ impl PodExecutor {
         let metadata = &pod.metadata;
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
-            preconditions: Some(Preconditions {
-                uid: Some(metadata.uid.clone()),
-                resource_version: None,
-            }),
-            propagation_policy: None,
+            ..DeleteOptions::for_uid(&metadata.uid)
         };
         let client = &self.context.client;
         let result = client

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{PodExecutor, RUNTIME_RETRY_DELAY};
 use super::{TERMINATION_RETRY, log_retry};
-use crate::pod::events;
 use crate::pod::state::{PodState, RetryDelay};
 use crate::pod::view::Pod;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
@@ -45,9 +44,7 @@ impl PodExecutor {
                     context.metrics.started_user_namespaced_pods_errors.inc();
                 }
                 let message = format!("Failed to create pod sandbox: {error}");
-                context
-                    .recorder
-                    .warning(events::pod_ref(pod), "FailedCreatePodSandBox", message);
+                context.record_warning(pod, "FailedCreatePodSandBox", message);
             }
         }
     }
@@ -62,9 +59,7 @@ impl PodExecutor {
         let resolv_conf = fs::read_to_string(&context.config.resolv_conf).unwrap_or_default();
         let resolver = sandbox_config::node_dns(&context.config, &resolv_conf);
         for message in dns::resolv_conf_limit_warnings(pod, &resolver) {
-            context
-                .recorder
-                .warning(events::pod_ref(pod), "DNSConfigForming", message);
+            context.record_warning(pod, "DNSConfigForming", message);
         }
         let mut config = sandbox_config::config(pod, attempt, &context.config, &resolv_conf);
         let (name, length) = (&config.hostname, config.hostname.len());
@@ -86,15 +81,7 @@ impl PodExecutor {
     }
 
     pub(super) async fn stop_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
-        let request = cri::StopPodSandboxRequest {
-            pod_sandbox_id: id.clone(),
-        };
-        let result = self
-            .context
-            .runtime
-            .stop_pod_sandbox(request)
-            .await
-            .map(drop);
+        let result = self.context.runtime.stop_sandbox(&id).await;
         log_retry(pod, "stop a sandbox", &result);
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
@@ -109,15 +96,7 @@ impl PodExecutor {
         pod: &Pod,
         id: String,
     ) {
-        let request = cri::StopPodSandboxRequest {
-            pod_sandbox_id: id.clone(),
-        };
-        let result = self
-            .context
-            .runtime
-            .stop_pod_sandbox(request)
-            .await
-            .map(drop);
+        let result = self.context.runtime.stop_sandbox(&id).await;
         log_retry(pod, "release a sandbox", &result);
         delay_retry(&result).await;
         if result.is_ok() {
@@ -132,20 +111,14 @@ impl PodExecutor {
     }
 
     async fn try_remove_sandbox(&self, id: String) -> Result<(), RuntimeError> {
+        let runtime = &self.context.runtime;
         // A broken sandbox can still have its address, which only a stop releases.
-        let stop = cri::StopPodSandboxRequest {
-            pod_sandbox_id: id.clone(),
-        };
-        match self.context.runtime.stop_pod_sandbox(stop).await {
+        match runtime.stop_sandbox(&id).await {
             Err(e) if !e.is_not_found() => return Err(e),
             _ => {}
         }
         let remove = cri::RemovePodSandboxRequest { pod_sandbox_id: id };
-        self.context
-            .runtime
-            .remove_pod_sandbox(remove)
-            .await
-            .map(drop)
+        runtime.remove_pod_sandbox(remove).await.map(drop)
     }
 }
 

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use super::PodExecutor;
 use crate::pod::config_cache::{self, ConfigReferences};
-use crate::pod::events;
 use crate::pod::state::{PodSetupState, PodState, RetryDelay, StatusReason};
 use crate::pod::view::volume::Volume;
 use crate::pod::view::{Pod, Qos, resources};
@@ -40,12 +39,7 @@ impl PodExecutor {
                     refreshed_at: self.context.clock.now(),
                 };
             }
-            Err(message) => {
-                let pod_ref = events::pod_ref(pod);
-                self.context
-                    .recorder
-                    .warning(pod_ref, "FailedMount", message);
-            }
+            Err(message) => self.context.record_warning(pod, "FailedMount", message),
         }
     }
 
@@ -59,12 +53,7 @@ impl PodExecutor {
         // The pod's directory is created first: a restarted kubelet finds the leftovers of a
         // deleted pod through it.
         let pod_dir = context.volumes.pod_dir(&metadata.uid);
-        let log_dir = logs::pod_log_dir(
-            &context.config.pod_logs_dir,
-            &metadata.namespace,
-            &metadata.name,
-            &metadata.uid,
-        );
+        let log_dir = logs::pod_log_dir(&context.config.pod_logs_dir, metadata);
         for dir in [&pod_dir, &log_dir] {
             fs::create_dir_all(dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
         }
@@ -91,10 +80,7 @@ impl PodExecutor {
         };
         let set_up = context.volumes.set_up(&trimmed_pod, inputs).await;
         if let Err(e @ VolumeError::AttachLimitExceeded(_)) = &set_up {
-            let why = StatusReason {
-                reason: "VolumeAttachmentLimitExceeded".into(),
-                message: e.to_string(),
-            };
+            let why = StatusReason::new("VolumeAttachmentLimitExceeded", e.to_string());
             self.admission.reject(&mut state.lock(), pod, why);
         }
         set_up.map_err(|e| error_chain(&e))
@@ -107,23 +93,16 @@ impl PodExecutor {
                 .apply_cgroup(operation, path, limits)
                 .map_err(|e| error_chain(&e))
         };
-        let group = resources::pod_cgroup(&context.config.cgroup_root, pod);
+        let cgroup_root = &context.config.cgroup_root;
         if Qos::of(pod) == Qos::BestEffort {
-            let qos_group = group.rsplit_once('/').map_or("", |(parent, _)| parent);
             let limits = CgroupLimits {
                 cpu_shares: Some(CPU_SHARES_BEST_EFFORT),
                 ..CgroupLimits::default()
             };
-            apply("update", qos_group, &limits)?;
+            apply("update", &Qos::BestEffort.cgroup(cgroup_root), &limits)?;
         }
         let mut limits = resources::pod_limits(pod);
-        let is_running = state
-            .lock()
-            .runtime
-            .observed
-            .running_containers()
-            .next()
-            .is_some();
+        let is_running = state.lock().runtime.observed.has_running_containers();
         if is_running {
             // Running containers can still have other resources, until they are resized.
             let applied = context
@@ -137,6 +116,7 @@ impl PodExecutor {
             pids_max: context.machine.pod_pids_max(&context.config),
             ..limits.clone()
         };
+        let group = resources::pod_cgroup(cgroup_root, pod);
         apply("create", &group, &all_limits)?;
         self.update_burstable_cgroup(pod);
         state.lock().cgroup_limits = Some(limits);
@@ -160,9 +140,8 @@ impl PodExecutor {
             cpu_shares: Some(shares.sum::<u64>().max(CPU_SHARES_BEST_EFFORT)),
             ..CgroupLimits::default()
         };
-        let group = resources::pod_cgroup(&context.config.cgroup_root, changed);
-        let qos_group = group.rsplit_once('/').map_or("", |(parent, _)| parent);
-        if let Err(e) = context.apply_cgroup("update", qos_group, &limits) {
+        let group = Qos::Burstable.cgroup(&context.config.cgroup_root);
+        if let Err(e) = context.apply_cgroup("update", &group, &limits) {
             tracing::warn!(
                 error = error_chain(&e),
                 "cannot set the CPU weight of Burstable pods"
@@ -185,9 +164,7 @@ impl PodExecutor {
         };
         if let Err(error) = result {
             tracing::warn!(pod = pod.key(), error, "cannot update a pod's volumes");
-            self.context
-                .recorder
-                .warning(events::pod_ref(pod), "FailedMount", error);
+            self.context.record_warning(pod, "FailedMount", error);
         }
     }
 
@@ -224,7 +201,7 @@ impl PodExecutor {
 /// sources need not exist.
 fn without_unused_volumes(pod: &Pod) -> Cow<'_, Pod> {
     let is_used = |volume: &Volume| {
-        let mut containers = pod.container_lists().into_iter().flat_map(|(_, list)| list);
+        let mut containers = pod.containers_with_ephemeral();
         containers.any(|c| c.uses_volume(&volume.name))
     };
     let mut out = Cow::Borrowed(pod);

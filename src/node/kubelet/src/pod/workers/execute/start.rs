@@ -6,7 +6,7 @@ pub(super) mod images;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -29,7 +29,6 @@ use crate::runtime::container_config::{self, ContainerInputs, file_mount};
 use crate::runtime::cri::v1 as cri;
 use crate::runtime::env;
 use crate::runtime::labels::RESTART_ROUND_ANNOTATION;
-use crate::runtime::runtime_status::ContainerState;
 use crate::runtime::{hosts_file, logs, sandbox_config, termination_message};
 use crate::volumes;
 use images::ContainerImages;
@@ -91,6 +90,10 @@ fn config_error(message: impl Into<String>) -> ContainerStartError {
     ContainerStartError::new("CreateContainerConfigError", message)
 }
 
+fn write_error(path: &Path, error: &io::Error) -> ContainerStartError {
+    config_error(format!("cannot write {}: {error}", path.display()))
+}
+
 impl PodExecutor {
     pub(super) async fn start_container(
         &self,
@@ -122,12 +125,7 @@ impl PodExecutor {
         match result {
             Ok(()) => {
                 context.metrics.started_containers.inc();
-                let mut locked_state = state.lock();
-                locked_state
-                    .container_failures
-                    .entry(name.to_owned())
-                    .or_default()
-                    .start_failure = None;
+                state.lock().failures_mut(name).start_failure = None;
             }
             Err(e) => {
                 context.metrics.started_containers_errors.inc();
@@ -157,17 +155,11 @@ impl PodExecutor {
             .recorder
             .warning(events::container_ref(pod, name), "Failed", message);
         let mut locked_state = state.lock();
-        let failures = locked_state
-            .container_failures
-            .entry(name.to_owned())
-            .or_default();
+        let failures = locked_state.failures_mut(name);
         let previous = failures.start_failure.as_ref().map(|f| &f.failure);
         failures.start_failure = Some(StartFailure {
             failure: OperationFailure::next(previous, context.clock.now(), retry),
-            reason: StatusReason {
-                reason: e.reason.into(),
-                message: e.message,
-            },
+            reason: StatusReason::new(e.reason, e.message),
             image: e.image,
         });
     }
@@ -187,8 +179,8 @@ impl PodExecutor {
             let locked_state = state.lock();
             let observed = &locked_state.runtime.observed;
             let predecessor = observed
-                .latest_container(&container.name)
-                .filter(|p| p.state == ContainerState::Exited && p.is_subject_to_crash_backoff());
+                .exited_container(&container.name)
+                .filter(|p| p.is_subject_to_crash_backoff());
             (
                 observed.sandboxes.first().map_or(0, |s| s.attempt),
                 observed.ips().first().cloned().unwrap_or_default(),
@@ -244,10 +236,7 @@ impl PodExecutor {
         // either counts as a crash too.
         if let Some(finished_at) = crashed_at {
             let mut locked_state = state.lock();
-            let failures = locked_state
-                .container_failures
-                .entry(container.name.clone())
-                .or_default();
+            let failures = locked_state.failures_mut(&container.name);
             let next = CrashBackoff::next(
                 failures.crash_backoff.as_ref(),
                 finished_at,
@@ -417,13 +406,8 @@ impl PodExecutor {
             fs::write(&path, [])?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o666))
         };
-        match create() {
-            Ok(()) => Ok(path),
-            Err(e) => Err(config_error(format!(
-                "cannot write {}: {e}",
-                path.display()
-            ))),
-        }
+        create().map_err(|e| write_error(&path, &e))?;
+        Ok(path)
     }
 
     /// Writes the pod's `/etc/hosts`. This is repeated for each container, because the pod's
@@ -436,13 +420,8 @@ impl PodExecutor {
             .volumes
             .pod_dir(&pod.metadata.uid)
             .join(hosts_file::FILE_NAME);
-        match fs::write(&path, text) {
-            Ok(()) => Ok(path),
-            Err(e) => Err(config_error(format!(
-                "cannot write {}: {e}",
-                path.display()
-            ))),
-        }
+        fs::write(&path, text).map_err(|e| write_error(&path, &e))?;
+        Ok(path)
     }
 
     /// Returns the environment variables for the Services in the pod's namespace, and always for

@@ -70,11 +70,7 @@ impl CsiPlugin {
         volume: &CsiVolume,
     ) -> Result<DriverOptions, VolumeError> {
         let driver = &volume.source.driver;
-        let mode = if volume.is_ephemeral {
-            "Ephemeral"
-        } else {
-            "Persistent"
-        };
+        let mode = volume.lifecycle_mode();
         let unsupported = |why: String| {
             let message = format!("volume mode {mode:?} not supported by driver {driver} ({why})");
             Err(VolumeError::Invalid(message))

@@ -49,6 +49,16 @@ pub(super) struct VolumeData {
 }
 
 impl VolumeData {
+    /// The fields that identify a volume.
+    pub(super) fn of(volume: &CsiVolume) -> VolumeData {
+        VolumeData {
+            name: volume.name.clone(),
+            volume_handle: volume.source.volume_handle.clone(),
+            driver_name: volume.source.driver.clone(),
+            ..VolumeData::default()
+        }
+    }
+
     /// The data in a directory, if there is any.
     pub(super) fn read(dir: &Path) -> Result<Option<VolumeData>, VolumeError> {
         let path = dir.join(DATA_FILE);

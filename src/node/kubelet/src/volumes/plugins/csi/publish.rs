@@ -120,24 +120,15 @@ impl CsiPlugin {
         options: &DriverOptions,
         paths: &PublishedPaths,
     ) -> Result<(), VolumeError> {
-        let fs_group = context.pod.spec.security_context.as_ref();
-        let fs_group = fs_group.and_then(|s| s.fs_group);
+        let fs_group = context.pod.fs_group();
         let capabilities = driver.capabilities().await?;
         // The record on disk from which `unpublish` works. `published` is set before the driver is
         // called.
         let mut data = VolumeData {
-            name: volume.name.clone(),
-            volume_handle: volume.source.volume_handle.clone(),
-            driver_name: volume.source.driver.clone(),
             node_name: self.node_name.clone(),
             attachment: volume.attachment_name(&self.node_name),
-            volume_lifecycle_mode: if volume.is_ephemeral {
-                "Ephemeral"
-            } else {
-                "Persistent"
-            }
-            .into(),
-            published: String::new(),
+            volume_lifecycle_mode: volume.lifecycle_mode().into(),
+            ..VolumeData::of(volume)
         };
         let earlier = VolumeData::read(&paths.data_dir)?;
         let was_published = earlier.is_some_and(|d| d.is_published());
@@ -226,8 +217,7 @@ impl CsiPlugin {
             let text = kontiki_json::Value::from(tokens).to_string();
             target.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), text);
         }
-        let fs_group = pod.spec.security_context.as_ref();
-        let fs_group = fs_group.and_then(|s| s.fs_group);
+        let fs_group = pod.fs_group();
         let is_staged = !volume.is_ephemeral && capabilities.has(Type::StageUnstageVolume);
         let staging = is_staged.then(|| self.layout.staged_paths(volume).staging);
         let target = self
@@ -256,17 +246,13 @@ impl CsiPlugin {
         reference: Option<&SecretReference>,
         namespace: &str,
     ) -> Result<HashMap<String, String>, VolumeError> {
-        let Some(SecretReference {
-            name,
-            namespace: secret_namespace,
-        }) = reference
-        else {
+        let Some(reference) = reference else {
             return Ok(HashMap::new());
         };
-        let namespace = if secret_namespace.is_empty() {
-            namespace
-        } else {
-            secret_namespace
+        let name = &reference.name;
+        let namespace = match reference.namespace.as_str() {
+            "" => namespace,
+            named => named,
         };
         let secret = self
             .client

@@ -71,12 +71,7 @@ impl CsiPlugin {
         fs_group: Option<i64>,
     ) -> Result<HashMap<String, String>, VolumeError> {
         let paths = self.layout.staged_paths(volume);
-        let data = VolumeData {
-            name: volume.name.clone(),
-            volume_handle: volume.source.volume_handle.clone(),
-            driver_name: volume.source.driver.clone(),
-            ..VolumeData::default()
-        };
+        let data = VolumeData::of(volume);
         if VolumeData::read(&paths.data_dir)?.as_ref() != Some(&data) {
             data.write(&paths.data_dir)?;
         }
@@ -184,12 +179,7 @@ impl CsiPlugin {
 
     /// Whether the Node's status lists the volume as attached.
     async fn is_listed_as_attached(&self, volume: &CsiVolume) -> bool {
-        let data = VolumeData {
-            volume_handle: volume.source.volume_handle.clone(),
-            driver_name: volume.source.driver.clone(),
-            ..VolumeData::default()
-        };
-        let name = data.unique_name();
+        let name = VolumeData::of(volume).unique_name();
         let node = self
             .client
             .get::<Value>(known::nodes(), "", &self.node_name);

@@ -24,8 +24,7 @@ pub(in crate::volumes) struct CsiVolume {
 }
 
 pub(super) fn sha256(text: &str) -> String {
-    let digest = Sha256::digest(text);
-    digest.iter().map(|b| format!("{b:02x}")).collect()
+    format!("{:x}", Sha256::digest(text))
 }
 
 impl CsiVolume {
@@ -39,6 +38,15 @@ impl CsiVolume {
             source,
             is_ephemeral: true,
             ..CsiVolume::default()
+        }
+    }
+
+    /// The volume's mode, as in `volumeLifecycleModes` of a CSIDriver.
+    pub(super) fn lifecycle_mode(&self) -> &'static str {
+        if self.is_ephemeral {
+            "Ephemeral"
+        } else {
+            "Persistent"
         }
     }
 

@@ -75,6 +75,12 @@ impl IscsiDisk {
         (&self.portal, &self.iqn, &self.interface) == (&other.portal, &other.iqn, &other.interface)
     }
 
+    /// The arguments of `iscsiadm` that select the record of the target.
+    fn node_record(&self) -> [&str; 8] {
+        let (portal, iqn, interface) = (&*self.portal, &*self.iqn, &*self.interface);
+        ["-m", "node", "-p", portal, "-T", iqn, "-I", interface]
+    }
+
     /// The file that udev creates for the disk.
     fn device(&self, by_path: &Path) -> PathBuf {
         let portal = self.portal.replace(['[', ']'], "");
@@ -105,16 +111,7 @@ impl IscsiDisk {
             "-I",
             &self.interface,
         ];
-        let node = [
-            "-m",
-            "node",
-            "-p",
-            portal,
-            "-T",
-            &self.iqn,
-            "-I",
-            &self.interface,
-        ];
+        let node = self.node_record();
         let run = async |record: &[&str], args: &[&str]| {
             tools.run(ISCSIADM, &[record, args].concat()).await
         };
@@ -181,16 +178,7 @@ impl IscsiDisk {
 
     /// Logs out of the target. A session that has already ended is not an error.
     pub(super) async fn detach(&self, tools: &dyn HostTools) -> Result<(), VolumeError> {
-        let node = [
-            "-m",
-            "node",
-            "-p",
-            &self.portal,
-            "-T",
-            &self.iqn,
-            "-I",
-            &self.interface,
-        ];
+        let node = self.node_record();
         for args in [&["--logout"][..], &["-o", "delete"]] {
             match tools.run(ISCSIADM, &[&node, args].concat()).await {
                 Err(CommandError::Failed { stderr, .. })

@@ -93,11 +93,9 @@ impl PodExecutor {
         image: &str,
         policy: PullPolicy,
     ) -> Result<cri::Image, ContainerStartError> {
-        let context = &self.context;
+        let (context, recorder) = (&self.context, &self.context.recorder);
         let failed = |event, reason, message: String| {
-            context
-                .recorder
-                .warning(object_ref.clone(), event, message.clone());
+            recorder.warning(object_ref.clone(), event, message.clone());
             ContainerStartError::new(reason, message).with_unavailable_image(image)
         };
         let parsed = ImageReference::parse(image).map_err(|e| {
@@ -145,9 +143,7 @@ impl PodExecutor {
             let message = format!(
                 "Container image \"{image}\" already present on machine and can be accessed by the pod"
             );
-            context
-                .recorder
-                .normal(object_ref.clone(), "Pulled", message);
+            recorder.normal(object_ref.clone(), "Pulled", message);
             return Ok(found);
         }
         if policy == PullPolicy::Never {
@@ -159,16 +155,12 @@ impl PodExecutor {
             return Err(failed(reason, reason, message));
         }
         let message = format!("Pulling image \"{image}\"");
-        context
-            .recorder
-            .normal(object_ref.clone(), "Pulling", message);
+        recorder.normal(object_ref.clone(), "Pulling", message);
         self.pull(object_ref, named, &parsed.full_name(), credentials)
             .await
             .map_err(|e| {
                 let message = format!("Failed to pull image \"{image}\": {}", e.grpc_errors);
-                context
-                    .recorder
-                    .warning(object_ref.clone(), "Failed", message);
+                recorder.warning(object_ref.clone(), "Failed", message);
                 let (reason, message) =
                     pull_failure_reason_and_message(image, &e.runtime_message, &e.grpc_errors);
                 ContainerStartError::new(reason, message).with_unavailable_image(image)
@@ -272,13 +264,9 @@ impl PodExecutor {
         found: &cri::Image,
         credentials: &PullCredentials,
     ) {
-        let context = &self.context;
-        let listed = context
-            .runtime
-            .list_images(cri::ListImagesRequest::default());
-        match listed.await {
-            Ok(listed) => {
-                let ids = listed.images.into_iter().map(|i| i.id);
+        match self.context.runtime.images().await {
+            Ok(images) => {
+                let ids = images.into_iter().map(|i| i.id);
                 let present: BTreeSet<String> = ids.chain([found.id.clone()]).collect();
                 // This also removes the records of images that are no longer on the node.
                 pull.finish(&found.id, credentials, &present);
@@ -324,9 +312,7 @@ impl PodExecutor {
                 missing.join(", ")
             );
             let reason = "FailedToRetrieveImagePullSecret";
-            context
-                .recorder
-                .warning(events::pod_ref(pod), reason, message);
+            context.record_warning(pod, reason, message);
         }
         let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
         let pod_credentials = registry_credentials::for_image(image, pod_credentials);
@@ -337,11 +323,7 @@ impl PodExecutor {
         for answer in context.config.credential_providers.for_image(image).await {
             match answer {
                 Ok(data) => node_credentials.push(data),
-                Err(why) => context.recorder.warning(
-                    events::pod_ref(pod),
-                    "FailedToRetrieveImageCredentials",
-                    why,
-                ),
+                Err(why) => context.record_warning(pod, "FailedToRetrieveImageCredentials", why),
             }
         }
         let node_credentials = registry_credentials::for_image(image, node_credentials.iter());
