@@ -98,12 +98,7 @@ impl DeviceObjects {
 
     /// Stores or removes a class.
     pub fn set_class(&mut self, class: &Arc<DeviceClass>, update: CacheUpdate) {
-        let name = &class.metadata.name;
-        if update == CacheUpdate::Remove {
-            self.classes.remove(name);
-        } else {
-            self.classes.insert(name.clone(), class.clone());
-        }
+        update.apply(&mut self.classes, class.metadata.name.clone(), class);
     }
 
     /// Stores or removes a slice.

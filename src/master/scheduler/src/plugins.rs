@@ -425,14 +425,8 @@ fn normalize_scores(scores: Vec<i64>) -> Vec<i64> {
 
 /// Scales scores in reverse: 0 becomes [`SCORE_MAX`], and the highest becomes 0.
 fn normalize_scores_reversed(scores: Vec<i64>) -> Vec<i64> {
-    let highest = scores.iter().copied().max().unwrap_or(0);
-    if highest == 0 {
-        return vec![SCORE_MAX; scores.len()];
-    }
-    scores
-        .into_iter()
-        .map(|s| SCORE_MAX - s * SCORE_MAX / highest)
-        .collect()
+    let normalized = normalize_scores(scores).into_iter();
+    normalized.map(|s| SCORE_MAX - s).collect()
 }
 
 #[cfg(test)]

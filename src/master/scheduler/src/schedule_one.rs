@@ -285,14 +285,7 @@ impl SchedulingLoop {
                 self.record_attempt("scheduled", pod, started);
                 self.metrics.record_bound_pod(history);
                 let text = format!("Successfully assigned {} to {node}", meta.key());
-                let regarding = ObjectRef::new(known::pods(), meta);
-                self.recorder.record_with_action(
-                    regarding,
-                    EventType::Normal,
-                    "Scheduled",
-                    "Binding",
-                    text,
-                );
+                self.record_event(pod, EventType::Normal, "Scheduled", "Binding", text);
                 tracing::debug!(pod = meta.key(), node, "bound");
             }
             Err(e) => {
@@ -311,6 +304,17 @@ impl SchedulingLoop {
         }
     }
 
+    fn record_event(&self, pod: &Pod, kind: EventType, reason: &str, action: &str, text: String) {
+        let regarding = ObjectRef::new(known::pods(), &pod.metadata);
+        self.recorder
+            .record_with_action(regarding, kind, reason, action, text);
+    }
+
+    fn record_failed_scheduling(&self, pod: &Pod, message: &str) {
+        let (kind, text) = (EventType::Warning, truncated_for_event(message));
+        self.record_event(pod, kind, "FailedScheduling", "Scheduling", text);
+    }
+
     fn record_attempt(&self, result: &str, pod: &Pod, started: Stopwatch) {
         let profile = &pod.spec.scheduler_name;
         self.metrics
@@ -323,24 +327,20 @@ impl SchedulingLoop {
         self.release_devices(pod);
         let (uid, now) = (&pod.metadata.uid, Instant::now());
         let mut state = self.lock_state();
+        let SchedulerState { cache, queue, .. } = &mut *state;
         // The informer may have shown in the meantime that the pod is deleted, or bound although
         // the response was lost.
-        if state.queue.contains(uid)
-            && let Some(released) = state.cache.unassign(uid)
+        if queue.contains(uid)
+            && let Some(released) = cache.unassign(uid)
         {
-            state
-                .queue
-                .retry_on_event(ClusterEvent::PodRemoved(released), now);
+            queue.retry_on_event(ClusterEvent::PodRemoved(released), now);
         }
         for claim in &pod.spec.pvcs {
             let namespace = &pod.metadata.namespace;
-            state
-                .cache
-                .storage
-                .cancel_reservation(namespace, &claim.name);
+            cache.storage.cancel_reservation(namespace, &claim.name);
         }
         // The set of rejecting plugins is empty, because the attempt failed with an error.
-        state.queue.requeue(uid, BTreeSet::new(), now);
+        queue.requeue(uid, BTreeSet::new(), now);
         drop(state);
         self.queue_changed.notify_one();
     }
@@ -361,15 +361,9 @@ impl SchedulingLoop {
             .post_filter_devices(pod, unavailable_claim.as_deref())
             .await;
         let preemption_message = preemption.as_ref().err().map_or("", |e| e.message.as_str());
-        let message = fit_error.message_with_deallocation(deallocation_message, preemption_message);
+        let message = fit_error.message(deallocation_message, preemption_message);
         tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
-        self.recorder.record_with_action(
-            ObjectRef::new(known::pods(), &pod.metadata),
-            EventType::Warning,
-            "FailedScheduling",
-            "Scheduling",
-            truncated_for_event(&message),
-        );
+        self.record_failed_scheduling(pod, &message);
         let nominated = match preemption {
             Ok(p) => {
                 self.clear_displaced_nominations(&p.displaced_nominees)

@@ -46,14 +46,9 @@ impl FitError {
         plugins
     }
 
-    /// Upstream's message for the event and the condition. `preemption` is the message of the
-    /// preemption, or empty.
-    pub fn message(&self, preemption: &str) -> String {
-        self.message_with_deallocation(NO_CLAIMS_TO_DEALLOCATE, preemption)
-    }
-
-    /// Like [`FitError::message`], with a given message about the deallocation of ResourceClaims.
-    pub fn message_with_deallocation(&self, deallocation: &str, preemption: &str) -> String {
+    /// Upstream's message for the event and the condition. `deallocation` is the message about the
+    /// deallocation of ResourceClaims, and `preemption` that of the preemption, or empty.
+    pub fn message(&self, deallocation: &str, preemption: &str) -> String {
         if self.node_count == 0 {
             return "no nodes available to schedule pods".into();
         }
@@ -239,11 +234,11 @@ mod tests {
         let e =
             schedule(&requesting("p", "100"), &c, &mut search).expect_err("the pod is too large");
         assert_eq!(
-            e.message(""),
+            e.message(NO_CLAIMS_TO_DEALLOCATE, ""),
             "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint(s)."
         );
         let end = "taint(s). no new claims to deallocate, preemption: x";
-        assert!(e.message("x").ends_with(end));
+        assert!(e.message(NO_CLAIMS_TO_DEALLOCATE, "x").ends_with(end));
         assert_eq!(
             e.plugins(),
             [Plugin::TaintToleration, Plugin::NodeResourcesFit].into()
@@ -252,10 +247,13 @@ mod tests {
         let claiming = pod("p", &json!({}), &claiming);
         let e = schedule(&claiming, &c, &mut search).expect_err("the claim does not exist");
         let want = "0/3 nodes are available: persistentvolumeclaim \"d\" not found. not found";
-        assert_eq!(e.message(""), want);
+        assert_eq!(e.message(NO_CLAIMS_TO_DEALLOCATE, ""), want);
         let c = SchedulerCache::default();
         let e = schedule(&requesting("p", "1"), &c, &mut search).expect_err("no nodes");
-        assert_eq!(e.message(""), "no nodes available to schedule pods");
+        assert_eq!(
+            e.message(NO_CLAIMS_TO_DEALLOCATE, ""),
+            "no nodes available to schedule pods"
+        );
     }
 
     #[test]
@@ -278,7 +276,7 @@ mod tests {
         assert_eq!(schedule(&on("c", "1"), &c, &mut search), Ok("c".into()));
         let e = schedule(&on("b", "1"), &c, &mut search).expect_err("b is full");
         assert_eq!(
-            e.message(""),
+            e.message(NO_CLAIMS_TO_DEALLOCATE, ""),
             "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) didn't satisfy plugin(s) [NodeAffinity]."
         );
         assert!(schedule(&on("gone", "1"), &c, &mut search).is_err());

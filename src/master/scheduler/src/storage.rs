@@ -31,24 +31,15 @@ impl StorageObjects {
     /// Stores a claim, or removes a deleted one.
     pub fn set_claim(&mut self, claim: &Arc<PersistentVolumeClaim>, update: CacheUpdate) {
         let m = &claim.metadata;
-        insert_or_remove(
-            &mut self.claims,
-            (m.namespace.clone(), m.name.clone()),
-            claim,
-            update,
-        );
+        let key = (m.namespace.clone(), m.name.clone());
+        update.apply(&mut self.claims, key, claim);
     }
 
     /// Stores a volume, or removes a deleted one.
     pub fn set_volume(&mut self, volume: &Arc<PersistentVolume>, update: CacheUpdate) {
         let name = &volume.metadata.name;
         self.reserved.retain(|_, v| v.metadata.name != *name);
-        insert_or_remove(
-            &mut self.volumes,
-            volume.metadata.name.clone(),
-            volume,
-            update,
-        );
+        update.apply(&mut self.volumes, name.clone(), volume);
     }
 
     /// Reserves a volume for a claim, so that no other pod gets it before the API shows the
@@ -92,12 +83,7 @@ impl StorageObjects {
 
     /// Stores a class, or removes a deleted one.
     pub fn set_class(&mut self, class: &Arc<StorageClass>, update: CacheUpdate) {
-        insert_or_remove(
-            &mut self.classes,
-            class.metadata.name.clone(),
-            class,
-            update,
-        );
+        update.apply(&mut self.classes, class.metadata.name.clone(), class);
     }
 
     /// The claim with this name.
@@ -131,18 +117,5 @@ impl StorageObjects {
             class.provisioner.clone(),
             format!("claim {}", claim.metadata.key()),
         ))
-    }
-}
-
-fn insert_or_remove<K: std::hash::Hash + Eq, V>(
-    objects: &mut HashMap<K, Arc<V>>,
-    key: K,
-    value: &Arc<V>,
-    update: CacheUpdate,
-) {
-    if update == CacheUpdate::Remove {
-        objects.remove(&key);
-    } else {
-        objects.insert(key, value.clone());
     }
 }

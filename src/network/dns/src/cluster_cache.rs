@@ -182,11 +182,10 @@ fn endpoint_hosts(service: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> V
         }));
         for e in slice.endpoints.iter().filter(|e| is_published(service, e)) {
             if let Some(ip) = first_address(e) {
-                let (label, ports) = (endpoint_label(e, ip), ports.clone());
                 hosts.push(EndpointHost {
                     ip,
-                    dns_label: label,
-                    ports,
+                    dns_label: endpoint_label(e, ip),
+                    ports: ports.clone(),
                 });
             }
         }

@@ -11,10 +11,10 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, SystemClock, error_chain};
 use kontiki_json::json;
-use kontiki_reconcile::Client;
+use kontiki_reconcile::{Client, Informer};
 use tokio::sync::{Notify, watch};
 
-use crate::cluster_cache::{CONFIG_NAME, CONFIG_NAMESPACE, ClusterCache};
+use crate::cluster_cache::{CONFIG_NAME, CONFIG_NAMESPACE};
 use crate::forward::Forwarder;
 use crate::forward_routes::ForwardRoutes;
 use crate::resolv_conf::ResolvConf;
@@ -37,7 +37,7 @@ pub(crate) enum HostResolvers {
 
 /// Computes the routes of the forwarder: which resolvers serve which domain.
 pub(crate) struct ForwarderConfigurator {
-    pub(crate) cluster: ClusterCache,
+    pub(crate) settings_config_map: Informer<ConfigMapView>,
     pub(crate) cluster_domain: Name,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) host_resolvers: HostResolvers,
@@ -63,11 +63,9 @@ impl ForwarderConfigurator {
     pub(crate) async fn run(mut self) {
         let changed = Arc::new(Notify::new());
         let notify = changed.clone();
-        self.cluster
-            .settings_config_map
-            .add_event_handler(move |_| notify.notify_one());
+        let config = self.settings_config_map.clone();
+        config.add_event_handler(move |_| notify.notify_one());
         let mut active = ActiveSettings::default();
-        let config = self.cluster.settings_config_map.clone();
         let mut pause = SYNC_TIMEOUT;
         loop {
             let is_synced = config.has_synced();
@@ -86,10 +84,7 @@ impl ForwarderConfigurator {
     }
 
     async fn apply(&mut self, active: &mut ActiveSettings) {
-        let map = self
-            .cluster
-            .settings_config_map
-            .get(CONFIG_NAMESPACE, CONFIG_NAME);
+        let map = self.settings_config_map.get(CONFIG_NAMESPACE, CONFIG_NAME);
         let version = map.as_ref().map(|m| m.metadata.resource_version.clone());
         let version = version.unwrap_or_default();
         let mut settings = None;

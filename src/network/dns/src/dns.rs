@@ -83,7 +83,7 @@ impl Dns {
         let forwarder = Forwarder::new(metrics.clone(), tasks.clone());
         let (configured, is_configured) = watch::channel(false);
         let configurator = ForwarderConfigurator {
-            cluster: cluster.clone(),
+            settings_config_map: cluster.settings_config_map.clone(),
             cluster_domain: domain.clone(),
             forwarder: forwarder.clone(),
             host_resolvers: match config.upstreams {

@@ -197,13 +197,11 @@ impl Forwarder {
     /// Checks a resolver's health until it responds.
     fn start_health_checks(&self, upstream: &Arc<UpstreamResolver>) {
         let (upstream, metrics) = (Arc::downgrade(upstream), self.metrics.clone());
-        let token = self.tasks.token().clone();
-        self.tasks.spawn_transient("dns-check", async move {
-            let checks = UpstreamResolver::check_until_healthy(upstream, |address| {
-                metrics.count_failed_health_check(address);
-            });
-            token.run_until_cancelled(checks).await;
+        let checks = UpstreamResolver::check_until_healthy(upstream, move |address| {
+            metrics.count_failed_health_check(address);
         });
+        self.tasks
+            .spawn_transient_until_cancelled("dns-check", checks);
     }
 }
 

@@ -21,6 +21,8 @@ use crate::cache::{CachedAnswerCounts, is_negative_answer};
 const SERVER: &str = "dns://:53";
 /// The value of the label `proxy_name`: CoreDNS's plugin that forwards.
 const PROXY: &str = "forward";
+/// The labels of the cache's metrics.
+const CACHE: CacheLabels = CacheLabels { server: SERVER };
 /// The zone of invalid requests.
 const DROPPED: &str = "dropped";
 
@@ -266,15 +268,14 @@ impl DnsMetrics {
 
     /// Counts a lookup in the cache and its result.
     pub(crate) fn count_cache_lookup(&self, found: Option<&Message>) {
-        let labels = CacheLabels { server: SERVER };
-        self.cache_requests.get_or_create(&labels).inc();
+        self.cache_requests.get_or_create(&CACHE).inc();
         match found {
             Some(message) => {
                 let labels = cache_type(is_negative_answer(message));
                 self.cache_hits.get_or_create(&labels).inc();
             }
             None => {
-                self.cache_misses.get_or_create(&labels).inc();
+                self.cache_misses.get_or_create(&CACHE).inc();
             }
         }
     }
@@ -282,7 +283,6 @@ impl DnsMetrics {
     /// Sets the total and the negative number of cached answers, and counts evictions.
     pub(crate) fn record_cache_size(&self, counts: CachedAnswerCounts, evicted: usize) {
         let CachedAnswerCounts { total, negative } = counts;
-        let labels = CacheLabels { server: SERVER };
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         for (is_negative_answer, n) in [(false, total - negative), (true, negative)] {
             let gauge = self
@@ -291,19 +291,17 @@ impl DnsMetrics {
             gauge.set(count(n));
         }
         if evicted > 0 {
-            let counter = self.cache_evictions.get_or_create(&labels);
+            let counter = self.cache_evictions.get_or_create(&CACHE);
             counter.inc_by(evicted as u64);
         }
     }
 
     pub(crate) fn count_prefetch(&self) {
-        let labels = CacheLabels { server: SERVER };
-        self.cache_prefetch.get_or_create(&labels).inc();
+        self.cache_prefetch.get_or_create(&CACHE).inc();
     }
 
     pub(crate) fn count_stale_answer(&self) {
-        let labels = CacheLabels { server: SERVER };
-        self.cache_served_stale.get_or_create(&labels).inc();
+        self.cache_served_stale.get_or_create(&CACHE).inc();
     }
 
     /// Counts the answer of another resolver.

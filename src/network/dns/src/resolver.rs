@@ -82,20 +82,11 @@ impl DnsResolver {
     }
 
     async fn wait_until_ready_for(&self, name: &Name) {
+        let readiness = &self.readiness;
         if self.zone.is_authoritative_for(name) {
-            _ = self
-                .readiness
-                .cluster
-                .clone()
-                .wait_for(Option::is_some)
-                .await;
+            _ = readiness.cluster.clone().wait_for(Option::is_some).await;
         } else {
-            _ = self
-                .readiness
-                .is_configured
-                .clone()
-                .wait_for(|is| *is)
-                .await;
+            _ = readiness.is_configured.clone().wait_for(|is| *is).await;
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kontiki_base::files;
 use kontiki_base::{CancellationToken, error_chain};
 use kontiki_reconcile::views::{EndpointSliceView, NamespaceView, ServiceView};
+use kontiki_reconcile::{Informer, View};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -75,23 +76,17 @@ pub(crate) fn load(path: &Path, cluster: &ClusterCache) -> Result<bool, StateErr
         });
     }
     let state: LoadedState = serde_json::from_slice(&text).map_err(malformed)?;
-    state
-        .services
-        .into_iter()
-        .for_each(|o| cluster.services.insert(o));
-    state
-        .slices
-        .into_iter()
-        .for_each(|o| cluster.slices.insert(o));
-    state
-        .namespaces
-        .into_iter()
-        .for_each(|o| cluster.namespaces.insert(o));
-    state
-        .config
-        .into_iter()
-        .for_each(|o| cluster.settings_config_map.insert(o));
+    insert_all(&cluster.services, state.services);
+    insert_all(&cluster.slices, state.slices);
+    insert_all(&cluster.namespaces, state.namespaces);
+    insert_all(&cluster.settings_config_map, state.config);
     Ok(true)
+}
+
+fn insert_all<V: View>(cache: &Informer<V>, objects: Vec<V>) {
+    for object in objects {
+        cache.insert(object);
+    }
 }
 
 /// Writes the caches to the file.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use kontiki_base::Backoff;
+use kontiki_base::{Backoff, HasIpFamily};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -196,11 +196,7 @@ impl UpstreamResolver {
     /// Sends a request over UDP, and again over TCP if the answer is truncated.
     async fn exchange(&self, request: &Message) -> Result<Message, UpstreamError> {
         let bytes = request.to_vec().map_err(|_| UpstreamError::Malformed)?;
-        let local_address: SocketAddr = if self.address.is_ipv4() {
-            ([0, 0, 0, 0], 0).into()
-        } else {
-            ([0u16; 8], 0).into()
-        };
+        let local_address = SocketAddr::new(self.address.ip().family().unspecified(), 0);
         // A new socket for each query: together with the ID, its random port protects against
         // forged answers.
         let socket = UdpSocket::bind(local_address).await?;

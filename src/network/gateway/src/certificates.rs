@@ -12,7 +12,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::config::TlsCertificate;
-use crate::views::SecretOrConfigMapView;
+use crate::views::{ReferencedObjectState, SecretOrConfigMapView};
 
 /// The name in the default certificate, which serves hostnames that have no certificate.
 const DEFAULT_NAME: &str = "ingress.local";
@@ -92,18 +92,32 @@ impl NamedCertificate {
 
     /// Whether the certificate is valid for a hostname, which can be a wildcard itself.
     pub fn covers(&self, hostname: &str) -> bool {
-        let parent = |name: &str| name.split_once('.').map(|(_, rest)| rest.to_owned());
-        self.names.iter().any(|name| {
-            let name = name.to_lowercase();
-            let wildcard_domain = name.strip_prefix("*.").map(str::to_owned);
-            name == hostname || (wildcard_domain.is_some() && wildcard_domain == parent(hostname))
-        })
+        names_cover(&self.names, hostname)
     }
 
-    /// Whether the certificate has expired.
-    pub fn has_expired(&self, now: Timestamp) -> bool {
-        self.not_after <= now
+    /// Reads the certificate of a Secret, which has to be valid at `now`. The error message is
+    /// meant to be appended to the name of the Secret.
+    pub(crate) fn unexpired(
+        secret: &ReferencedObjectState,
+        now: Timestamp,
+    ) -> Result<NamedCertificate, String> {
+        let certificate = match secret {
+            ReferencedObjectState::Found(secret) => NamedCertificate::from_secret(secret)?,
+            ReferencedObjectState::Missing => return Err("does not exist".into()),
+            ReferencedObjectState::NotReadYet => return Err("is not read yet".into()),
+        };
+        if certificate.not_after <= now {
+            return Err("has an expired certificate".into());
+        }
+        Ok(certificate)
     }
+}
+
+/// Whether one of the names is the hostname, or a wildcard for it.
+pub(crate) fn names_cover(names: &[String], hostname: &str) -> bool {
+    let parent = hostname.split_once('.').map(|(_, domain)| domain);
+    let mut names = names.iter().map(|name| name.to_lowercase());
+    names.any(|name| name == hostname || (parent.is_some() && name.strip_prefix("*.") == parent))
 }
 
 /// Generates the self-signed default certificate.

@@ -15,9 +15,11 @@ mod ingress_status;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{Clock, SystemClock, Tasks};
+use kontiki_json::{Value, json};
 use kontiki_reconcile::SharedInformerFactory;
-use kontiki_reconcile::{Api, ChangeTracker, Client, EventRecorder};
+use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, EventRecorder, PatchKind};
 
 use crate::certificates;
 use crate::plan::{GatewayObjectChange, PlanOptions};
@@ -75,10 +77,9 @@ impl GatewayControllers {
         };
         let (informers, group, clock) = (informers.clone(), tasks.clone(), clock.clone());
         tasks.spawn_restarting("gateway-status", move || {
-            let watches = group.child();
             let updater = PlanUpdater {
                 informers: informers.clone(),
-                tasks: watches.clone(),
+                tasks: group.child(),
                 clock: clock.clone(),
                 options: options.clone(),
                 node_name: None,
@@ -93,13 +94,7 @@ impl GatewayControllers {
                     clock: clock.clone(),
                 },
             };
-            async move {
-                let _cancel_on_drop = watches.token().clone().drop_guard();
-                tokio::select! {
-                    () = watches.token().cancelled() => {}
-                    () = updater.run(observer) => {}
-                }
-            }
+            updater.run(observer)
         });
         Ok(GatewayControllers)
     }
@@ -118,6 +113,20 @@ fn start_recorder(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) -> 
     let client = Client::new(api.clone(), COMPONENT);
     // The empty string is `source.host` of the Events, which these controllers do not set.
     EventRecorder::start(tasks, client, COMPONENT, "", clock.clone())
+}
+
+/// Merges `status` into the status of an object, if the object has not changed since it was read.
+async fn patch_status(
+    client: &Client,
+    resource: &'static Resource,
+    object: &ObjectMeta,
+    status: Value,
+) -> Result<Value, CallError> {
+    let metadata = json!({"uid": object.uid, "resourceVersion": object.resource_version});
+    let patch = json!({"metadata": metadata, "status": status});
+    let name = (object.namespace.as_str(), object.name.as_str());
+    let written = client.patch(resource, name, "status", PatchKind::Merge, &patch);
+    written.await
 }
 
 struct LeaderObserver {
@@ -147,7 +156,6 @@ impl PlanObserver for LeaderObserver {
 mod tests {
     use kontiki_api::catalogue::known;
     use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
-    use kontiki_json::{Value, json};
     use kontiki_reconcile::fake::FakeApi;
 
     use super::*;

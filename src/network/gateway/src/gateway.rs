@@ -62,37 +62,25 @@ impl Gateway {
             default_certificate: certificates::self_signed_default()?,
         };
         let ports_annotator = NodePatcher::start(SERVED_PORTS, api, &options.node_name, tasks);
-        let shared = Arc::new(NodeGateway {
+        let observer = NodeObserver {
             node_name: options.node_name.clone(),
             proxy,
             events,
             ports_annotator,
-        });
+            is_applied: false,
+            unbound_ports: BTreeSet::new(),
+        };
         let (informers, group) = (informers.clone(), tasks.clone());
         tasks.spawn_restarting("gateway", move || {
-            // The informers stop with this task, so that they do not accumulate when it is
-            // restarted.
-            let watches = group.child();
             let updater = PlanUpdater {
                 informers: informers.clone(),
-                tasks: watches.clone(),
+                tasks: group.child(),
                 clock: clock.clone(),
                 options: plan.clone(),
-                node_name: Some(shared.node_name.clone()),
+                node_name: Some(observer.node_name.clone()),
                 changes: Arc::default(),
             };
-            let observer = NodeObserver {
-                shared: shared.clone(),
-                is_applied: false,
-                unbound_ports: BTreeSet::new(),
-            };
-            async move {
-                let _cancel_on_drop = watches.token().clone().drop_guard();
-                tokio::select! {
-                    () = watches.token().cancelled() => {}
-                    () = updater.run(observer) => {}
-                }
-            }
+            updater.run(observer.clone())
         });
         Ok(Gateway)
     }
@@ -104,15 +92,12 @@ impl Gateway {
     }
 }
 
-struct NodeGateway {
+#[derive(Clone)]
+struct NodeObserver {
     node_name: String,
     proxy: Arc<dyn ConfigReceiver>,
     events: EventRecorder,
     ports_annotator: NodePatcher,
-}
-
-struct NodeObserver {
-    shared: Arc<NodeGateway>,
     /// Whether this observer has sent a configuration to the proxy yet.
     is_applied: bool,
     /// Ports that could not be bound. They are retried with the next change, and once a minute.
@@ -128,17 +113,17 @@ impl PlanObserver for NodeObserver {
         let started = tokio::time::Instant::now();
         let config = update.plan.config();
         let ports: Vec<u16> = config.listeners.keys().copied().collect();
-        let unbound_ports = self.shared.proxy.apply(config.clone()).await;
+        let unbound_ports = self.proxy.apply(config.clone()).await;
         tracing::debug!(hosts = config.hosts.len(), took = ?started.elapsed(), "the gateway configuration is applied");
         for port in unbound_ports.difference(&self.unbound_ports) {
-            self.shared.report_port_in_use(*port);
+            self.report_port_in_use(*port);
         }
         let served = ports
             .into_iter()
             .filter(|port| !unbound_ports.contains(port));
         let served: Vec<u16> = served.collect();
         let served = (!served.is_empty()).then(|| reserved_ports::format(served));
-        self.shared.ports_annotator.set(served);
+        self.ports_annotator.set(served);
         self.unbound_ports = unbound_ports;
         self.is_applied = true;
     }
@@ -146,14 +131,14 @@ impl PlanObserver for NodeObserver {
     async fn observe_nothing_to_serve(&mut self) {
         // The proxy process and the annotation from before a restart of this process may remain.
         if !self.is_applied {
-            self.shared.proxy.apply(GatewayConfig::default()).await;
-            self.shared.ports_annotator.set(None);
+            self.proxy.apply(GatewayConfig::default()).await;
+            self.ports_annotator.set(None);
             self.is_applied = true;
         }
     }
 }
 
-impl NodeGateway {
+impl NodeObserver {
     fn report_port_in_use(&self, port: u16) {
         tracing::warn!(port, "a gateway port is in use by another process");
         let node_ref = ObjectRef::node(&self.node_name);

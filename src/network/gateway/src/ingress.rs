@@ -21,7 +21,7 @@ pub use self::hosts::{IngressVirtualHosts, virtual_hosts};
 use self::settings::{AuthSettings, HttpsRedirect, Settings};
 use crate::backends::{BackendRef, PortRef};
 use crate::budget::{LENT_ROUTE_BYTES_MAX, text_bytes};
-use crate::certificates::{NamedCertificate, secret_text};
+use crate::certificates::{NamedCertificate, names_cover, secret_text};
 use crate::config::{
     Filter, HeaderChanges, HttpRoute, PathMatch, Redirect, RequestMatch, TlsCertificate,
     ValueMatch, WeightedBackend,
@@ -29,8 +29,7 @@ use crate::config::{
 use crate::precedence::{Precedence, RankedRoute};
 use crate::problem::Problem;
 use crate::views::{
-    IngressBackend, IngressTls, IngressView, NGINX_PREFIX, ObjectName, ReferencedObjectState,
-    ServiceBackend,
+    IngressBackend, IngressView, NGINX_PREFIX, ObjectName, ReferencedObjectState, ServiceBackend,
 };
 
 /// The problems that are reported for one Ingress.
@@ -86,16 +85,10 @@ impl IngressPlan {
         secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
         problem: Problem,
     ) -> IngressPlan {
-        let auth = ingress
-            .metadata
-            .annotations
-            .get(&format!("{NGINX_PREFIX}auth-secret"));
-        let names = ingress
-            .spec
-            .tls
-            .iter()
-            .map(|tls| &tls.secret_name)
-            .chain(auth);
+        let annotations = &ingress.metadata.annotations;
+        let auth = annotations.get(&format!("{NGINX_PREFIX}auth-secret"));
+        let certificates = ingress.spec.tls.iter().map(|tls| &tls.secret_name);
+        let names = certificates.chain(auth);
         let names = names.map(|name| ObjectName::new(&ingress.metadata.namespace, name.trim()));
         let is_read = |name: &ObjectName| matches!(secret(name), ReferencedObjectState::Found(_));
         IngressPlan {
@@ -181,20 +174,11 @@ impl IngressTranslation<'_> {
                     self.add_problem("InvalidPath", message);
                     continue;
                 };
-                let rewrite = paths::rewrite(&path.path, &self.settings);
-                let rewrite = Some(Filter::Rewrite {
-                    hostname: self.settings.backend_hostname.clone(),
-                    path: rewrite,
-                });
-                let rewrite = rewrite.filter(|f| {
-                    !matches!(
-                        f,
-                        Filter::Rewrite {
-                            hostname: None,
-                            path: None
-                        }
-                    )
-                });
+                let hostname = self.settings.backend_hostname.clone();
+                let rewrite = match (hostname, paths::rewrite(&path.path, &self.settings)) {
+                    (None, None) => None,
+                    (hostname, path) => Some(Filter::Rewrite { hostname, path }),
+                };
                 host.routes
                     .extend(self.routes(condition, rewrite, &path.backend));
             }
@@ -214,12 +198,8 @@ impl IngressTranslation<'_> {
             };
             self.add_host("", &host);
         }
-        if let Some(route) = self
-            .plan
-            .hosts
-            .get("")
-            .and_then(|h| h.default_route.as_ref())
-        {
+        let catch_all = self.plan.hosts.get("");
+        if let Some(route) = catch_all.and_then(|h| h.default_route.as_ref()) {
             self.plan.lends_default_route = text_bytes(&route.ranked.route.filters)
                 + text_bytes(&route.ranked.route.backends)
                 <= LENT_ROUTE_BYTES_MAX;
@@ -252,13 +232,12 @@ impl IngressTranslation<'_> {
             }
             let certificate = self.certificate(&name);
             let mut entries = self.ingress.spec.tls.iter();
-            let has_tls = entries.any(|tls| lists_host(tls, &name));
+            let has_tls = entries.any(|tls| names_cover(&tls.hosts, &name));
             let merged = self.plan.hosts.entry(name).or_default();
             merged.routes.extend(host.routes.iter().cloned());
-            merged.default_route = merged
-                .default_route
-                .take()
-                .or_else(|| host.default_route.clone());
+            if merged.default_route.is_none() {
+                merged.default_route.clone_from(&host.default_route);
+            }
             merged.certificate = certificate;
             merged.has_tls = has_tls;
         }
@@ -317,22 +296,17 @@ impl IngressTranslation<'_> {
     /// without hosts whose certificate covers it.
     fn certificate(&mut self, hostname: &str) -> Option<TlsCertificate> {
         let entries = &self.ingress.spec.tls;
-        let named = entries.iter().find(|tls| lists_host(tls, hostname));
+        let named = entries.iter().find(|tls| names_cover(&tls.hosts, hostname));
         let unnamed = || entries.iter().filter(|tls| tls.hosts.is_empty());
         let candidates = named.into_iter().chain(unnamed());
         for tls in candidates.filter(|tls| !tls.secret_name.is_empty()) {
             let name = ObjectName::new(&self.object.namespace, &tls.secret_name);
             let state = (self.secret)(&name);
             self.plan.secrets.insert(name.clone());
-            let read = match &state {
-                ReferencedObjectState::NotReadYet => continue,
-                ReferencedObjectState::Missing => Err("does not exist".to_owned()),
-                ReferencedObjectState::Found(secret) => NamedCertificate::from_secret(secret),
-            };
-            let usable = read.and_then(|certificate| {
-                if certificate.has_expired(self.now) {
-                    return Err("has an expired certificate".to_owned());
-                }
+            if matches!(state, ReferencedObjectState::NotReadYet) {
+                continue;
+            }
+            let usable = NamedCertificate::unexpired(&state, self.now).and_then(|certificate| {
                 if !hostname.is_empty() && !certificate.covers(hostname) {
                     return Err(format!("has a certificate for other names than {hostname}"));
                 }
@@ -462,18 +436,6 @@ impl IngressTranslation<'_> {
         });
         Some(self.route(matches, vec![redirect], Vec::new()))
     }
-}
-
-/// Whether an entry of `spec.tls` names the hostname, or a wildcard for it.
-fn lists_host(tls: &IngressTls, hostname: &str) -> bool {
-    let mut names = tls.hosts.iter().map(|h| h.to_lowercase());
-    names.any(|h| h == hostname || covers(&h, hostname))
-}
-
-/// Whether a wildcard matches this hostname.
-fn covers(wildcard: &str, hostname: &str) -> bool {
-    let domain = wildcard.strip_prefix("*.");
-    domain.is_some() && hostname.split_once('.').map(|(_, rest)| rest) == domain
 }
 
 /// Whether the name is a hostname, a wildcard, or empty for all.

@@ -22,7 +22,7 @@ use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
 use kontiki_base::budget::NamespaceBudgets;
 
-use crate::backends::{BackendRef, PortRef, ProtocolChoice};
+use crate::backends::{BackendRef, PortRef};
 use crate::budget::{self, BUDGET, SERVICE_ENDPOINTS_MAX};
 use crate::config::{GatewayBackend, GatewayConfig, ListenerProtocol, TlsCertificate};
 use crate::gateway_api::listeners::Listeners;
@@ -184,12 +184,8 @@ impl GatewayPlan {
             out.extend(backend.find_service_port(service.as_deref()).err());
         }
         let host_conflicts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
-        out.extend(
-            host_conflicts
-                .filter_map(|p| p.of_ingresses.get(name))
-                .flatten()
-                .cloned(),
-        );
+        let of_ingress = host_conflicts.filter_map(|p| p.of_ingresses.get(name));
+        out.extend(of_ingress.flatten().cloned());
         out.sort();
         out.dedup();
         out
@@ -358,13 +354,8 @@ impl GatewayPlan {
             let new = objects.route(id.0, &id.1).map(|route| {
                 let size = size(id.0, &route, state).unwrap_or(0);
                 let fits = self.route_budgets.check(&id.1.namespace, &id, size);
-                routes::attach(
-                    id.0,
-                    &route,
-                    state.listeners(),
-                    objects,
-                    fits.err().map(Problem::from),
-                )
+                let problem = fits.err().map(Problem::from);
+                routes::attach(id.0, &route, state.listeners(), objects, problem)
             });
             let Some([old, new]) = self.gateway_api_state.set_route(&id, new, hosts) else {
                 continue;
@@ -493,13 +484,7 @@ impl GatewayPlan {
     /// Resolves the backends of a Service again. Returns whether one has changed.
     fn resolve_backends(&mut self, service: &ObjectName, objects: &dyn GatewayObjects) -> bool {
         // The smallest key that a backend of this Service can have.
-        let first = BackendRef {
-            service: service.clone(),
-            port: PortRef::Number(0),
-            is_udp: false,
-            protocol: ProtocolChoice::FromAppProtocol,
-            cookie: None,
-        };
+        let first = BackendRef::http(service.clone(), PortRef::Number(0));
         let from = self
             .backend_ref_counts
             .range(first..)

@@ -70,7 +70,7 @@ pub(crate) trait PlanObserver: Send + 'static {
 }
 
 /// The informers that determine whether there is anything to serve. They always run.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct RootInformers {
     classes: Informer<IngressClassView>,
     ingresses: Informer<IngressView>,
@@ -192,19 +192,9 @@ pub(crate) struct PlanUpdater {
     pub(crate) changes: Arc<ChangeTracker<GatewayObjectChange>>,
 }
 
-/// Records the [`GatewayObjectChange`] that `change` returns for each event of the informer, if
-/// any.
-fn track_changes<V: View>(
-    informer: &Informer<V>,
-    changes: &Arc<ChangeTracker<GatewayObjectChange>>,
-    change: impl Fn(&InformerEvent<V>) -> Option<GatewayObjectChange> + Send + Sync + 'static,
-) {
-    let changes = changes.clone();
-    informer.add_event_handler(move |e| {
-        if let Some(change) = change(e) {
-            changes.add(change);
-        }
-    });
+/// Whether an event is an update in which the part that `is_same` compares has not changed.
+fn is_unchanged<V>(event: &InformerEvent<V>, is_same: impl Fn(&V, &V) -> bool) -> bool {
+    matches!(event, InformerEvent::Updated { old, new } if is_same(old, new))
 }
 
 /// Waits briefly for a resource whose CRD may be missing. The informer picks up its objects
@@ -214,45 +204,69 @@ async fn wait_for_sync_with_timeout<V: View>(informer: &Informer<V>) {
 }
 
 impl PlanUpdater {
-    /// Runs until the task group stops. While there is nothing to serve, only Ingresses, Gateways
-    /// and their classes are watched.
-    pub(crate) async fn run(self, mut observer: impl PlanObserver) {
-        let changes = &self.changes;
+    /// Runs until the task group stops. The group is also stopped when this future is dropped, so
+    /// that its informers do not accumulate when the updater is restarted.
+    pub(crate) async fn run(self, observer: impl PlanObserver) {
+        let token = self.tasks.token().clone();
+        let _cancel_on_drop = token.clone().drop_guard();
+        tokio::select! {
+            () = token.cancelled() => {}
+            () = self.watch_and_update(observer) => {}
+        }
+    }
+
+    /// Records the [`GatewayObjectChange`] that `change` returns for each event of the informer, if
+    /// any.
+    fn track_changes<V: View>(
+        &self,
+        informer: &Informer<V>,
+        change: impl Fn(&InformerEvent<V>) -> Option<GatewayObjectChange> + Send + Sync + 'static,
+    ) {
+        let changes = self.changes.clone();
+        informer.add_event_handler(move |e| {
+            if let Some(change) = change(e) {
+                changes.add(change);
+            }
+        });
+    }
+
+    /// Starts an informer for all objects of a resource, and tracks its changes.
+    fn watch<V: View>(
+        &self,
+        resource: &'static Resource,
+        tasks: &Tasks,
+        change: impl Fn(&InformerEvent<V>) -> Option<GatewayObjectChange> + Send + Sync + 'static,
+    ) -> Informer<V> {
+        let informer = Informer::default();
+        self.track_changes(&informer, change);
+        informer.run(tasks, self.informers.api(), resource, Selection::default());
+        informer
+    }
+
+    /// While there is nothing to serve, only Ingresses, Gateways and their classes are watched.
+    async fn watch_and_update(self, mut observer: impl PlanObserver) {
+        let (changes, tasks) = (&self.changes, &self.tasks);
         let roots = RootInformers {
             node: self.watch_local_node().await,
-            ..RootInformers::default()
+            gateway_classes: self.watch(gateway_api::gateway_classes(), tasks, |_| {
+                Some(GatewayObjectChange::GatewaysOrGrants)
+            }),
+            // Status-only changes count too, because the leader compares the status with the one
+            // that it computes.
+            gateways: self.watch(gateway_api::gateways(), tasks, |_| {
+                Some(GatewayObjectChange::GatewaysOrGrants)
+            }),
+            classes: self.watch(ingress_class_resource(), tasks, |_| {
+                Some(GatewayObjectChange::IngressClasses)
+            }),
+            ingresses: self.watch::<IngressView>(ingresses(), tasks, |e| {
+                let is_same = is_unchanged(e, |old, new| {
+                    old.spec == new.spec && old.metadata.annotations == new.metadata.annotations
+                });
+                let name = ObjectName::of(&e.object().metadata);
+                (!is_same).then_some(GatewayObjectChange::Ingress(name))
+            }),
         };
-        track_changes(&roots.classes, changes, |_| {
-            Some(GatewayObjectChange::IngressClasses)
-        });
-        track_changes(&roots.ingresses, changes, |e| {
-            let is_same = |old: &IngressView, new: &IngressView| {
-                (&old.spec, &old.metadata.annotations) == (&new.spec, &new.metadata.annotations)
-            };
-            let is_unchanged =
-                matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
-            let name = ObjectName::of(&e.object().metadata);
-            (!is_unchanged).then_some(GatewayObjectChange::Ingress(name))
-        });
-        track_changes(&roots.gateway_classes, changes, |_| {
-            Some(GatewayObjectChange::GatewaysOrGrants)
-        });
-        // Status-only changes count too, because the leader compares the status with the one that
-        // it computes.
-        track_changes(&roots.gateways, changes, |_| {
-            Some(GatewayObjectChange::GatewaysOrGrants)
-        });
-        let select_all = Selection::default;
-        let (api, tasks) = (self.informers.api(), &self.tasks);
-        let classes = &roots.gateway_classes;
-        classes.run(tasks, api, gateway_api::gateway_classes(), select_all());
-        roots
-            .gateways
-            .run(tasks, api, gateway_api::gateways(), select_all());
-        roots
-            .classes
-            .run(tasks, api, ingress_class_resource(), select_all());
-        roots.ingresses.run(tasks, api, ingresses(), select_all());
         tokio::join!(
             roots.classes.wait_for_sync(),
             roots.ingresses.wait_for_sync(),
@@ -281,7 +295,7 @@ impl PlanUpdater {
                 }
             }
             let watches = self.tasks.child();
-            let cluster = self.start_informers(&roots, changes, &watches).await;
+            let cluster = self.start_informers(&roots, &watches).await;
             self.update_until_idle(cluster, &mut observer).await;
             watches.stop().await;
         }
@@ -296,7 +310,7 @@ impl PlanUpdater {
             GatewayObjectChange::IngressClasses,
             GatewayObjectChange::GatewaysOrGrants,
         ] {
-            track_changes(&node, &self.changes, move |e| {
+            self.track_changes(&node, move |e| {
                 e.changes(node::roles).then(|| change.clone())
             });
         }
@@ -306,76 +320,50 @@ impl PlanUpdater {
     }
 
     /// Starts watching the objects that routes refer to, and waits for the caches to sync.
-    async fn start_informers(
-        &self,
-        roots: &RootInformers,
-        changes: &Arc<ChangeTracker<GatewayObjectChange>>,
-        tasks: &Tasks,
-    ) -> CachedObjects {
+    async fn start_informers(&self, roots: &RootInformers, tasks: &Tasks) -> CachedObjects {
         let services = self.informers.services(tasks);
-        track_changes(&services, changes, |e| {
-            let is_same = matches!(e, InformerEvent::Updated { old, new } if old.spec == new.spec);
+        self.track_changes(&services, |e| {
+            let is_same = is_unchanged(e, |old, new| old.spec == new.spec);
             let name = ObjectName::of(&e.object().metadata);
             (!is_same).then_some(GatewayObjectChange::Service(name))
         });
         let slices = self.informers.endpoint_slices(Selection::default(), tasks);
-        track_changes(&slices, changes, |e| {
-            let is_same = |old: &EndpointSliceView, new: &EndpointSliceView| {
+        self.track_changes(&slices, |e| {
+            let is_same = is_unchanged(e, |old, new| {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
                     && service_of(old) == service_of(new)
-            };
-            let is_unchanged =
-                matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
-            let service = service_of(e.object()).filter(|_| !is_unchanged);
+            });
+            let service = service_of(e.object()).filter(|_| !is_same);
             service.map(GatewayObjectChange::Endpoints)
         });
         // A slice whose label changes leaves its former Service.
-        track_changes(&slices, changes, |e| match e {
+        self.track_changes(&slices, |e| match e {
             InformerEvent::Updated { old, new } if service_of(old) != service_of(new) => {
                 service_of(old).map(GatewayObjectChange::Endpoints)
             }
             _ => None,
         });
-        let select_all = Selection::default;
 
         let namespaces = self.informers.namespaces(tasks);
-        track_changes(&namespaces, changes, |e| {
-            let is_same = |old: &NamespaceView, new: &NamespaceView| {
-                old.metadata.labels == new.metadata.labels
-            };
-            let is_unchanged =
-                matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
-            (!is_unchanged).then_some(GatewayObjectChange::Namespaces)
+        self.track_changes(&namespaces, |e| {
+            let is_same = is_unchanged(e, |old, new| old.metadata.labels == new.metadata.labels);
+            (!is_same).then_some(GatewayObjectChange::Namespaces)
         });
 
-        let grants = Informer::<ReferenceGrantView>::default();
-        track_changes(&grants, changes, |_| {
-            Some(GatewayObjectChange::GatewaysOrGrants)
-        });
-        grants.run(
-            tasks,
-            self.informers.api(),
-            gateway_api::reference_grants(),
-            select_all(),
-        );
-        let tls_policies = Informer::<BackendTlsPolicyView>::default();
-        track_changes(&tls_policies, changes, |_| {
+        let grants =
+            self.watch::<ReferenceGrantView>(gateway_api::reference_grants(), tasks, |_| {
+                Some(GatewayObjectChange::GatewaysOrGrants)
+            });
+        let resource = gateway_api::backend_tls_policies();
+        let tls_policies = self.watch::<BackendTlsPolicyView>(resource, tasks, |_| {
             Some(GatewayObjectChange::TlsPolicies)
         });
-        let resource = gateway_api::backend_tls_policies();
-        tls_policies.run(tasks, self.informers.api(), resource, select_all());
         let routes = RouteKind::ALL.map(|kind| {
-            let informer = Informer::<RouteView>::default();
-            track_changes(&informer, changes, move |e| {
-                let name = ObjectName::of(&e.object().metadata);
-                Some(GatewayObjectChange::Route((kind, name)))
-            });
-            informer.run(
-                tasks,
-                self.informers.api(),
-                gateway_api::route_resource(kind),
-                select_all(),
-            );
+            let informer =
+                self.watch::<RouteView>(gateway_api::route_resource(kind), tasks, move |e| {
+                    let name = ObjectName::of(&e.object().metadata);
+                    Some(GatewayObjectChange::Route((kind, name)))
+                });
             (kind, informer)
         });
         tokio::join!(
@@ -390,6 +378,10 @@ impl PlanUpdater {
                     .map(|(_, informer)| wait_for_sync_with_timeout(informer))
             )
         );
+        let referenced = |resource, to_change: fn(ObjectName) -> GatewayObjectChange| {
+            let api = self.informers.api();
+            ReferencedObjects::new((resource, to_change), api, tasks, &self.changes)
+        };
         CachedObjects {
             roots: roots.clone(),
             services,
@@ -398,18 +390,8 @@ impl PlanUpdater {
             grants,
             routes: routes.into(),
             tls_policies,
-            secrets: ReferencedObjects::new(
-                (known::secrets(), GatewayObjectChange::Secret),
-                self.informers.api(),
-                tasks,
-                changes,
-            ),
-            config_maps: ReferencedObjects::new(
-                (known::configmaps(), GatewayObjectChange::ConfigMap),
-                self.informers.api(),
-                tasks,
-                changes,
-            ),
+            secrets: referenced(known::secrets(), GatewayObjectChange::Secret),
+            config_maps: referenced(known::configmaps(), GatewayObjectChange::ConfigMap),
         }
     }
 
@@ -433,16 +415,10 @@ impl PlanUpdater {
         loop {
             pending.extend(changes.take().0);
             let mut is_changed = plan.update(&pending, &objects, self.clock.now());
-            let mut newly_read = objects
-                .secrets
-                .set_tracked_and_read_new(&plan.secrets())
-                .await;
-            newly_read.extend(
-                objects
-                    .config_maps
-                    .set_tracked_and_read_new(plan.referenced_config_maps())
-                    .await,
-            );
+            let (secrets, config_maps) = (&mut objects.secrets, &mut objects.config_maps);
+            let mut newly_read = secrets.set_tracked_and_read_new(&plan.secrets()).await;
+            let names = plan.referenced_config_maps();
+            newly_read.extend(config_maps.set_tracked_and_read_new(names).await);
             if !newly_read.is_empty() {
                 is_changed |= plan.update(&newly_read, &objects, self.clock.now());
             }

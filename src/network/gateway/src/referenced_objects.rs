@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kontiki_api::Resource;
 use kontiki_base::{Tasks, error_chain};
-use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, Informer, Selection};
+use kontiki_reconcile::{Api, ChangeTracker, Client, Informer, Selection};
 
 use crate::plan::GatewayObjectChange;
 use crate::views::{ObjectName, ReferencedObjectState, SecretOrConfigMapView};
@@ -68,13 +68,8 @@ impl ReferencedObjects {
         &mut self,
         names: &BTreeSet<ObjectName>,
     ) -> BTreeSet<GatewayObjectChange> {
-        let watched = std::mem::take(&mut self.watched);
-        for (name, (informer, tasks)) in watched {
-            if names.contains(&name) {
-                self.watched.insert(name, (informer, tasks));
-            } else {
-                tasks.token().cancel();
-            }
+        for (_, (_, tasks)) in self.watched.extract_if(.., |name, _| !names.contains(name)) {
+            tasks.token().cancel();
         }
         self.polled.retain(|name, _| names.contains(name));
         let is_new = |name: &&ObjectName| {
@@ -122,18 +117,16 @@ impl ReferencedObjects {
 
     async fn read(&mut self, name: &ObjectName) {
         let client = Client::new(self.api.clone(), "kontiki-gateway");
-        let found = client.get::<SecretOrConfigMapView>(self.resource, &name.namespace, &name.name);
+        let found = client.get_opt(self.resource, &name.namespace, &name.name);
         let state = match found.await {
-            Ok(secret) => ReferencedObjectState::Found(Arc::new(secret)),
-            Err(e) if e.is_not_found() => ReferencedObjectState::Missing,
-            Err(e) => return self.record_read_error(name, &e),
+            Ok(Some(object)) => ReferencedObjectState::Found(Arc::new(object)),
+            Ok(None) => ReferencedObjectState::Missing,
+            Err(e) => {
+                tracing::warn!(resource = self.resource.plural, %name, error = error_chain(&e), "an object that a route refers to cannot be read");
+                self.get(name)
+            }
         };
         self.polled.insert(name.clone(), state);
-    }
-
-    fn record_read_error(&mut self, name: &ObjectName, error: &CallError) {
-        tracing::warn!(resource = self.resource.plural, %name, error = error_chain(error), "an object that a route refers to cannot be read");
-        self.polled.entry(name.clone()).or_default();
     }
 
     /// Reads the unwatched objects again, and returns the changes of those that differ.

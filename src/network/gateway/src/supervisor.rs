@@ -331,15 +331,9 @@ impl Supervisor {
 
     fn start_process(&mut self) {
         self.started_at = Instant::now();
-        let listeners = self.sockets.iter().filter_map(|(port, socket)| {
-            let protocol = *self.config.listeners.get(port)?;
-            Some((
-                ProxyConfigChange::Listen {
-                    port: *port,
-                    protocol,
-                },
-                socket.clone(),
-            ))
+        let listeners = self.sockets.iter().filter_map(|(&port, socket)| {
+            let protocol = *self.config.listeners.get(&port)?;
+            Some((ProxyConfigChange::Listen { port, protocol }, socket.clone()))
         });
         let listeners: Vec<_> = listeners.collect();
         let changes = difference(&GatewayConfig::default(), &self.config);

@@ -14,6 +14,7 @@ use std::{fs, io};
 use ipnet::IpNet;
 use kontiki_api::object::{list, text};
 use kontiki_api::view;
+use kontiki_base::files::ignore_not_found;
 use kontiki_base::{DualStack, HasIpFamily, Tasks, files};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{Api, NodeField, NodePatcher};
@@ -110,11 +111,8 @@ pub fn conflist(network: &CniConfig) -> Value {
 /// # Errors
 /// A plugin is missing.
 pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
-    match PLUGINS
-        .iter()
-        .map(|p| bin_dir.join(p))
-        .find(|p| !p.is_file())
-    {
+    let mut paths = PLUGINS.iter().map(|p| bin_dir.join(p));
+    match paths.find(|p| !p.is_file()) {
         Some(missing) => Err(CniError::PluginMissing(missing)),
         None => Ok(()),
     }
@@ -174,11 +172,7 @@ pub fn provide_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
     };
     for plugin in fs::read_dir(from).into_iter().flatten().flatten() {
         let path = to.join(plugin.file_name());
-        provide(&plugin.path(), &path).map_err(|source| CniError::File {
-            action: "write",
-            path,
-            source,
-        })?;
+        provide(&plugin.path(), &path).map_err(file_error("write", path))?;
     }
     Ok(())
 }
@@ -190,14 +184,7 @@ pub fn provide_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
 /// The file cannot be written.
 pub fn write(conf_dir: &Path, network: &CniConfig) -> Result<bool, CniError> {
     let path = conf_dir.join(FILE_NAME);
-    let failed = |action| {
-        let path = path.clone();
-        move |source| CniError::File {
-            action,
-            path,
-            source,
-        }
-    };
+    let failed = |action| file_error(action, path.clone());
     let old = read_json(&path).unwrap_or_default();
     let mut new = conflist(network);
     if let Some(plugins) = new["plugins"].as_array_mut() {
@@ -337,19 +324,16 @@ pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Attachment> {
 /// A file or directory cannot be removed.
 pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<(), CniError> {
     let path = conf_dir.join(FILE_NAME);
-    ignore_missing(fs::remove_file(&path), path)?;
+    ignore_not_found(fs::remove_file(&path)).map_err(file_error("remove", path))?;
     let path = ipam_dir.join(NETWORK_NAME);
-    ignore_missing(fs::remove_dir_all(&path), path)
+    ignore_not_found(fs::remove_dir_all(&path)).map_err(file_error("remove", path))
 }
 
-fn ignore_missing(result: io::Result<()>, path: PathBuf) -> Result<(), CniError> {
-    match result {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(CniError::File {
-            action: "remove",
-            path,
-            source: e,
-        }),
-        _ => Ok(()),
+fn file_error(action: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> CniError {
+    move |source| CniError::File {
+        action,
+        path,
+        source,
     }
 }
 

@@ -165,11 +165,9 @@ fn exclude_conflicts<'a>(
     let mut key_owners: BTreeMap<WireGuardPublicKey, &NetworkNode> = BTreeMap::new();
     for node in by_age {
         let range = node.pod_cidr;
+        let mut exclude = |reason| excluded.insert(node.name.clone(), reason);
         if !cluster.contains(&range) {
-            excluded.insert(
-                node.name.clone(),
-                ExclusionReason::OutsideClusterCidr { range, cluster },
-            );
+            exclude(ExclusionReason::OutsideClusterCidr { range, cluster });
             continue;
         }
         // A renamed machine has two Nodes with the same key and address, which are one peer.
@@ -178,7 +176,7 @@ fn exclude_conflicts<'a>(
             .map(|key| *key_owners.entry(key).or_insert(node));
         if let Some(owner) = owner.filter(|owner| owner.tunnel_address != node.tunnel_address) {
             let other = owner.name.clone();
-            excluded.insert(node.name.clone(), ExclusionReason::DuplicateKey { other });
+            exclude(ExclusionReason::DuplicateKey { other });
             continue;
         }
         // Accepted ranges do not overlap, so only the last one that starts before the end of this
@@ -187,10 +185,7 @@ fn exclude_conflicts<'a>(
         match previous {
             Some((_, other)) if other.pod_cidr.broadcast() >= range.network() => {
                 let other = other.name.clone();
-                excluded.insert(
-                    node.name.clone(),
-                    ExclusionReason::OverlappingRange { range, other },
-                );
+                exclude(ExclusionReason::OverlappingRange { range, other });
             }
             _ => drop(accepted.insert(range.network(), node)),
         }
@@ -213,7 +208,6 @@ pub(crate) fn plan(
     if let Some(reason) = excluded.remove(local.name) {
         return Err(reason);
     }
-    let node_ip = local.underlay.address.addr();
     let mut network_plan = NetworkPlan {
         vxlan: local.mode.has_vxlan().then(|| Vxlan {
             name: VXLAN_LINK.to_owned(),
@@ -245,7 +239,7 @@ pub(crate) fn plan(
         .rev()
         .filter(|other| other.name != local.name)
     {
-        if let Err(reason) = network_plan.add_routes_to_node(local, node_ip, other) {
+        if let Err(reason) = network_plan.add_routes_to_node(local, other) {
             network_plan
                 .excluded_nodes
                 .insert(other.name.clone(), reason);
@@ -273,12 +267,11 @@ impl NetworkPlan {
     fn add_routes_to_node(
         &mut self,
         local: &LocalNode<'_>,
-        node_ip: IpAddr,
         other: &NetworkNode,
     ) -> Result<(), ExclusionReason> {
         let address = other.address.ok_or(ExclusionReason::NoAddress)?;
         let tunnel_address = other.tunnel_address.ok_or(ExclusionReason::NoAddress)?;
-        if address == node_ip {
+        if address == local.underlay.address.addr() {
             return Err(ExclusionReason::SameAddressAsLocalNode(address));
         }
         let mode = other.mode.unwrap_or(local.mode);

@@ -198,14 +198,11 @@ impl PodNetworkReconciler {
         self.masters.wait_for_sync().await;
         loop {
             let wait = match self.reconcile().await {
-                Ok(is_complete) => {
-                    if is_complete {
-                        backoff.reset();
-                        RESYNC_INTERVAL
-                    } else {
-                        backoff.next_delay()
-                    }
+                Ok(is_complete) if is_complete => {
+                    backoff.reset();
+                    RESYNC_INTERVAL
                 }
+                Ok(_) => backoff.next_delay(),
                 Err(e) => {
                     self.set_status(NetworkStatus::NotReady(error_chain(&e)));
                     backoff.next_delay()

@@ -57,15 +57,22 @@ pub(crate) enum RoutingChange {
 fn missing_or_changed<K: Ord + Copy, V: PartialEq + Clone>(
     desired: &BTreeMap<K, V>,
     current: &BTreeMap<K, V>,
-) -> Vec<(K, V)> {
-    let new = desired.iter().filter(|(k, v)| current.get(k) != Some(v));
-    new.map(|(k, v)| (*k, v.clone())).collect()
+) -> impl Iterator<Item = (K, V)> {
+    let new = desired
+        .iter()
+        .filter(move |(k, v)| current.get(k) != Some(v));
+    new.map(|(k, v)| (*k, v.clone()))
 }
 
 /// The keys of the current entries that are not desired.
-fn stale_keys<K: Ord + Copy, V>(current: &BTreeMap<K, V>, desired: &BTreeMap<K, V>) -> Vec<K> {
-    let old = current.keys().filter(|k| !desired.contains_key(k));
-    old.copied().collect()
+fn stale_keys<K: Ord + Copy, V>(
+    current: &BTreeMap<K, V>,
+    desired: &BTreeMap<K, V>,
+) -> impl Iterator<Item = K> {
+    current
+        .keys()
+        .copied()
+        .filter(move |k| !desired.contains_key(k))
 }
 
 impl RoutingState {
@@ -118,36 +125,23 @@ impl RoutingState {
     pub(crate) fn changes_to(&self, desired: &RoutingState) -> Vec<RoutingChange> {
         let mut changes = Vec::new();
         let forward = missing_or_changed(&desired.fdb, &self.fdb);
-        changes.extend(
-            forward
-                .into_iter()
-                .map(|(mac, to)| RoutingChange::SetFdbEntry(mac, to)),
-        );
+        changes.extend(forward.map(|(mac, to)| RoutingChange::SetFdbEntry(mac, to)));
         let neighbours = missing_or_changed(&desired.neighbours, &self.neighbours);
-        changes.extend(
-            neighbours
-                .into_iter()
-                .map(|(ip, mac)| RoutingChange::AddNeighbour(ip, mac)),
-        );
-        let peers = missing_or_changed(&desired.peers, &self.peers).into_iter();
+        changes.extend(neighbours.map(|(ip, mac)| RoutingChange::AddNeighbour(ip, mac)));
+        let peers = missing_or_changed(&desired.peers, &self.peers);
         changes.extend(peers.map(|(key, peer)| RoutingChange::SetPeer(key, peer)));
         let routes = missing_or_changed(&desired.routes, &self.routes);
-        changes.extend(routes.into_iter().map(|(_, r)| RoutingChange::SetRoute(r)));
+        changes.extend(routes.map(|(_, r)| RoutingChange::SetRoute(r)));
         let new = desired.rules.iter().filter(|r| !self.rules.contains(r));
         changes.extend(new.map(|r| RoutingChange::AddRule(*r)));
         let old = self.rules.iter().filter(|r| !desired.rules.contains(r));
         changes.extend(old.map(|r| RoutingChange::RemoveRule(*r)));
         let old = stale_keys(&self.routes, &desired.routes);
-        changes.extend(
-            old.iter()
-                .map(|k| RoutingChange::RemoveRoute(self.routes[k].clone())),
-        );
+        changes.extend(old.map(|k| RoutingChange::RemoveRoute(self.routes[&k].clone())));
         let old = stale_keys(&self.neighbours, &desired.neighbours);
-        changes.extend(old.into_iter().map(RoutingChange::RemoveNeighbour));
-        let old = stale_keys(&self.fdb, &desired.fdb);
-        changes.extend(old.into_iter().map(RoutingChange::RemoveFdbEntry));
-        let old = stale_keys(&self.peers, &desired.peers);
-        changes.extend(old.into_iter().map(RoutingChange::RemovePeer));
+        changes.extend(old.map(RoutingChange::RemoveNeighbour));
+        changes.extend(stale_keys(&self.fdb, &desired.fdb).map(RoutingChange::RemoveFdbEntry));
+        changes.extend(stale_keys(&self.peers, &desired.peers).map(RoutingChange::RemovePeer));
         changes
     }
 }

@@ -56,14 +56,9 @@ impl Underlay {
         let addresses = links.addresses().await?;
         let found = addresses.into_iter().find(|(_, net)| net.addr() == node_ip);
         let (name, address) = found.ok_or(NetworkError::NoLinkWithNodeAddress(node_ip))?;
-        let link = links.link(&name).await?;
-        let mtu = link.map_or(MTU_BYTES_ETHERNET, |l| l.mtu_bytes);
+        let link = links.link(&name).await?.filter(|_| name != LOOPBACK);
         Ok(Underlay {
-            mtu_bytes: if name == LOOPBACK {
-                MTU_BYTES_ETHERNET
-            } else {
-                mtu
-            },
+            mtu_bytes: link.map_or(MTU_BYTES_ETHERNET, |l| l.mtu_bytes),
             link: name,
             address,
         })

@@ -32,6 +32,7 @@ pub(crate) fn resource() -> &'static Resource {
 }
 
 /// Watches the policies, and enforces them while there are any.
+#[derive(Clone)]
 pub(crate) struct Enforcer {
     pub(crate) config: NetworkPolicyConfig,
     pub(crate) informers: SharedInformerFactory,

@@ -64,19 +64,17 @@ impl NetworkPolicies {
             &config.node_name,
             Arc::new(SystemClock),
         );
-        let (group, informers, nft) = (tasks.clone(), informers.clone(), nft.clone());
-        let enforcer_state = progress.clone();
+        let enforcer = Enforcer {
+            config,
+            informers: informers.clone(),
+            nft: nft.clone(),
+            tasks: tasks.clone(),
+            policies,
+            progress: progress.clone(),
+            recorder,
+        };
         tasks.spawn_restarting("network-policies", move || {
-            let enforcer = Enforcer {
-                config: config.clone(),
-                informers: informers.clone(),
-                nft: nft.clone(),
-                tasks: group.clone(),
-                policies: policies.clone(),
-                progress: enforcer_state.clone(),
-                recorder: recorder.clone(),
-            };
-            let token = group.token().clone();
+            let (enforcer, token) = (enforcer.clone(), enforcer.tasks.token().clone());
             async move {
                 tokio::select! {
                     () = token.cancelled() => {}

@@ -27,13 +27,8 @@ pub(crate) fn size(spec: &PolicySpec) -> u64 {
     let peer = |peer: &PeerView| match &peer.ip_block {
         Some(block) => 1 + block.except.len(),
         None => {
-            SET_ENTRIES
-                + peer
-                    .pod_selector
-                    .iter()
-                    .chain(&peer.namespace_selector)
-                    .map(terms)
-                    .sum::<usize>()
+            let selectors = peer.pod_selector.iter().chain(&peer.namespace_selector);
+            SET_ENTRIES + selectors.map(terms).sum::<usize>()
         }
     };
     let port = |port: &PortView| match port.port {
@@ -42,12 +37,8 @@ pub(crate) fn size(spec: &PolicySpec) -> u64 {
     };
     let rules = spec.ingress.iter().chain(&spec.egress);
     let rules = rules.map(|r| {
-        SET_ENTRIES
-            + r.peers
-                .iter()
-                .map(peer)
-                .chain(r.ports.iter().map(port))
-                .sum::<usize>()
+        let entries = r.peers.iter().map(peer).chain(r.ports.iter().map(port));
+        SET_ENTRIES + entries.sum::<usize>()
     });
     (terms(&spec.pod_selector) + rules.sum::<usize>()) as u64
 }

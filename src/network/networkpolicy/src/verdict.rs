@@ -65,26 +65,21 @@ impl PodConnection<'_> {
             .addresses
             .first()
             .map_or(IpFamily::V4, HasIpFamily::family);
+        let allows = |r: &TrafficRule| self.has_port(r) && self.has_peer(r, peer, family);
         let mut isolating = Vec::new();
         for policy in policies
             .iter()
             .filter(|p| pod.has_own_addresses && p.metadata.namespace == pod.metadata.namespace)
         {
             let parsed = ParsedNetworkPolicy::new(family, &policy.metadata.namespace, &policy.spec);
-            match parsed
-                .rules(direction)
-                .filter(|_| parsed.pod_selector.matches(&pod.metadata.labels))
-            {
-                Some(rules)
-                    if rules
-                        .iter()
-                        .any(|r| self.has_port(r) && self.has_peer(r, peer, family)) =>
-                {
-                    return Vec::new();
-                }
-                Some(_) => isolating.push(policy),
-                None => {}
+            let is_selected = parsed.pod_selector.matches(&pod.metadata.labels);
+            let Some(rules) = parsed.rules(direction).filter(|_| is_selected) else {
+                continue;
+            };
+            if rules.iter().any(allows) {
+                return Vec::new();
             }
+            isolating.push(policy);
         }
         isolating
     }
@@ -109,8 +104,7 @@ impl PodConnection<'_> {
         match (&rule.peers, peer) {
             (None, _) | (_, ConnectionSource::Any) => true,
             (Some(peers), ConnectionSource::Gateway) => {
-                peers.ip_blocks.iter().next().is_some()
-                    || peers.pods.iter().any(|p| p.matches_gateway())
+                !peers.ip_blocks.is_empty() || peers.pods.iter().any(|p| p.matches_gateway())
             }
             (Some(peers), ConnectionSource::Pod(pod)) => {
                 let mut addresses = pod

@@ -104,14 +104,9 @@ kontiki_reconcile::impl_view!(PodView);
 impl PodView {
     /// Whether this pod and `other` are equal in all fields that policies use.
     pub fn is_equivalent(&self, other: &PodView) -> bool {
-        let key = |p: &PodView| {
-            (
-                p.metadata.uid.clone(),
-                p.node_name.clone(),
-                p.has_own_addresses,
-            )
-        };
-        key(self) == key(other)
+        self.metadata.uid == other.metadata.uid
+            && self.node_name == other.node_name
+            && self.has_own_addresses == other.has_own_addresses
             && self.metadata.labels == other.metadata.labels
             && (&self.addresses, &self.ports) == (&other.addresses, &other.ports)
     }

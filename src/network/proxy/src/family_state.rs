@@ -94,7 +94,7 @@ impl FamilyState {
     /// `is_synced`, the kernel's addresses may differ from the last assigned set.
     pub(crate) async fn update_load_balancer_ips(&mut self, is_synced: bool) {
         let ips = self.load_balancer_ips.desired();
-        if *self.load_balancer_ips.assigned() == ips && is_synced {
+        if self.load_balancer_ips.assigned == ips && is_synced {
             return;
         }
         // The rules come first, so that host ports are never reachable at the address.
@@ -108,7 +108,7 @@ impl FamilyState {
         if !self.ensure_service_interface().await {
             return;
         }
-        let new = ips.difference(self.load_balancer_ips.assigned());
+        let new = ips.difference(&self.load_balancer_ips.assigned);
         let new: Vec<_> = new.copied().collect();
         if !new.is_empty()
             && let Err(e) =
@@ -119,6 +119,6 @@ impl FamilyState {
                 "the addresses of load balancers cannot be announced"
             );
         }
-        self.load_balancer_ips.set_assigned(ips);
+        self.load_balancer_ips.assigned = ips;
     }
 }

@@ -28,7 +28,7 @@ use crate::plan::{ProxyPlan, RouteChanges, Scheduler, ServiceRoute};
 // that update the current one to it.
 mod table;
 
-use table::{CurrentService, DesiredService, ServiceUpdate};
+use table::{CurrentService, DesiredService};
 
 /// The sysctls of IPVS, which apply to both families.
 const SYSCTLS: [(&str, &str); 4] = [
@@ -126,17 +126,13 @@ impl IpvsBackend {
         let mut commands = Vec::new();
         for (key, desired) in services {
             let update = table::plan_update(key, desired.as_ref(), current.get(&key));
-            let ServiceUpdate {
-                commands: service_commands,
-                is_draining,
-            } = update;
-            commands.extend(service_commands);
+            commands.extend(update.commands);
             if desired.is_some() {
                 self.programmed.insert(key);
             } else {
                 self.programmed.remove(&key);
             }
-            if is_draining {
+            if update.is_draining {
                 self.draining_services.insert(key, desired);
             } else {
                 self.draining_services.remove(&key);

@@ -25,7 +25,7 @@ const ARP_IGNORE: &str = "net/ipv4/conf/all/arp_ignore";
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancerIps {
     services: HashMap<Arc<ServiceName>, Vec<IpAddr>>,
-    assigned: BTreeSet<IpAddr>,
+    pub(crate) assigned: BTreeSet<IpAddr>,
 }
 
 impl LoadBalancerIps {
@@ -40,15 +40,6 @@ impl LoadBalancerIps {
     /// The addresses of all Services.
     pub(crate) fn desired(&self) -> BTreeSet<IpAddr> {
         self.services.values().flatten().copied().collect()
-    }
-
-    pub(crate) fn assigned(&self) -> &BTreeSet<IpAddr> {
-        &self.assigned
-    }
-
-    /// Records the addresses that are now assigned to the node.
-    pub(crate) fn set_assigned(&mut self, ips: BTreeSet<IpAddr>) {
-        self.assigned = ips;
     }
 }
 

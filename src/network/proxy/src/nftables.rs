@@ -41,6 +41,7 @@ use script::{NftScript, TableUpdate};
 
 /// The name of the table.
 const TABLE_NAME: &str = "kontiki-proxy";
+const READ_TABLE: &str = "read the table of the service proxy";
 
 /// Records the tables right after they were written.
 pub(crate) fn written_tables(nft: &dyn Nft, config: &ProxyConfig) -> Vec<nft::WrittenTable> {
@@ -176,8 +177,21 @@ impl NftablesBackend {
         if script.text.is_empty() {
             return Ok(());
         }
-        let result = self.nft.run(&script.text).await;
-        result.map_err(|source| BackendError::Nft { action, source })
+        self.nft.run(&script.text).await.map_err(nft_error(action))
+    }
+
+    async fn change_elements(
+        &self,
+        action: &'static str,
+        deleted: &[Element],
+        added: &[Element],
+    ) -> Result<(), BackendError> {
+        if deleted.is_empty() && added.is_empty() {
+            return Ok(());
+        }
+        let family = self.config.family();
+        let changed = self.nft.change_elements(family, TABLE_NAME, deleted, added);
+        changed.await.map_err(nft_error(action))
     }
 
     /// The hairpin elements of the local endpoints of a route that no programmed route has yet.
@@ -198,17 +212,8 @@ impl NftablesBackend {
             .flat_map(|r| self.missing_hairpin_elements(r))
             .collect();
         let new = Vec::from_iter(new);
-        if new.is_empty() {
-            return Ok(());
-        }
-        let result = self
-            .nft
-            .change_elements(self.config.family(), TABLE_NAME, &[], &new)
-            .await;
-        result.map_err(|source| BackendError::Nft {
-            action: "add hairpin masquerading",
-            source,
-        })
+        self.change_elements("add hairpin masquerading", &[], &new)
+            .await
     }
 
     /// Updates the counts for an added or removed route.
@@ -218,17 +223,12 @@ impl NftablesBackend {
         route: &ServiceRoute,
         is_added: bool,
     ) {
-        fn step(count: &mut usize, is_added: bool) {
-            *count = if is_added { *count + 1 } else { *count - 1 };
-        }
+        let step = |count: &mut usize| *count = if is_added { *count + 1 } else { *count - 1 };
         for endpoint_chain in &elements.endpoint_chains {
-            step(
-                self.endpoint_chains.entry(*endpoint_chain).or_default(),
-                is_added,
-            );
+            step(self.endpoint_chains.entry(*endpoint_chain).or_default());
         }
         for ip in local_endpoint_ips(route) {
-            step(self.local_endpoints.entry(ip).or_default(), is_added);
+            step(self.local_endpoints.entry(ip).or_default());
             self.expiring_local_endpoints.remove(&ip);
         }
     }
@@ -268,25 +268,21 @@ impl NftablesBackend {
         existing: &BTreeSet<EndpointChain>,
         update: &mut TableUpdate,
     ) {
-        let missing: Vec<EndpointChain> = self.endpoint_chains.keys().copied().collect();
-        let missing = missing.into_iter().filter(|c| !existing.contains(c));
-        let mut has_added_chains = false;
+        let all = self.endpoint_chains.keys();
+        let missing: Vec<&EndpointChain> = all.filter(|c| !existing.contains(*c)).collect();
+        if missing.is_empty() {
+            return;
+        }
         for endpoint_chain in missing {
-            has_added_chains = true;
-            add_endpoint_chain(&self.config, endpoint_chain, &mut update.before_elements);
+            add_endpoint_chain(&self.config, *endpoint_chain, &mut update.before_elements);
         }
-        if has_added_chains {
-            let unused = self.endpoint_chains.iter().filter(|(_, n)| **n == 0);
-            for (endpoint_chain, _) in unused {
-                update
-                    .after_elements
-                    .push_command("flush", "chain", &endpoint_chain.to_string());
-                update
-                    .after_elements
-                    .push_command("delete", "chain", &endpoint_chain.to_string());
+        for (unused, _) in self.endpoint_chains.iter().filter(|(_, n)| **n == 0) {
+            let name = unused.to_string();
+            for verb in ["flush", "delete"] {
+                update.after_elements.push_command(verb, "chain", &name);
             }
-            self.endpoint_chains.retain(|_, n| *n > 0);
         }
+        self.endpoint_chains.retain(|_, n| *n > 0);
     }
 
     /// The names of chains and sets in the table; `None` if the table does not exist or has another
@@ -296,7 +292,7 @@ impl NftablesBackend {
             .nft
             .object_names(self.config.nft_family(), TABLE_NAME)
             .await
-            .map_err(read_error)?;
+            .map_err(nft_error(READ_TABLE))?;
         let layout = static_rules::layout_version_chain(&self.config);
         Ok(names.filter(|n| n.chains.contains(layout)))
     }
@@ -337,12 +333,7 @@ impl NftablesBackend {
             affinity.sets.extend(rules.sets);
         }
         all_elements.extend(self.local_endpoints.keys().copied().map(hairpin_element));
-        all_elements.extend(
-            self.load_balancer_ips
-                .iter()
-                .copied()
-                .map(load_balancer_ip_element),
-        );
+        all_elements.extend(self.load_balancer_ips.iter().map(load_balancer_ip_element));
         all_elements.sort_unstable();
         let mut names: BTreeSet<String> = affinity.chains.keys().cloned().collect();
         for endpoint_chain in self.endpoint_chains.keys() {
@@ -365,11 +356,8 @@ impl NftablesBackend {
     }
 }
 
-fn read_error(source: NftError) -> BackendError {
-    BackendError::Nft {
-        action: "read the table of the service proxy",
-        source,
-    }
+fn nft_error(action: &'static str) -> impl Fn(NftError) -> BackendError {
+    move |source| BackendError::Nft { action, source }
 }
 
 /// The addresses of the local endpoints of a route.
@@ -386,10 +374,10 @@ fn hairpin_element(ip: IpAddr) -> Element {
     }
 }
 
-fn load_balancer_ip_element(ip: IpAddr) -> Element {
+fn load_balancer_ip_element(ip: &IpAddr) -> Element {
     Element {
         set: static_rules::ASSIGNED_LB_IPS.into(),
-        key: vec![ElementField::Ip(ip)],
+        key: vec![ElementField::Ip(*ip)],
         value: ElementValue::None,
     }
 }
@@ -414,25 +402,16 @@ fn add_affinity(new: &AffinityRules, out: &mut NftScript) {
 
 /// Adds the differences of the affinity rules of a frontend.
 fn change_affinity(old: &AffinityRules, new: &AffinityRules, update: &mut TableUpdate) {
-    let changed = |name: &String, rules: &Vec<String>| old.chains.get(name) != Some(rules);
-    let mut changed_rules = AffinityRules {
-        chains: new.chains.clone(),
-        sets: new.sets.clone(),
-    };
-    changed_rules
-        .chains
-        .retain(|name, rules| changed(name, rules));
-    changed_rules
-        .sets
-        .retain(|name, _| !old.sets.contains_key(name));
-    for name in changed_rules
-        .chains
-        .keys()
-        .filter(|n| old.chains.contains_key(*n))
-    {
+    let AffinityRules {
+        mut chains,
+        mut sets,
+    } = new.clone();
+    chains.retain(|name, rules| old.chains.get(name) != Some(&*rules));
+    sets.retain(|name, _| !old.sets.contains_key(name));
+    for name in chains.keys().filter(|n| old.chains.contains_key(*n)) {
         update.before_elements.push_command("flush", "chain", name);
     }
-    add_affinity(&changed_rules, &mut update.before_elements);
+    add_affinity(&AffinityRules { chains, sets }, &mut update.before_elements);
     let removed = old.chains.keys().filter(|n| !new.chains.contains_key(*n));
     let removed: Vec<&String> = removed.collect();
     for verb in ["flush", "delete"] {
@@ -478,44 +457,18 @@ impl ProxyBackend for NftablesBackend {
         const ACTION: &str = "program the changed services";
         let update = self.plan_update(changes);
         self.run(ACTION, &update.before_elements).await?;
-        if !(update.deleted_elements.is_empty() && update.added_elements.is_empty()) {
-            let result = self
-                .nft
-                .change_elements(
-                    self.config.family(),
-                    TABLE_NAME,
-                    &update.deleted_elements,
-                    &update.added_elements,
-                )
-                .await;
-            result.map_err(|source| BackendError::Nft {
-                action: ACTION,
-                source,
-            })?;
-        }
+        self.change_elements(ACTION, &update.deleted_elements, &update.added_elements)
+            .await?;
         self.run(ACTION, &update.after_elements).await
     }
 
     async fn set_load_balancer_ips(&mut self, ips: &BTreeSet<IpAddr>) -> Result<(), BackendError> {
-        let elements = |ips: Vec<&IpAddr>| -> Vec<Element> {
-            ips.into_iter()
-                .copied()
-                .map(load_balancer_ip_element)
-                .collect()
-        };
-        let removed = elements(self.load_balancer_ips.difference(ips).collect());
-        let added = elements(ips.difference(&self.load_balancer_ips).collect());
-        if !(removed.is_empty() && added.is_empty()) {
-            let result = self
-                .nft
-                .change_elements(self.config.family(), TABLE_NAME, &removed, &added)
-                .await;
-            result.map_err(|source| BackendError::Nft {
-                action: "update the addresses of load balancers",
-                source,
-            })?;
-            self.load_balancer_ips.clone_from(ips);
-        }
+        const ACTION: &str = "update the addresses of load balancers";
+        let old = &self.load_balancer_ips;
+        let removed: Vec<Element> = old.difference(ips).map(load_balancer_ip_element).collect();
+        let added: Vec<Element> = ips.difference(old).map(load_balancer_ip_element).collect();
+        self.change_elements(ACTION, &removed, &added).await?;
+        self.load_balancer_ips.clone_from(ips);
         Ok(())
     }
 
@@ -525,7 +478,7 @@ impl ProxyBackend for NftablesBackend {
             .nft
             .has_chain(self.config.nft_family(), TABLE_NAME, layout)
             .await;
-        found.map_err(read_error)
+        found.map_err(nft_error(READ_TABLE))
     }
 
     fn is_draining(&self) -> bool {
@@ -537,18 +490,9 @@ impl ProxyBackend for NftablesBackend {
         self.local_endpoints.retain(|ip, _| !expired.contains(ip));
         let unused = self.local_endpoints.iter().filter(|(_, n)| **n == 0);
         self.expiring_local_endpoints = unused.map(|(ip, _)| *ip).collect();
-        if expired.is_empty() {
-            return Ok(());
-        }
         let removed: Vec<Element> = expired.into_iter().map(hairpin_element).collect();
-        let result = self
-            .nft
-            .change_elements(self.config.family(), TABLE_NAME, &removed, &[])
-            .await;
-        result.map_err(|source| BackendError::Nft {
-            action: "remove hairpin masquerading",
-            source,
-        })
+        self.change_elements("remove hairpin masquerading", &removed, &[])
+            .await
     }
 }
 
@@ -558,18 +502,9 @@ impl ProxyBackend for NftablesBackend {
 /// nftables failed.
 pub async fn cleanup(nft: &dyn Nft) -> Result<(), BackendError> {
     let [v4, v6] = IpFamily::ALL.map(|family| nft::qualified_table_name(family, TABLE_NAME));
-    let result = nft
-        .delete_tables(&[
-            &v4,
-            &v6,
-            static_rules::ARP_SUPPRESSION_TABLE,
-            cloud_metadata::TABLE,
-        ])
-        .await;
-    result.map_err(|source| BackendError::Nft {
-        action: "remove the table of the service proxy",
-        source,
-    })
+    let (arp, metadata) = (static_rules::ARP_SUPPRESSION_TABLE, cloud_metadata::TABLE);
+    let result = nft.delete_tables(&[&v4, &v6, arp, metadata]).await;
+    result.map_err(nft_error("remove the table of the service proxy"))
 }
 
 #[cfg(test)]

@@ -209,14 +209,8 @@ impl Proxier {
         let mut all: BTreeMap<_, _> = changed.keys().map(read).collect();
         for (name, sized) in &all {
             let charged = sized.as_ref().map(|(service, sized)| {
-                (
-                    service
-                        .metadata
-                        .creation_timestamp
-                        .as_deref()
-                        .unwrap_or_default(),
-                    sized.size,
-                )
+                let created = service.metadata.creation_timestamp.as_deref();
+                (created.unwrap_or_default(), sized.size)
             });
             self.budgets.set(&name.namespace, name, charged);
         }
@@ -244,21 +238,17 @@ impl Proxier {
     /// for addresses that another Service uses.
     fn warn_about_conflicts(&self, service: &ServiceView, name: &Arc<ServiceName>) {
         if let Some(scheduler) = service.metadata.annotations.get(SCHEDULER_ANNOTATION) {
+            let mut backends = self.families.iter().map(|f| &f.backend);
             let reason = match Scheduler::parse(scheduler) {
                 None => Some(format!(
                     "it is unknown; valid schedulers are {}",
                     Scheduler::names()
                 )),
-                Some(s)
-                    if self
-                        .families
-                        .iter()
-                        .any(|f| !f.backend.supports_scheduler(s)) =>
-                {
+                Some(s) if backends.all(|b| b.supports_scheduler(s)) => None,
+                Some(_) => {
                     let backend = self.families[0].backend.name();
                     Some(format!("the backend {backend} does not support it"))
                 }
-                Some(_) => None,
             };
             if let Some(reason) = reason {
                 let text = format!(
@@ -428,7 +418,7 @@ impl Proxier {
         let assigned = self
             .families
             .iter()
-            .flat_map(|f| f.load_balancer_ips.assigned());
+            .flat_map(|f| &f.load_balancer_ips.assigned);
         let assigned: BTreeSet<IpAddr> = assigned.copied().collect();
         if *self.announced_ips.borrow() != assigned {
             self.announced_ips.send_replace(assigned);

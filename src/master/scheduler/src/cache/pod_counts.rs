@@ -130,23 +130,20 @@ impl PodCounts {
             .groups
             .get_mut(namespace)
             .expect("it was just inserted");
-        let key = GroupKey(pod.clone());
-        if !groups.contains_key(&key) {
+        let group = groups.entry(GroupKey(pod.clone())).or_insert_with(|| {
             let candidates = self.index.candidates(&pod.metadata.labels);
             let filters = candidates.filter(|f| self.counts_by_filter_id[*f].0.matches(pod));
-            let group = PodGroup {
+            PodGroup {
                 pods: NodeCounts::default(),
                 filters: filters.collect(),
-            };
-            groups.insert(GroupKey(pod.clone()), group);
-        }
-        let group = groups.get_mut(&key).expect("it was just inserted");
+            }
+        });
         group.pods.add(node, delta);
         for f in &group.filters {
             Arc::make_mut(&mut self.counts_by_filter_id[*f].1).add(node, delta);
         }
         if group.pods.is_empty() {
-            groups.remove(&key);
+            groups.remove(&GroupKey(pod.clone()));
             if groups.is_empty() {
                 self.groups.remove(namespace);
             }
@@ -175,11 +172,9 @@ impl PodCounts {
         let mut count = |groups: &mut HashMap<GroupKey, PodGroup>| {
             for (_, group) in groups.iter_mut().filter(|(k, _)| filter.matches(&k.0)) {
                 group.filters.push(id);
-                group
-                    .pods
-                    .0
-                    .iter()
-                    .for_each(|(node, n)| pods.add(*node as usize, *n));
+                for (node, n) in &group.pods.0 {
+                    pods.add(*node as usize, *n);
+                }
             }
         };
         let first = filter.selectors.first().expect("a filter has a selector");

@@ -240,12 +240,9 @@ impl<'a> Search<'a> {
     /// Picks devices for a request and all later requests. The picks are unchanged if there is no
     /// solution.
     fn satisfy_requests_from(&mut self, request: usize) -> SearchResult {
-        let first = self
-            .alternatives
-            .partition_point(|a| a.request_index < request);
-        let end = self
-            .alternatives
-            .partition_point(|a| a.request_index <= request);
+        let all = &self.alternatives;
+        let first = all.partition_point(|a| a.request_index < request);
+        let end = all.partition_point(|a| a.request_index <= request);
         for alternative in first..end {
             let spec = self.alternatives[alternative].spec;
             let is_satisfied = if spec.allocation_mode == "All" {

@@ -184,18 +184,11 @@ pub fn extended_claim_for_node(
     if planned.mappings.is_empty() {
         return None;
     }
-    let (claim_meta, pod_meta) = (&mut planned.claim.metadata, &pod.metadata);
-    (claim_meta.namespace, claim_meta.name, claim_meta.uid) = (
-        pod_meta.namespace.clone(),
-        claim_name(pod_meta),
-        pod_meta.uid.clone(),
-    );
-    planned
-        .claim
-        .spec
-        .devices
-        .requests
-        .sort_by(|a, b| a.name.cmp(&b.name));
+    let ResourceClaim { metadata, spec, .. } = &mut planned.claim;
+    metadata.namespace = pod.metadata.namespace.clone();
+    metadata.name = claim_name(&pod.metadata);
+    metadata.uid = pod.metadata.uid.clone();
+    spec.devices.requests.sort_by(|a, b| a.name.cmp(&b.name));
     Some(planned)
 }
 

@@ -164,13 +164,9 @@ impl PreFilterState {
         index: usize,
         objects: &DeviceObjects,
     ) -> Result<(), NodeRejection> {
-        let AllocationProgress {
-            work_left,
-            first_error: failure,
-            node_results: nodes,
-        } = &mut *self.progress.lock();
-        let result = nodes.entry(index).or_insert_with(|| {
-            let granted = (*work_left).clamp(NODE_WORK_MIN, NODE_WORK_MAX);
+        let progress = &mut *self.progress.lock();
+        let result = progress.node_results.entry(index).or_insert_with(|| {
+            let granted = progress.work_left.clamp(NODE_WORK_MIN, NODE_WORK_MAX);
             let mut node_work_left = granted;
             let mut claims = self.claims.clone();
             claims.extend(
@@ -179,10 +175,10 @@ impl PreFilterState {
             );
             let allocations =
                 existing_or_new_allocations(&claims, node, objects, &mut node_work_left);
-            *work_left = work_left.saturating_sub(granted - node_work_left);
+            progress.work_left = progress.work_left.saturating_sub(granted - node_work_left);
             let allocations = allocations.map_err(|e| {
                 if let AllocationError::InvalidClaimOrClass(why) = &e {
-                    failure.get_or_insert_with(|| why.clone());
+                    progress.first_error.get_or_insert_with(|| why.clone());
                 }
                 NodeRejection::unresolvable_on_all_nodes(Plugin::DynamicResources, e.to_string())
             })?;
@@ -245,12 +241,11 @@ fn existing_or_new_allocations(
     }
     let unallocated = claims.iter().zip(existing()).filter(|(_, a)| a.is_none());
     let unallocated: Vec<&ResourceClaim> = unallocated.map(|(c, _)| &**c).collect();
-    let new = if unallocated.is_empty() {
-        Ok(Vec::new())
-    } else {
-        allocate(objects, &node.metadata, &unallocated, work_left)
+    let new = match unallocated[..] {
+        [] => Vec::new(),
+        _ => allocate(objects, &node.metadata, &unallocated, work_left)?,
     };
-    let mut new = new?.into_iter();
+    let mut new = new.into_iter();
     Ok(existing()
         .filter_map(|a| a.cloned().or_else(|| new.next()))
         .collect())

@@ -278,37 +278,31 @@ fn normalize_min_max(sums: &[i64]) -> Vec<i64> {
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let terms = &pod.spec.affinity.pod_affinity.required;
     let anti_terms = &pod.spec.affinity.pod_anti_affinity.required;
-    let selects = |terms: &[PodAffinityTerm], owner: &Pod, other: &Pod| {
-        let matches = |t: &PodAffinityTerm| {
-            // Namespace selectors are not resolved here: they may select the other pod.
-            let is_in_other_namespace = t.namespace_selector.0 == Selector::nothing()
-                && !t.namespaces.contains(&other.metadata.namespace)
-                && (!t.namespaces.is_empty()
-                    || other.metadata.namespace != owner.metadata.namespace);
-            !is_in_other_namespace
-                && t.selector_with_label_keys(&owner.metadata.labels)
-                    .matches(&other.metadata.labels)
-        };
-        !terms.is_empty() && terms.iter().all(matches)
+    let selects = |t: &PodAffinityTerm, owner: &Pod, other: &Pod| {
+        // Namespace selectors are not resolved here: they may select the other pod.
+        let is_in_other_namespace = t.namespace_selector.0 == Selector::nothing()
+            && !t.namespaces.contains(&other.metadata.namespace)
+            && (!t.namespaces.is_empty() || other.metadata.namespace != owner.metadata.namespace);
+        !is_in_other_namespace
+            && t.selector_with_label_keys(&owner.metadata.labels)
+                .matches(&other.metadata.labels)
     };
+    let attracts = |other: &Pod| !terms.is_empty() && terms.iter().all(|t| selects(t, pod, other));
     match event {
-        ClusterEvent::PodAssigned(other) => selects(terms, pod, other),
+        ClusterEvent::PodAssigned(other) => attracts(other),
         ClusterEvent::PodUpdated { old, new } => {
             // Each anti-affinity term blocks the pod by itself.
-            let mut pod_terms = anti_terms.iter().map(std::slice::from_ref);
+            let is_lifted = |t: &PodAffinityTerm| selects(t, pod, old) && !selects(t, pod, new);
             // A lost match counts too: the pod may now be the first of its group.
-            selects(terms, pod, old) != selects(terms, pod, new)
-                || pod_terms.any(|t| selects(t, pod, old) && !selects(t, pod, new))
+            attracts(old) != attracts(new) || anti_terms.iter().any(is_lifted)
         }
         ClusterEvent::PodRemoved(other) => {
             let other_terms = &other.spec.affinity.pod_anti_affinity.required;
-            let mut pod_terms = anti_terms.iter().map(std::slice::from_ref);
-            let mut removed_terms = other_terms.iter().map(std::slice::from_ref);
             // Once the last pod that its terms select is gone, the pod can be the first of its
             // group.
-            selects(terms, pod, other)
-                || pod_terms.any(|t| selects(t, pod, other))
-                || removed_terms.any(|t| selects(t, other, pod))
+            attracts(other)
+                || anti_terms.iter().any(|t| selects(t, pod, other))
+                || other_terms.iter().any(|t| selects(t, other, pod))
         }
         ClusterEvent::NodeChanged { .. } => event.changes_node_labels(),
         // The pods on the node no longer count.

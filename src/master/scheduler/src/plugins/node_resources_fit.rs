@@ -2,7 +2,6 @@
 //! Scoring is in [`super::ScoringStrategy`].
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use super::{NodeRejection, Plugin, Reasons};
 use crate::cache::NodeInfo;
@@ -66,40 +65,22 @@ fn filter_with_reasons(
     if !has_room {
         reasons.push("Too many pods".into());
     }
-    for (reason, want, used, allocatable) in [
-        (
-            "Insufficient cpu",
-            want.milli_cpu,
-            used.milli_cpu,
-            allocatable.milli_cpu,
-        ),
-        (
-            "Insufficient memory",
-            want.memory_bytes,
-            used.memory_bytes,
-            allocatable.memory_bytes,
-        ),
-        (
-            "Insufficient ephemeral-storage",
-            want.ephemeral_storage_bytes,
-            used.ephemeral_storage_bytes,
-            allocatable.ephemeral_storage_bytes,
-        ),
-    ] {
-        if !fits(want, used, allocatable) {
+    let mut check = |reason: &'static str, amount: fn(&Resources) -> i64| {
+        if !fits(amount(want), amount(used), amount(allocatable)) {
             reasons.push(reason.into());
-            is_resolvable &= want <= allocatable;
+            is_resolvable &= amount(want) <= amount(allocatable);
         }
-    }
+    };
+    check("Insufficient cpu", |r| r.milli_cpu);
+    check("Insufficient memory", |r| r.memory_bytes);
+    check("Insufficient ephemeral-storage", |r| {
+        r.ephemeral_storage_bytes
+    });
     for (name, want) in &want.extended {
-        let amount_in = |r: &BTreeMap<String, i64>| r.get(name).copied().unwrap_or(0);
-        if !fits(
-            *want,
-            amount_in(&used.extended),
-            amount_in(&allocatable.extended),
-        ) {
+        let amount = |r: &Resources| r.extended.get(name).copied().unwrap_or(0);
+        if !fits(*want, amount(used), amount(allocatable)) {
             reasons.push(format!("Insufficient {name}").into());
-            is_resolvable &= *want <= amount_in(&allocatable.extended);
+            is_resolvable &= *want <= amount(allocatable);
         }
     }
     if reasons.is_empty() {

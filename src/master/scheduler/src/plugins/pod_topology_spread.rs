@@ -7,11 +7,10 @@
 use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
 use kontiki_api::well_known::{HOSTNAME_LABEL, ZONE_LABEL};
 
 use super::Profile;
-use super::{NodeRejection, Plugin, PodDelta, SCORE_MAX, node_affinity};
+use super::{NodeRejection, Plugin, PodDelta, SCORE_MAX, node_affinity, taint_toleration};
 use crate::cache::{
     NodeCounts, NodeCriteria, NodeInfo, PodFilter, PodSelector, SchedulerCache, SelectedNamespaces,
     TopologyDomains,
@@ -71,11 +70,9 @@ impl Constraint {
             criteria.affinity.clone_from(required);
         }
         criteria.tolerations = self.honors_taints.then(|| spec.tolerations.clone());
-        let forbids_scheduling = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
         cache.nodes_matching_criteria(criteria, |node| {
-            let mut taints = node.taints.iter().filter(|t| forbids_scheduling(&t.effect));
             (!self.honors_affinity || node_affinity::matches(pod, node))
-                && (!self.honors_taints || taints.all(|t| is_tolerated(&spec.tolerations, t)))
+                && (!self.honors_taints || taint_toleration::filter(pod, node).is_ok())
         })
     }
 

@@ -29,36 +29,25 @@ struct DelayedClaim {
     candidates: Vec<Arc<PersistentVolume>>,
 }
 
-impl DelayedClaim {
-    /// The reason why no volume can be provisioned for a node; `None` if provisioning is possible.
-    fn provision_conflict(
-        &self,
-        node: &SchedulerNode,
-        storage: &StorageObjects,
-    ) -> Option<&'static str> {
-        let provisioner = self.class.provisioner.as_str();
-        if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows_node(&node.metadata) {
-            return Some(BIND_CONFLICT);
-        }
-        // A copy of a local volume can only be made on the node of its source.
-        let is_copy =
-            provisioner == local_volumes::PROVISIONER && self.claim.source_to_copy().is_some();
-        if is_copy
-            && self
-                .claim
-                .metadata
-                .annotations
-                .get(DATA_SOURCE_NODE_ANNOTATION)
-                != Some(&node.metadata.name)
-        {
-            return Some(NO_SOURCE);
-        }
-        let (class, size) = (&self.class.metadata.name, self.claim.requested_size());
-        let has_room = storage
-            .csi
-            .has_capacity(provisioner, class, size, &node.metadata);
-        (!has_room).then_some(NO_SPACE)
+/// The reason why no volume can be provisioned for a node; `None` if provisioning is possible.
+fn provision_conflict(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &SchedulerNode,
+    storage: &StorageObjects,
+) -> Option<&'static str> {
+    let (provisioner, node) = (class.provisioner.as_str(), &node.metadata);
+    if matches!(provisioner, "" | NO_PROVISIONER) || !class.allows_node(node) {
+        return Some(BIND_CONFLICT);
     }
+    // A copy of a local volume can only be made on the node of its source.
+    let is_copy = provisioner == local_volumes::PROVISIONER && claim.source_to_copy().is_some();
+    if is_copy && claim.metadata.annotations.get(DATA_SOURCE_NODE_ANNOTATION) != Some(&node.name) {
+        return Some(NO_SOURCE);
+    }
+    let (class, size) = (&class.metadata.name, claim.requested_size());
+    let has_room = storage.csi.has_capacity(provisioner, class, size, node);
+    (!has_room).then_some(NO_SPACE)
 }
 
 /// A free volume, and the claim that it is chosen for.
@@ -156,7 +145,7 @@ impl PreFilterState {
             }
         }
         let mut conflicts = to_provision.iter();
-        match conflicts.find_map(|delayed| delayed.provision_conflict(node, storage)) {
+        match conflicts.find_map(|d| provision_conflict(&d.claim, &d.class, node, storage)) {
             Some(conflict) => Err(conflict),
             None => Ok(chosen),
         }
@@ -176,18 +165,12 @@ pub fn volumes_to_bind(
 
 /// Whether a volume can be provisioned for a claim on a node.
 pub fn can_provision(
-    claim: &Arc<PersistentVolumeClaim>,
+    claim: &PersistentVolumeClaim,
     node: &SchedulerNode,
     storage: &StorageObjects,
 ) -> bool {
-    storage.class_of(claim).is_some_and(|class| {
-        let delayed = DelayedClaim {
-            claim: claim.clone(),
-            class: class.clone(),
-            candidates: Vec::new(),
-        };
-        delayed.provision_conflict(node, storage).is_none()
-    })
+    let class = storage.class_of(claim);
+    class.is_some_and(|class| provision_conflict(claim, class, node, storage).is_none())
 }
 
 fn find_claim(
@@ -214,13 +197,8 @@ fn find_claim(
     if found.metadata.is_deleting() {
         return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
     }
-    let is_owner = || {
-        found
-            .metadata
-            .controller()
-            .is_some_and(|o| o.uid == metadata.uid)
-    };
-    if claim.is_ephemeral && !is_owner() {
+    let owner = found.metadata.controller();
+    if claim.is_ephemeral && owner.is_none_or(|o| o.uid != metadata.uid) {
         return Err(format!(
             "PVC {} was not created for pod {} (pod is not owner)",
             found.metadata.key(),

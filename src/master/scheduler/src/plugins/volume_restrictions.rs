@@ -87,15 +87,10 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
         ClusterEvent::PodRemoved(removed) => {
             let mut disks = pod.spec.inline_network_disks.iter();
             let mut claims = pod.spec.pvcs.iter();
+            let freed = &removed.spec.inline_network_disks;
             removed.metadata.namespace == pod.metadata.namespace
                 && (claims.any(|c| removed.spec.pvcs.contains(c))
-                    || disks.any(|a| {
-                        removed
-                            .spec
-                            .inline_network_disks
-                            .iter()
-                            .any(|b| a.conflicts(b))
-                    }))
+                    || disks.any(|a| freed.iter().any(|b| a.conflicts(b))))
         }
         ClusterEvent::PvcChanged(claim) => pod.uses_pvc(&claim.metadata),
         _ => event.is_new_node(),

@@ -45,13 +45,8 @@ impl PreFilterState {
             ))
         };
         let mut zones = Vec::new();
-        for name in pod
-            .spec
-            .pvcs
-            .iter()
-            .filter(|c| !c.is_ephemeral)
-            .map(|c| &c.name)
-        {
+        for claim in pod.spec.pvcs.iter().filter(|c| !c.is_ephemeral) {
+            let name = &claim.name;
             let Some(claim) = storage.claim(&pod.metadata.namespace, name) else {
                 return reject(format!("persistentvolumeclaim {name:?} not found"));
             };

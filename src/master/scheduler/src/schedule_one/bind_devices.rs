@@ -13,7 +13,7 @@ use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::devices::{AllocationResult, CLAIM_FINALIZER, ResourceClaim};
-use kontiki_reconcile::{CallError, EventType, ObjectRef, PatchKind};
+use kontiki_reconcile::{CallError, EventType, PatchKind};
 use tokio::time::{Instant, timeout};
 
 use super::SchedulingLoop;
@@ -56,10 +56,9 @@ pub(super) fn reserve_devices(pod: &Pod, node: &str, cache: &mut SchedulerCache)
         for id in shares.filter_map(|d| d.share_id.as_mut()) {
             *id = uuid::Uuid::new_v4().to_string();
         }
-        let writer = Some(pod.metadata.uid.clone());
         let assumed = AssumedAllocation {
             result,
-            uid_of_pod_being_bound: writer,
+            uid_of_pod_being_bound: Some(pod.metadata.uid.clone()),
         };
         cache
             .devices
@@ -117,19 +116,9 @@ impl SchedulingLoop {
             self.wait_for_devices(&pod, node).await
         });
         bound.await.inspect_err(|e| {
-            let regarding = ObjectRef::new(known::pods(), &pod.metadata);
-            let text = format!(
-                "running PreBind plugin \"DynamicResources\": {}",
-                error_chain(e)
-            );
-            let text = super::truncated_for_event(&text);
-            self.recorder.record_with_action(
-                regarding,
-                EventType::Warning,
-                "FailedScheduling",
-                "Scheduling",
-                text,
-            );
+            let error = error_chain(e);
+            let text = format!("running PreBind plugin \"DynamicResources\": {error}");
+            self.record_failed_scheduling(pod, &text);
         })
     }
 
@@ -219,11 +208,8 @@ impl SchedulingLoop {
         mut allocation: AllocationResult,
     ) -> Result<Arc<ResourceClaim>, CallError> {
         if !claim.has_scheduler_finalizer() {
-            let finalizers = [
-                &claim.metadata.finalizers[..],
-                &[CLAIM_FINALIZER.to_owned()],
-            ]
-            .concat();
+            let mut finalizers = claim.metadata.finalizers.clone();
+            finalizers.push(CLAIM_FINALIZER.to_owned());
             let patch = json!({"metadata": {"finalizers": finalizers}});
             claim = self.patch_claim(&claim, "", patch).await?;
         }
@@ -248,15 +234,10 @@ impl SchedulingLoop {
         let has_changed =
             |c: &Arc<ResourceClaim>| c.metadata.resource_version != metadata.resource_version;
         if !current.is_none_or(has_changed)
-            && let Some(AssumedAllocation { result, .. }) = devices.forget_assumed(&metadata.uid)
+            && let Some(mut assumed) = devices.forget_assumed(&metadata.uid)
         {
-            devices.assume_allocation(
-                &metadata.uid,
-                AssumedAllocation {
-                    result,
-                    uid_of_pod_being_bound: None,
-                },
-            );
+            assumed.uid_of_pod_being_bound = None;
+            devices.assume_allocation(&metadata.uid, assumed);
         }
     }
 
@@ -316,15 +297,9 @@ impl SchedulingLoop {
                 return Ok(());
             };
             if !std::mem::replace(&mut is_recorded, true) {
-                let regarding = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("waiting for binding conditions for device on node {node}");
-                self.recorder.record_with_action(
-                    regarding,
-                    EventType::Normal,
-                    "BindingConditionsPending",
-                    "Scheduling",
-                    text,
-                );
+                let reason = "BindingConditionsPending";
+                self.record_event(pod, EventType::Normal, reason, "Scheduling", text);
             }
             // The next iteration checks the deadline.
             timeout(
@@ -421,10 +396,7 @@ impl SchedulingLoop {
 fn may_have_been_applied(error: &CallError) -> bool {
     match error {
         CallError::Refused(status) => status.code() >= 500,
-        CallError::Unavailable {
-            maybe_executed: maybe_done,
-            ..
-        } => *maybe_done,
+        CallError::Unavailable { maybe_executed, .. } => *maybe_executed,
         CallError::Malformed(_) => true,
     }
 }

@@ -123,7 +123,7 @@ impl SchedulingLoop {
     /// prevent the claim from being bound to any existing volume.
     fn check_provisioning(
         &self,
-        claim: &Arc<PersistentVolumeClaim>,
+        claim: &PersistentVolumeClaim,
         node: &str,
     ) -> Result<(), BindVolumesError> {
         let state = self.lock_state();

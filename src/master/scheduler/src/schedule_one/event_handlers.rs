@@ -121,6 +121,7 @@ impl SchedulingLoop {
     fn on_pod_event(&self, state: &mut SchedulerState, event: &InformerEvent<Pod>) {
         let (pod, now) = (event.object(), Instant::now());
         let uid = &pod.metadata.uid;
+        let SchedulerState { cache, queue, .. } = state;
 
         let old = match event {
             InformerEvent::Updated { old, .. } => Some(old),
@@ -128,54 +129,44 @@ impl SchedulingLoop {
         };
         if matches!(event, InformerEvent::Deleted(_)) || pod.is_terminated() {
             self.volumes_or_devices_changed.send_replace(());
-            state.queue.remove(uid);
-            if state.cache.remove_pod(uid).is_some() {
-                state
-                    .queue
-                    .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
+            queue.remove(uid);
+            if cache.remove_pod(uid).is_some() {
+                queue.retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         } else if !pod.node_name.is_empty() {
-            state.queue.remove(uid);
-            state.cache.assign(pod.clone(), &pod.node_name);
+            queue.remove(uid);
+            cache.assign(pod.clone(), &pod.node_name);
             match old.filter(|o| !o.node_name.is_empty()) {
-                None => state
-                    .queue
-                    .retry_on_event(ClusterEvent::PodAssigned(pod.clone()), now),
+                None => queue.retry_on_event(ClusterEvent::PodAssigned(pod.clone()), now),
                 Some(old) if !old.has_same_scheduling_effect(pod) => {
                     let (old, new) = (old.clone(), pod.clone());
-                    state
-                        .queue
-                        .retry_on_event(ClusterEvent::PodUpdated { old, new }, now);
+                    queue.retry_on_event(ClusterEvent::PodUpdated { old, new }, now);
                 }
                 Some(_) => {}
             }
         } else if self.profile(pod).is_some() && !pod.metadata.is_deleting() {
-            if state.cache.node_of(uid).is_some() {
+            if cache.node_of(uid).is_some() {
                 // The pod is being bound, and the informer shows its previous state.
                 return;
             }
             // The nomination may not have been written yet.
             let had_nomination = old.is_some_and(|o| !o.nominated_node_name.is_empty());
             if had_nomination || !pod.nominated_node_name.is_empty() {
-                state.cache.nominate(pod);
+                cache.nominate(pod);
             }
             if pod.is_gated() {
-                state.queue.remove(uid);
+                queue.remove(uid);
             } else {
-                state.queue.update(pod.clone(), now);
+                queue.update(pod.clone(), now);
             }
         } else {
-            state.queue.remove(uid);
-            if state.cache.remove_pod(uid).is_some() {
-                state
-                    .queue
-                    .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
+            queue.remove(uid);
+            if cache.remove_pod(uid).is_some() {
+                queue.retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         }
         if let Some(nominated) = ended_nomination(event) {
-            state
-                .queue
-                .retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
+            queue.retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
         }
     }
 }

@@ -7,7 +7,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_json::json;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim};
-use kontiki_reconcile::{CallError, DeleteOptions, PatchKind};
+use kontiki_reconcile::{CallError, DeleteOptions};
 
 use super::SchedulingLoop;
 use super::bind_devices::BindDevicesError;
@@ -67,15 +67,7 @@ impl SchedulingLoop {
         let m = &pod.metadata;
         let patch =
             json!({"metadata": {"uid": m.uid}, "status": {"extendedResourceClaimStatus": status}});
-        let namespaced_name = (m.namespace.as_str(), m.name.as_str());
-        let patched = self.client.patch(
-            known::pods(),
-            namespaced_name,
-            "status",
-            PatchKind::Merge,
-            &patch,
-        );
-        patched.await.map(drop)
+        self.patch_status(pod, &patch).await
     }
 
     /// Deletes the claim of an earlier attempt, which was for another node. The ResourceClaim

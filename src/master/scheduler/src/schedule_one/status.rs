@@ -61,31 +61,29 @@ impl SchedulingLoop {
         if !same_node {
             status["nominatedNodeName"] = json!(Some(nominated).filter(|n| !n.is_empty()));
         }
-        self.patch_status(pod, &status).await
+        self.patch_status_if_unchanged(pod, &status).await
     }
 
     /// Removes the nominated node of a pod.
     pub(super) async fn clear_nomination(&self, pod: &Pod) -> Result<(), CallError> {
-        self.patch_status(pod, &json!({"nominatedNodeName": null}))
+        self.patch_status_if_unchanged(pod, &json!({"nominatedNodeName": null}))
             .await
     }
 
-    async fn patch_status(&self, pod: &Pod, status: &Value) -> Result<(), CallError> {
+    async fn patch_status_if_unchanged(&self, pod: &Pod, status: &Value) -> Result<(), CallError> {
         let m = &pod.metadata;
         let patch = json!({
             "metadata": {"uid": m.uid, "resourceVersion": m.resource_version}, "status": status,
         });
-        let namespaced_name = (m.namespace.as_str(), m.name.as_str());
-        self.client
-            .patch(
-                known::pods(),
-                namespaced_name,
-                "status",
-                PatchKind::Merge,
-                &patch,
-            )
-            .await
-            .map(drop)
+        self.patch_status(pod, &patch).await
+    }
+
+    /// Sends a merge patch to the status of a pod.
+    pub(super) async fn patch_status(&self, pod: &Pod, patch: &Value) -> Result<(), CallError> {
+        let (r, m) = (known::pods(), &pod.metadata);
+        let at = (m.namespace.as_str(), m.name.as_str());
+        let written = self.client.patch(r, at, "status", PatchKind::Merge, patch);
+        written.await.map(drop)
     }
 }
 

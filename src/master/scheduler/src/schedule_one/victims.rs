@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{self};
+use kontiki_api::object;
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PodConditionType};
 use kontiki_model::metadata;
-use kontiki_reconcile::{CallError, DeleteOptions, EventType, ObjectRef, PatchKind};
+use kontiki_reconcile::{CallError, DeleteOptions, EventType};
 use tokio::time::Instant;
 
 use super::SchedulingLoop;
@@ -46,14 +46,7 @@ impl SchedulingLoop {
                         "Preempted by pod {} on node {}",
                         pod.metadata.uid, candidate.node
                     );
-                    let regarding = ObjectRef::new(known::pods(), &victim.metadata);
-                    self.recorder.record_with_action(
-                        regarding,
-                        EventType::Normal,
-                        "Preempted",
-                        "Preempting",
-                        why,
-                    );
+                    self.record_event(victim, EventType::Normal, "Preempted", "Preempting", why);
                 }
                 Err(e) if e.is_not_found() => {}
                 Err(e) => {
@@ -73,12 +66,8 @@ impl SchedulingLoop {
     /// Sets the condition `DisruptionTarget` of a victim, and deletes it.
     async fn delete_victim(&self, victim: &Pod, scheduler: &str) -> Result<(), CallError> {
         let (r, m) = (known::pods(), &victim.metadata);
-        let namespaced_name = (m.namespace.as_str(), m.name.as_str());
         for attempt in 1..=WRITE_TRIES_MAX {
-            let current: Value = self
-                .client
-                .get(r, namespaced_name.0, namespaced_name.1)
-                .await?;
+            let current: Value = self.client.get(r, &m.namespace, &m.name).await?;
             let now = object::time_text(self.clock.now());
             let Some(conditions) = with_disruption_target(&current, scheduler, &now) else {
                 break;
@@ -88,20 +77,14 @@ impl SchedulingLoop {
                 "metadata": {"uid": m.uid, "resourceVersion": revision},
                 "status": {"conditions": conditions},
             });
-            let written = self
-                .client
-                .patch(r, namespaced_name, "status", PatchKind::Merge, &patch)
-                .await;
-            match written {
-                Ok(_) => break,
+            match self.patch_status(victim, &patch).await {
+                Ok(()) => break,
                 Err(e) if e.is_conflict() && attempt < WRITE_TRIES_MAX => {}
                 Err(e) => return Err(e),
             }
         }
         let options = DeleteOptions::for_uid(&m.uid);
-        self.client
-            .delete(r, namespaced_name.0, namespaced_name.1, &options)
-            .await
+        self.client.delete(r, &m.namespace, &m.name, &options).await
     }
 }
 

@@ -81,36 +81,26 @@ pub struct CsiObjects {
 impl CsiObjects {
     /// Stores a CSINode, or removes a deleted one.
     pub fn set_node(&mut self, node: &Arc<CsiNode>, update: CacheUpdate) {
-        super::insert_or_remove(&mut self.nodes, node.metadata.name.clone(), node, update);
+        update.apply(&mut self.nodes, node.metadata.name.clone(), node);
     }
 
     /// Stores a CSIDriver, or removes a deleted one.
     pub fn set_driver(&mut self, driver: &Arc<CsiDriver>, update: CacheUpdate) {
-        super::insert_or_remove(
-            &mut self.drivers,
-            driver.metadata.name.clone(),
-            driver,
-            update,
-        );
+        update.apply(&mut self.drivers, driver.metadata.name.clone(), driver);
     }
 
     /// Stores a CSIStorageCapacity, or removes a deleted one.
     pub fn set_capacity(&mut self, capacity: &Arc<CsiStorageCapacity>, update: CacheUpdate) {
         let m = &capacity.metadata;
         let key = (m.namespace.clone(), m.name.clone());
-        super::insert_or_remove(&mut self.capacities, key, capacity, update);
+        update.apply(&mut self.capacities, key, capacity);
     }
 
     /// Stores a VolumeAttachment, or removes a deleted one.
     pub fn set_attachment(&mut self, attachment: &Arc<VolumeAttachment>, update: CacheUpdate) {
-        let node = &attachment.spec.node_name;
+        let (node, name) = (&attachment.spec.node_name, &attachment.metadata.name);
         let node_attachments = self.attachments.entry(node.clone()).or_default();
-        super::insert_or_remove(
-            node_attachments,
-            attachment.metadata.name.clone(),
-            attachment,
-            update,
-        );
+        update.apply(node_attachments, name.clone(), attachment);
         if node_attachments.is_empty() {
             self.attachments.remove(node);
         }

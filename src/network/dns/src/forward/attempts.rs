@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hickory_proto::op::{Message, OpCode, ResponseCode};
+use hickory_proto::op::{Message, OpCode};
 
 use super::{ForwardError, Forwarder};
 use crate::cache::Question;
@@ -49,7 +49,7 @@ impl Forwarder {
                 Some(Err(UpstreamError::Refused(code))) => {
                     refusals += 1;
                     if refusals >= order.len() {
-                        return Ok(error_response(code));
+                        return Ok(Message::error_msg(0, OpCode::Query, code));
                     }
                 }
                 // The next resolver is tried at once.
@@ -101,8 +101,4 @@ fn order_by_health(upstreams: &[Arc<UpstreamResolver>]) -> Vec<Arc<UpstreamResol
     by_health.retain(|(health, _)| *health != UpstreamHealth::Looping);
     by_health.sort_by_key(|(health, _)| *health);
     by_health.into_iter().map(|(_, u)| u.clone()).collect()
-}
-
-fn error_response(code: ResponseCode) -> Message {
-    Message::error_msg(0, OpCode::Query, code)
 }

@@ -58,12 +58,8 @@ impl DnsZone {
                 ZoneLookup::DataWithAdditionalAddresses(data, addresses)
             }
             ([label], _) if label.starts_with('_') => {
-                let has_protocol = service
-                    .spec
-                    .ports
-                    .iter()
-                    .any(|p| uses_protocol(p, &label[1..]));
-                if has_protocol {
+                let mut ports = service.spec.ports.iter();
+                if ports.any(|p| uses_protocol(p, &label[1..])) {
                     ZoneLookup::Data(Vec::new())
                 } else {
                     ZoneLookup::NotFound

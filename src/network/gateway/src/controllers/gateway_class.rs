@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::object::text;
+use kontiki_api::object::{list, text};
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
-    WorkQueue, run,
+    Action, Api, CallError, Client, Informer, InformerEvent, Reconciler, Selection, WorkQueue,
+    if_exists, run,
 };
 
-use super::COMPONENT;
+use super::{COMPONENT, patch_status};
 use crate::gateway_api::condition::Condition;
 use crate::gateway_api::gateway_classes;
 use crate::views::gateway_api::GatewayClassView;
@@ -57,8 +57,7 @@ impl Reconciler<String> for ClassController {
             return Ok(Action::AwaitChange);
         };
         let meta = &class.metadata;
-        let current = class.status.get("conditions").and_then(Value::as_array);
-        let current = current.map(Vec::as_slice).unwrap_or_default();
+        let current = list(&class.status, &["conditions"]);
         // The type and the reason. `to_json` keeps the `lastTransitionTime` of `current` if the
         // status is unchanged.
         let accepted = Condition::new_true("Accepted", "Accepted");
@@ -69,16 +68,8 @@ impl Reconciler<String> for ClassController {
         // Other controllers may own conditions of other types.
         let others = current.iter().filter(|c| text(c, &["type"]) != "Accepted");
         let conditions: Vec<Value> = others.cloned().chain([accepted]).collect();
-        let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
-        let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
-        let (r, kind) = (gateway_classes(), PatchKind::Merge);
-        let written = self
-            .client
-            .patch(r, ("", name), "status", kind, &patch)
-            .await;
-        match written {
-            Err(e) if !e.is_not_found() => Err(e),
-            _ => Ok(Action::AwaitChange),
-        }
+        let status = json!({"conditions": conditions});
+        if_exists(patch_status(&self.client, gateway_classes(), meta, status).await)?;
+        Ok(Action::AwaitChange)
     }
 }

@@ -7,14 +7,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
+use kontiki_api::object::list;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{Clock, error_chain};
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{Client, PatchKind};
+use kontiki_reconcile::Client;
 
 use super::addresses::GatewayAddresses;
-use crate::gateway_api::condition::{Condition, conditions_to_json};
+use super::patch_status;
+use crate::gateway_api::condition::{Condition, conditions_to_json, replace_own_statuses};
 use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
@@ -46,25 +47,16 @@ impl GatewayStatusWriter {
             .iter()
             .map(|c| (&c.metadata.name, self.addresses.of_class(&c.metadata)));
         let by_class: BTreeMap<&String, Vec<NodeGatewayAddress>> = by_class.collect();
+        let served = &plan.gateway_api_state().listeners().gateway_names;
         for gateway in objects.gateways() {
-            let name = ObjectName::of(&gateway.metadata);
-            if plan
-                .gateway_api_state()
-                .listeners()
-                .gateway_names
-                .contains(&name)
-            {
+            let meta = &gateway.metadata;
+            if served.contains(&ObjectName::of(meta)) {
                 let nodes = by_class
                     .get(&gateway.spec.gateway_class_name)
                     .map_or(&[][..], Vec::as_slice);
                 let status = gateway_status(&gateway, plan, nodes, now);
-                self.patch_status_if_changed(
-                    gateways(),
-                    &gateway.metadata,
-                    &gateway.status,
-                    status,
-                )
-                .await;
+                self.patch_status_if_changed(gateways(), meta, &gateway.status, status)
+                    .await;
             }
         }
         // The empty namespace selects all namespaces.
@@ -84,13 +76,9 @@ impl GatewayStatusWriter {
                 let parents = attached.unwrap_or(&unattached).parent_statuses(&route, now);
                 if parents != route.status.parents {
                     let status = json!({"parents": parents});
-                    self.patch_status_if_changed(
-                        gateway_api::route_resource(kind),
-                        &route.metadata,
-                        &Value::Null,
-                        status,
-                    )
-                    .await;
+                    let resource = gateway_api::route_resource(kind);
+                    self.patch_status_if_changed(resource, &route.metadata, &Value::Null, status)
+                        .await;
                 }
             }
         }
@@ -107,13 +95,7 @@ impl GatewayStatusWriter {
         if fields.all(|(key, value)| old.get(key) == Some(value)) {
             return;
         }
-        let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
-        let patch = json!({"metadata": metadata, "status": status});
-        let object_key = (meta.namespace.as_str(), meta.name.as_str());
-        let written = self
-            .client
-            .patch(r, object_key, "status", PatchKind::Merge, &patch);
-        if let Err(e) = written.await {
+        if let Err(e) = patch_status(&self.client, r, meta, status).await {
             tracing::debug!(
                 resource = r.plural,
                 name = meta.key(),
@@ -125,8 +107,7 @@ impl GatewayStatusWriter {
 }
 
 fn conditions_of(status: &Value) -> &[Value] {
-    let all = status.get("conditions").and_then(Value::as_array);
-    all.map(Vec::as_slice).unwrap_or_default()
+    list(status, &["conditions"])
 }
 
 /// The status of a policy: its conditions, for each Gateway whose routes lead to one of its
@@ -158,21 +139,17 @@ fn policy_status(
         let index = usize::from(failed.kind == "ResolvedRefs");
         conditions[index] = failed;
     }
-    let current = policy.status.get("ancestors").and_then(Value::as_array);
-    let current = current.map(Vec::as_slice).unwrap_or_default();
-    let is_this_controller = |a: &&Value| a["controllerName"] == GATEWAY_CONTROLLER_NAME;
-    let others = current.iter().filter(|a| !is_this_controller(a)).cloned();
-    let own_entries = gateways.into_iter().map(|gateway| {
+    let own = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
         let ancestor =
             json!({"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name});
-        let mut old = current.iter().filter(is_this_controller);
-        let old = old.find(|a| a["ancestorRef"] == ancestor);
-        let old = old.map(conditions_of).unwrap_or_default();
-        let conditions = conditions_to_json(&conditions, old, policy.metadata.generation, now);
-        json!({"ancestorRef": ancestor, "controllerName": GATEWAY_CONTROLLER_NAME, "conditions": conditions})
+        (ancestor, conditions.as_slice())
     });
-    json!({"ancestors": others.chain(own_entries).take(ANCESTORS_MAX).collect::<Vec<_>>()})
+    let current = list(&policy.status, &["ancestors"]);
+    let generation = policy.metadata.generation;
+    let mut ancestors = replace_own_statuses(current, "ancestorRef", own, generation, now);
+    ancestors.truncate(ANCESTORS_MAX);
+    json!({"ancestors": ancestors})
 }
 
 /// The message that explains why no node serves all ports of a Gateway.
@@ -228,8 +205,7 @@ fn gateway_status(
     };
     let addresses = addresses.into_iter().take(ADDRESSES_MAX);
     let addresses = addresses.map(|ip| json!({"type": "IPAddress", "value": ip.to_string()}));
-    let old = gateway.status.get("listeners").and_then(Value::as_array);
-    let old = old.map(Vec::as_slice).unwrap_or_default();
+    let old = list(&gateway.status, &["listeners"]);
     let listeners = listeners.iter().map(|listener| {
         let old = old.iter().find(|l| l["name"] == *listener.name);
         let old = old.map(conditions_of).unwrap_or_default();

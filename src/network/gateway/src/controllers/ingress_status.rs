@@ -8,13 +8,13 @@ use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
-    Reconciler, Selection, WorkQueue, run,
+    Action, Api, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
+    Selection, WorkQueue, if_exists, run,
 };
 use parking_lot::Mutex;
 
-use super::COMPONENT;
 use super::addresses::GatewayAddresses;
+use super::{COMPONENT, patch_status};
 use crate::ingress::class::ServedClasses;
 use crate::node::NodeGatewayAddress;
 use crate::plan::GatewayPlan;
@@ -172,20 +172,10 @@ impl Reconciler<ObjectName> for StatusController {
             return Ok(Action::AwaitChange);
         }
         // A merge patch with `null` removes the addresses.
-        let patch = json!({
-            "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
-            "status": {"loadBalancer": {"ingress": desired.get("ingress")}},
-        });
-        let ingress_key = (metadata.namespace.as_str(), metadata.name.as_str());
-        let (r, kind) = (ingresses(), PatchKind::Merge);
-        match self
-            .client
-            .patch(r, ingress_key, "status", kind, &patch)
-            .await
-        {
-            Ok(written) => self.ingresses.cache_write_response(&written),
-            Err(e) if e.is_not_found() => {}
-            Err(e) => return Err(e),
+        let status = json!({"loadBalancer": {"ingress": desired.get("ingress")}});
+        let written = patch_status(&self.client, ingresses(), metadata, status).await;
+        if let Some(written) = if_exists(written)? {
+            self.ingresses.cache_write_response(&written);
         }
         Ok(Action::AwaitChange)
     }

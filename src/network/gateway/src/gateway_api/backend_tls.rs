@@ -40,14 +40,8 @@ pub fn for_backend(
         // older policy wins.
         let is_for_all_ports = targets.next()?.section_name.is_none();
         let metadata = &policy.metadata;
-        Some((
-            (
-                is_for_all_ports,
-                &metadata.creation_timestamp,
-                &metadata.name,
-            ),
-            policy,
-        ))
+        let age = (&metadata.creation_timestamp, &metadata.name);
+        Some(((is_for_all_ports, age), policy))
     });
     let policy = found.min_by_key(|(precedence, _)| *precedence)?.1;
     Some(resolve_policy(policy, objects))
@@ -94,11 +88,7 @@ pub fn resolve_policy(
                 format!("ConfigMap {name} does not exist"),
             );
         };
-        let pem = found
-            .data
-            .get(CA_KEY)
-            .map(String::as_str)
-            .unwrap_or_default();
+        let pem = found.data.get(CA_KEY).map_or("", String::as_str);
         if CertificateDer::from_pem_slice(pem.as_bytes()).is_err() {
             let message = format!("ConfigMap {name} has no PEM certificate in {CA_KEY}");
             return unresolved("InvalidCACertificateRef", message);

@@ -2,7 +2,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::conditions;
-use kontiki_api::object::time_text;
+use kontiki_api::object::{list, text, time_text};
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_json::{Value, json};
 
 /// A condition without its timestamp and generation.
@@ -68,4 +69,30 @@ pub fn conditions_to_json(
 ) -> Vec<Value> {
     let written = conditions.iter().map(|c| c.to_json(old, generation, now));
     written.collect()
+}
+
+/// Updates a list in which controllers keep their conditions for each Gateway: the entries of other
+/// controllers are followed by `own`. An entry names its Gateway in the field `reference_field`.
+pub fn replace_own_statuses<'a>(
+    current: &[Value],
+    reference_field: &str,
+    own: impl Iterator<Item = (Value, &'a [Condition])>,
+    generation: i64,
+    now: Timestamp,
+) -> Vec<Value> {
+    let is_own = |entry: &&Value| text(entry, &["controllerName"]) == GATEWAY_CONTROLLER_NAME;
+    let others = current.iter().filter(|entry| !is_own(entry)).cloned();
+    let own = own.map(|(reference, conditions)| {
+        let mut old = current.iter().filter(is_own);
+        let old = old.find(|entry| entry[reference_field] == reference);
+        let old = old
+            .map(|entry| list(entry, &["conditions"]))
+            .unwrap_or_default();
+        json!({
+            reference_field: reference,
+            "controllerName": GATEWAY_CONTROLLER_NAME,
+            "conditions": conditions_to_json(conditions, old, generation, now),
+        })
+    });
+    others.chain(own).collect()
 }

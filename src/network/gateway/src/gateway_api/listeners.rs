@@ -15,8 +15,8 @@ use crate::budget::NAMESPACE_LISTENERS_MAX;
 use crate::certificates::NamedCertificate;
 use crate::config::{ListenerProtocol, TlsCertificate};
 use crate::objects::GatewayObjects;
-use crate::views::gateway_api::{GatewayView, ListenerView, Reference, RouteKind};
-use crate::views::{ObjectName, ReferencedObjectState};
+use crate::views::ObjectName;
+use crate::views::gateway_api::{GatewayView, ListenerView, RouteKind};
 
 /// How a listener handles connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,16 +207,10 @@ impl Listeners {
             }
             Some(_) => Condition::new_true("Accepted", "Accepted"),
         });
-        let conflicted = Condition {
-            is_true: is_conflicted,
-            ..Condition::new_true(
-                "Conflicted",
-                if is_conflicted {
-                    "ProtocolConflict"
-                } else {
-                    "NoConflicts"
-                },
-            )
+        let conflicted = if is_conflicted {
+            Condition::new_true("Conflicted", "ProtocolConflict")
+        } else {
+            Condition::new_false("Conflicted", "NoConflicts", "")
         };
         let (kinds, invalid_kind) = route_kinds(view, mode);
         let mut certificate = None;
@@ -267,24 +261,15 @@ impl Listeners {
         let references = view.tls.iter().flat_map(|t| &t.certificate_refs);
         let mut result = Err(invalid("the listener names no certificate".to_owned()));
         for reference in references {
-            let Reference {
-                group,
-                kind,
-                namespace,
-                name,
-                ..
-            } = reference;
-            let kind = kind.as_deref().unwrap_or("Secret");
-            if !group.as_deref().unwrap_or_default().is_empty() || kind != "Secret" {
+            let kind = reference.kind.as_deref().unwrap_or("Secret");
+            let name = &reference.name;
+            if !reference.group.as_deref().unwrap_or_default().is_empty() || kind != "Secret" {
                 return Err(invalid(format!("{kind} {name} is no Secret")));
             }
-            let namespace = namespace.as_ref().unwrap_or(&gateway.namespace);
+            let namespace = reference.namespace.as_ref().unwrap_or(&gateway.namespace);
             let secret = ObjectName::new(namespace, name);
-            if !is_reference_permitted(
-                ("Gateway", &gateway.namespace),
-                ("Secret", &secret),
-                objects,
-            ) {
+            let from = ("Gateway", gateway.namespace.as_str());
+            if !is_reference_permitted(from, ("Secret", &secret), objects) {
                 let message = format!("no ReferenceGrant allows Secret {secret}");
                 return Err(Condition::new_false(
                     "ResolvedRefs",
@@ -293,18 +278,9 @@ impl Listeners {
                 ));
             }
             self.secrets.insert(secret.clone());
-            let certificate = match objects.secret(&secret) {
-                ReferencedObjectState::Found(found) => NamedCertificate::from_secret(&found),
-                ReferencedObjectState::Missing => Err("does not exist".to_owned()),
-                ReferencedObjectState::NotReadYet => Err("is not read yet".to_owned()),
-            };
-            let certificate = certificate.and_then(|c| match c.has_expired(now) {
-                true => Err("has an expired certificate".to_owned()),
-                false => Ok(c.certificate),
-            });
-            let certificate =
-                certificate.map_err(|why| invalid(format!("Secret {secret} {why}")))?;
-            result = result.or(Ok(certificate));
+            let read = NamedCertificate::unexpired(&objects.secret(&secret), now);
+            let read = read.map_err(|why| invalid(format!("Secret {secret} {why}")))?;
+            result = result.or(Ok(read.certificate));
         }
         result
     }

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use kontiki_api::host_claims::HostClaims;
-use kontiki_api::object::text;
-use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use serde::Deserialize;
 
-use super::condition::{Condition, conditions_to_json};
+use super::condition::{Condition, replace_own_statuses};
 use super::listeners::{Listener, ListenerMode, Listeners};
 use super::rules::RuleTranslator;
 use super::{GROUP, hostname_intersection};
@@ -133,11 +131,8 @@ pub fn attach(
     let mut rules = RuleTranslator::new(kind, &name, objects);
     match (&plan.problem, kind) {
         (Some(problem), _) => {
-            rules.rejection = Some(Condition::new_false(
-                "Accepted",
-                problem.reason,
-                &problem.message,
-            ));
+            let refused = Condition::new_false("Accepted", problem.reason, &problem.message);
+            rules.rejection = Some(refused);
         }
         (None, RouteKind::Http | RouteKind::Grpc) => plan.http_routes = rules.http_routes(view),
         (None, RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp) => {
@@ -269,22 +264,10 @@ impl RoutePlan {
     /// Returns `status.parents`: the current entries of other controllers, followed by this
     /// controller's entries.
     pub fn parent_statuses(&self, view: &RouteView, now: Timestamp) -> Vec<Value> {
-        let current = &view.status.parents;
-        let is_this_controller =
-            |p: &&Value| text(p, &["controllerName"]) == GATEWAY_CONTROLLER_NAME;
-        let others = current.iter().filter(|p| !is_this_controller(p)).cloned();
-        let own_entries = self.parent_statuses.iter().map(|parent| {
-            let old = current.iter().filter(is_this_controller);
-            let mut old = old.filter(|p| p["parentRef"] == parent.parent);
-            let old = old.next().and_then(|p| p["conditions"].as_array());
-            let old = old.map(Vec::as_slice).unwrap_or_default();
-            json!({
-                "parentRef": parent.parent,
-                "controllerName": GATEWAY_CONTROLLER_NAME,
-                "conditions": conditions_to_json(&parent.conditions, old, view.metadata.generation, now),
-            })
-        });
-        others.chain(own_entries).collect()
+        let own = self.parent_statuses.iter();
+        let own = own.map(|status| (status.parent.clone(), status.conditions.as_slice()));
+        let (current, generation) = (&view.status.parents, view.metadata.generation);
+        replace_own_statuses(current, "parentRef", own, generation, now)
     }
 }
 

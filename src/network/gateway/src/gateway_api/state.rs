@@ -290,14 +290,8 @@ impl GatewayState {
 /// The wildcards that match a hostname, most specific first, followed by the empty name.
 pub(crate) fn covering_wildcards(hostname: &str) -> Vec<String> {
     let mut out = Vec::new();
+    // A wildcard is not listed as wider than itself.
     let mut rest = hostname.strip_prefix("*.").unwrap_or(hostname);
-    if rest.len() < hostname.len() {
-        // A wildcard is not listed as wider than itself.
-        rest = rest.split_once('.').map_or("", |(_, domain)| domain);
-        if !rest.is_empty() {
-            out.push(format!("*.{rest}"));
-        }
-    }
     while let Some((_, domain)) = rest.split_once('.') {
         out.push(format!("*.{domain}"));
         rest = domain;

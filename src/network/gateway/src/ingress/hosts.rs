@@ -99,10 +99,8 @@ fn default_route<'a>(
 
 impl IngressVirtualHosts {
     fn add(&mut self, ingress_route: &IngressRoute, route: HttpRoute, https_port: u16) {
-        let precedence = ingress_route
-            .ranked
-            .precedence
-            .with_request_match(&route.matches);
+        let of_rule = &ingress_route.ranked.precedence;
+        let precedence = of_rule.with_request_match(&route.matches);
         let is_redirected = match ingress_route.https_redirect {
             HttpsRedirect::Never => false,
             // The redirect stays when the certificate expires, so that passwords are never sent in
@@ -121,10 +119,7 @@ impl IngressVirtualHosts {
             let headers = &mut forwarded.matches.headers;
             headers.push((FORWARDED_SCHEME_HEADER.into(), scheme));
             self.http.push(RankedRoute {
-                precedence: ingress_route
-                    .ranked
-                    .precedence
-                    .with_request_match(&forwarded.matches),
+                precedence: of_rule.with_request_match(&forwarded.matches),
                 route: forwarded,
             });
         }

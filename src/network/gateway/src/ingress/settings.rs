@@ -253,11 +253,11 @@ fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
         let Some(text) = reader.take(name).filter(|t| !t.is_empty()) else {
             continue;
         };
-        let range = |t: &String| -> Option<IpNet> {
+        let range = |t: &str| -> Option<IpNet> {
             let address = || t.parse().ok().map(|ip: std::net::IpAddr| ip.into());
             t.parse().ok().or_else(address)
         };
-        let Some(ranges) = comma_separated(text).iter().map(range).collect() else {
+        let Some(ranges) = list_items(text).map(range).collect() else {
             reader.report_invalid(name, text);
             return (None, true);
         };
@@ -405,21 +405,14 @@ fn redirect(reader: &mut AnnotationReader<'_>) -> Option<Redirect> {
             .ok()
             .filter(|c| [301, 302, 303, 307, 308].contains(c))
     };
-    let permanent = (
-        reader.take_parsed("permanent-redirect", parse_redirect_url),
-        reader
-            .take_parsed("permanent-redirect-code", code)
-            .unwrap_or(301),
-    );
-    let temporal = (
-        reader.take_parsed("temporal-redirect", parse_redirect_url),
-        reader
-            .take_parsed("temporal-redirect-code", code)
-            .unwrap_or(302),
-    );
-    let redirects = [temporal, permanent].into_iter();
-    let mut redirects = redirects.filter_map(|(to, status)| Some(Redirect { status, ..to? }));
-    redirects.next()
+    let mut take = |name: &str, default_status| {
+        let target = reader.take_parsed(name, parse_redirect_url);
+        let status = reader.take_parsed(&format!("{name}-code"), code);
+        let status = status.unwrap_or(default_status);
+        target.map(|target| Redirect { status, ..target })
+    };
+    let permanent = take("permanent-redirect", 301);
+    take("temporal-redirect", 302).or(permanent)
 }
 
 /// Parses a redirect URL. If it ends with `$request_uri`, the path and query of the request are

@@ -24,11 +24,8 @@ impl GatewayPlan {
                 .iter()
                 .all(|(namespace, _)| *namespace != name.namespace);
             if is_first && self.ingresses[name].lends_default_route {
-                lent_defaults.extend(
-                    host.default_route
-                        .clone()
-                        .map(|r| (name.namespace.clone(), r)),
-                );
+                let route = host.default_route.clone();
+                lent_defaults.extend(route.map(|r| (name.namespace.clone(), r)));
             }
         }
         let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
@@ -162,16 +159,8 @@ impl GatewayPlan {
             host.fallbacks = found.fallbacks;
         }
         hosts.extend(shared_routes(hostname, &attached));
-        for (
-            port,
-            ListenerHost {
-                tls,
-                routes,
-                fallbacks,
-            },
-        ) in ports
-        {
-            let (routes, conflicts) = sort_by_precedence(routes);
+        for (port, host) in ports {
+            let (routes, conflicts) = sort_by_precedence(host.routes);
             for c in conflicts
                 .into_iter()
                 .filter(|c| c.source.starts_with("Ingress "))
@@ -183,14 +172,12 @@ impl GatewayPlan {
                 report(c.object, Problem::new("Conflict", message));
             }
             let hostname = hostname.to_owned();
-            hosts.push((
-                HostKey { port, hostname },
-                VirtualHost {
-                    tls,
-                    routes,
-                    fallbacks,
-                },
-            ));
+            let host = VirtualHost {
+                tls: host.tls,
+                routes,
+                fallbacks: host.fallbacks,
+            };
+            hosts.push((HostKey { port, hostname }, host));
         }
         let refused = refused
             .iter()

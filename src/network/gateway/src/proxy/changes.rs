@@ -53,17 +53,14 @@ pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ProxyConfigCh
     let mut changes = Vec::new();
     let mut removed_backends = Vec::new();
     for_each_change(&old.backends, &new.backends, |name, backend| {
-        let is_removed = backend.is_none();
         let change = ProxyConfigChange::Backend {
             name: name.clone(),
             backend: backend.cloned(),
         };
-        if is_removed {
-            &mut removed_backends
-        } else {
-            &mut changes
+        match backend {
+            Some(_) => changes.push(change),
+            None => removed_backends.push(change),
         }
-        .push(change);
     });
     for_each_change(&old.streams, &new.streams, |port, backends| {
         changes.push(ProxyConfigChange::Stream {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::CancellationToken;
+use kontiki_base::{CancellationToken, HasIpFamily};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
@@ -102,11 +102,7 @@ async fn open_session(
         .clone();
     let in_flight = backend.endpoints().choose_except(&[])?;
     let endpoint = in_flight.endpoint.address;
-    let local_address: SocketAddr = if endpoint.is_ipv4() {
-        ([0; 4], 0).into()
-    } else {
-        ([0_u16; 8], 0).into()
-    };
+    let local_address = SocketAddr::new(endpoint.ip().family().unspecified(), 0);
     let socket = Arc::new(UdpSocket::bind(local_address).await.ok()?);
     socket.connect(endpoint).await.ok()?;
     let session = Session {

@@ -214,12 +214,9 @@ impl Filter {
                     .allows(request.head.headers.get(http::header::AUTHORIZATION))
                     .await
                 {
+                    let challenge = format!("Basic realm=\"{}\"", auth.realm);
                     return Err(LocalResponse {
-                        authenticate: HeaderValue::from_str(&format!(
-                            "Basic realm=\"{}\"",
-                            auth.realm
-                        ))
-                        .ok(),
+                        authenticate: HeaderValue::from_str(&challenge).ok(),
                         ..StatusCode::UNAUTHORIZED.into()
                     });
                 }

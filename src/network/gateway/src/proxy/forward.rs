@@ -31,7 +31,7 @@ use super::hosts::HostRoute;
 use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
 use super::path::{normalize_for_match, normalize_for_rewrite};
 use super::response_body::{ForwardedBody, ResponseBody};
-use super::send::{BackendResponse, RetryPolicy, send};
+use super::send::{RetryPolicy, send};
 use super::server_tls::HostTls;
 use super::stats::RequestRecord;
 
@@ -173,14 +173,8 @@ fn local_response(
         CONTENT_TYPE,
         HeaderValue::from_static("text/plain; charset=utf-8"),
     );
-    for (name, value) in [
-        (LOCATION, local.location),
-        (WWW_AUTHENTICATE, local.authenticate),
-    ] {
-        if let Some(value) = value {
-            headers.insert(name, value);
-        }
-    }
+    headers.extend(local.location.map(|value| (LOCATION, value)));
+    headers.extend(local.authenticate.map(|value| (WWW_AUTHENTICATE, value)));
     if let Some(filters) = filters {
         filters.apply_to_response(headers);
     }
@@ -254,43 +248,38 @@ impl RoutedRequest<'_> {
             timeout: self.route.backend_timeout,
         };
         let endpoints = target.backend.endpoints();
-        let received = send(&endpoints, head, body, host, policy, &self.shared.tasks).await?;
-        record.set_endpoint(received.in_flight.endpoint.address);
-        let mut response = self.respond(received)?;
+        let (received, cookie) =
+            send(&endpoints, head, body, host, policy, &self.shared.tasks).await?;
+        record.set_endpoint(received.body().in_flight.endpoint.address);
+        let mut response = self.respond(received, cookie)?;
         target.filters.apply_to_response(response.headers_mut());
         Ok(response)
     }
 
     fn respond(
         self,
-        received: BackendResponse,
+        received: Response<ForwardedBody>,
+        affinity_cookie: Option<HeaderValue>,
     ) -> Result<Response<Option<ForwardedBody>>, StatusCode> {
-        let (mut head, body) = received.response.into_parts();
+        let (mut head, body) = received.into_parts();
         head.version = Version::HTTP_11;
         head.extensions.clear();
         let protocol = upgrade_protocol(&head.headers);
         remove_hop_by_hop(&mut head.headers);
-        if let Some(cookie) = received.affinity_cookie {
+        if let Some(cookie) = affinity_cookie {
             head.headers.append(SET_COOKIE, cookie);
         }
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
-            let forwarded = ForwardedBody {
-                body,
-                connection: received.connection,
-                http2_stream_guard: received.http2_stream_guard,
-                in_flight: received.in_flight,
-                deadline: None,
-            };
-            return Ok(Response::from_parts(head, Some(forwarded)));
+            return Ok(Response::from_parts(head, Some(body)));
         }
-        let upgraded = received.connection.and_then(Http1Connection::into_upgraded);
+        let upgraded = body.connection.and_then(Http1Connection::into_upgraded);
         let (Some(upgrade), Some(protocol), Some((read_ahead, backend))) =
             (self.upgrade, protocol, upgraded)
         else {
             return Err(StatusCode::BAD_GATEWAY);
         };
         set_upgrade(&mut head.headers, protocol);
-        let (client, active) = (self.client.clone(), received.in_flight);
+        let (client, active) = (self.client.clone(), body.in_flight);
         self.shared
             .tasks
             .spawn_transient("upgraded connection", async move {
@@ -319,23 +308,10 @@ impl RoutedRequest<'_> {
                 let _permit = permit;
                 let copy = async {
                     let body = BackendRequestBody::Buffered(body);
-                    let sent = send(
-                        &backend.endpoints(),
-                        head,
-                        body,
-                        host,
-                        RetryPolicy::default(),
-                        &tasks,
-                    )
-                    .await;
-                    let Ok(received) = sent else { return };
-                    let mut response = ForwardedBody {
-                        body: received.response.into_body(),
-                        connection: received.connection,
-                        http2_stream_guard: received.http2_stream_guard,
-                        in_flight: received.in_flight,
-                        deadline: None,
-                    };
+                    let policy = RetryPolicy::default();
+                    let sent = send(&backend.endpoints(), head, body, host, policy, &tasks).await;
+                    let Ok((received, _)) = sent else { return };
+                    let mut response = received.into_body();
                     while let Some(Ok(_)) = poll_fn(|cx| response.poll_frame(cx)).await {}
                 };
                 // A mirror has the same timeout as a backend.

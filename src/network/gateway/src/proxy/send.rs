@@ -11,29 +11,17 @@ use http::header::{CONTENT_TYPE, HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use kontiki_base::Tasks;
 
 use super::backends::{EndpointSet, InFlightGuard};
 use super::body::{BackendRequestBody, BodyError};
-use super::connections::{ConnectError, Http1Connection};
+use super::connections::ConnectError;
 use super::headers::{affinity_cookie, join_cookies};
 use super::limits::{ENDPOINTS_TRIED_MAX, RESPONSE_TIMEOUT};
+use super::response_body::ForwardedBody;
 use super::uptime::uptime_ms;
 use crate::config::BackendProtocol;
-
-/// The headers of a response, and the connection that carries its body.
-#[derive(Debug)]
-pub(crate) struct BackendResponse {
-    pub(crate) response: Response<Incoming>,
-    pub(crate) connection: Option<Box<Http1Connection>>,
-    /// Counts this request on its shared HTTP/2 connection, through the reference count.
-    pub(crate) http2_stream_guard: Option<Arc<()>>,
-    /// Counts this request as active at the endpoint that it wraps.
-    pub(crate) in_flight: InFlightGuard,
-    /// The `Set-Cookie` value that binds the client to this endpoint, if one is needed.
-    pub(crate) affinity_cookie: Option<HeaderValue>,
-}
 
 /// The conditions for retrying a request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -147,7 +135,8 @@ impl OutgoingRequest {
     }
 }
 
-/// Sends a request to an endpoint.
+/// Sends a request to an endpoint. Returns the response, and the `Set-Cookie` value that binds the
+/// client to this endpoint, if one is needed.
 ///
 /// # Errors
 /// No endpoint has responded; the error is the status code for the client.
@@ -158,7 +147,7 @@ pub(crate) async fn send(
     host: HeaderValue,
     policy: RetryPolicy<'_>,
     tasks: &Tasks,
-) -> Result<BackendResponse, StatusCode> {
+) -> Result<(Response<ForwardedBody>, Option<HeaderValue>), StatusCode> {
     let is_grpc = head
         .headers
         .get(CONTENT_TYPE)
@@ -195,8 +184,8 @@ pub(crate) async fn send(
         )
         .await
         {
-            Ok(mut received) => {
-                let status = received.response.status().as_u16();
+            Ok(response) => {
+                let status = response.status().as_u16();
                 if retries_left == 0
                     || !policy.statuses.contains(&status)
                     || !outgoing.restore_for_retry()
@@ -205,10 +194,9 @@ pub(crate) async fn send(
                         .affinity_cookie_name
                         .as_ref()
                         .filter(|_| cookie_endpoint != Some(address));
-                    received.affinity_cookie = cookie.and_then(|name| {
-                        affinity_cookie(name, &received.in_flight.endpoint.cookie_value)
-                    });
-                    return Ok(received);
+                    let value = &response.body().in_flight.endpoint.cookie_value;
+                    let cookie = cookie.and_then(|name| affinity_cookie(name, value));
+                    return Ok((response, cookie));
                 }
                 retries_left -= 1;
                 tried.push(address);
@@ -279,7 +267,7 @@ async fn send_once(
     with_http2: bool,
     timeout: Option<Duration>,
     tasks: &Tasks,
-) -> Result<BackendResponse, SendFailure> {
+) -> Result<Response<ForwardedBody>, SendFailure> {
     let (endpoint, connector) = (&in_flight.endpoint, &endpoints.connector);
     let last_chunk_ms = outgoing.last_chunk_ms.clone();
     let last_chunk_ms = last_chunk_ms.as_deref();
@@ -304,13 +292,13 @@ async fn send_once(
                 is_unsent_or_stale: outgoing.request.is_some(),
             }
         })?;
-        return Ok(BackendResponse {
-            response,
+        return Ok(response.map(|body| ForwardedBody {
+            body,
             connection: None,
             http2_stream_guard: Some(stream.http2_stream_guard),
             in_flight,
-            affinity_cookie: None,
-        });
+            deadline: None,
+        }));
     }
     let opened = endpoint.pool.http1(connector, endpoint.address).await;
     endpoint.record_reachability(opened.is_ok());
@@ -325,13 +313,13 @@ async fn send_once(
             is_unsent_or_stale: was_used_before || outgoing.request.is_some(),
         }
     })?;
-    Ok(BackendResponse {
-        response,
+    Ok(response.map(|body| ForwardedBody {
+        body,
         connection: Some(connection),
         http2_stream_guard: None,
         in_flight,
-        affinity_cookie: None,
-    })
+        deadline: None,
+    }))
 }
 
 /// Waits for a response. The timeout starts when the client has finished sending its body.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{Acceptor, ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
+use rustls::server::{Acceptor, ResolvesServerCertUsingSni};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::AsyncReadExt;
@@ -52,26 +52,6 @@ pub(crate) struct ServerTls {
     base: ServerConfig,
 }
 
-/// The certificate of one host.
-#[derive(Debug)]
-struct OneCertificate(Arc<CertifiedKey>);
-
-impl ResolvesServerCert for OneCertificate {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.clone())
-    }
-}
-
-/// A placeholder resolver without a certificate. [`ServerTls::host_tls`] replaces it.
-#[derive(Debug)]
-struct NoCertificate;
-
-impl ResolvesServerCert for NoCertificate {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        None
-    }
-}
-
 impl ServerTls {
     /// Creates the shared configuration.
     ///
@@ -82,9 +62,10 @@ impl ServerTls {
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions();
         let builder = builder.expect("ring supports the default versions of TLS");
+        // The resolver is a placeholder without a certificate, which `host_tls` replaces.
         let mut base = builder
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(NoCertificate));
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
         base.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         // Session state is kept by the client, in tickets. A ticket is only valid for the hostname
         // that it was issued for.
@@ -104,7 +85,7 @@ impl ServerTls {
             TlsMode::Terminate(certificate) => match self.certified_key(certificate) {
                 Ok(certificate) => {
                     let mut config = self.base.clone();
-                    config.cert_resolver = Arc::new(OneCertificate(Arc::new(certificate)));
+                    config.cert_resolver = Arc::new(SingleCertAndKey::from(certificate));
                     HostTls::Terminate(Arc::new(config))
                 }
                 Err(error) => {

@@ -91,34 +91,27 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
     let table = nft::qualified_table_name(family, TABLE_NAME);
     let (ip, address) = (nft::family_name(family), nft::address_type(family));
     let mut out = delete_table_commands(&table);
-    let mut command = |verb: &str, kind: &str, rest: &str| {
-        out.push_str(&format!("{verb} {kind} {table} {rest}\n"));
-    };
-    command("add", "table", "");
-    command("add", "chain", UNRESTRICTED_CHAIN);
+    let mut add = |kind: &str, rest: &str| out.push_str(&format!("add {kind} {table} {rest}\n"));
+    add("table", "");
+    add("chain", UNRESTRICTED_CHAIN);
     let pair = format!("{HAIRPIN_SET} {{ type {address} . {address}; }}");
-    command("add", "set", &pair);
+    add("set", &pair);
     let gateways = format!("{GATEWAYS_SET} {{ type {address}; }}");
-    command("add", "set", &gateways);
+    add("set", &gateways);
     for direction in Direction::BOTH {
         let (name, (pod_field, _)) = (direction.name(), address_fields(direction));
         let pods = pods_map(direction);
-        command(
-            "add",
-            "map",
-            &format!("{pods} {{ type {address} : verdict; }}"),
-        );
+        add("map", &format!("{pods} {{ type {address} : verdict; }}"));
         let connection = format!("{address} . {address} . inet_proto . inet_service");
-        command(
-            "add",
+        add(
             "set",
             &format!(
                 "dropped-{name} {{ type {connection}; size {DROPPED_CONNECTIONS_MAX}; flags dynamic,timeout; timeout 10m; }}"
             ),
         );
         let (drop, check) = (format!("drop-{name}"), format!("check-{name}"));
-        command("add", "chain", &drop);
-        command("add", "chain", &check);
+        add("chain", &drop);
+        add("chain", &check);
         let mut rules = vec![
             "ct state related accept".to_owned(),
             format!("{ip} saddr . {ip} daddr @{HAIRPIN_SET} accept"),
@@ -136,17 +129,12 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
             rules.insert(0, "fib saddr type local accept".into());
         }
         for rule in rules {
-            command("add", "rule", &format!("{drop} {rule}"));
+            add("rule", &format!("{drop} {rule}"));
         }
-        command(
-            "add",
-            "rule",
-            &format!("{check} {ip} {pod_field} vmap @{pods}"),
-        );
+        add("rule", &format!("{check} {ip} {pod_field} vmap @{pods}"));
         if let Some(range) = options.node_pod_cidr {
             // The node has addresses in the range, too.
-            command(
-                "add",
+            add(
                 "rule",
                 &format!(
                     "{check} {ip} {pod_field} {range} fib {pod_field} type != local goto {drop}"
@@ -158,8 +146,7 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
             // its own rules in `hook_commands`.
             let flooded = format!("ip daddr {{ {}, 255.255.255.255 }}", family.multicast());
             let bridge = &options.bridge;
-            command(
-                "add",
+            add(
                 "rule",
                 &format!("{check} {flooded} oifname \"{bridge}\" goto {drop}"),
             );

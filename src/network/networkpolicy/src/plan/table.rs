@@ -97,11 +97,15 @@ pub(crate) struct PolicyTable {
 }
 
 impl PolicyTable {
-    fn new_name(&mut self, prefix: &str) -> Arc<str> {
+    /// Names a new chain or set, which has one reference.
+    fn new_object(&mut self, prefix: &str) -> SharedTableObject {
         self.next_number += 1;
         let name: Arc<str> = format!("{prefix}-{}", self.next_number).into();
         self.uncreated_names.insert(name.clone());
-        name
+        SharedTableObject {
+            name,
+            reference_count: 1,
+        }
     }
 
     /// Increments the reference count of a chain, creating the chain if necessary, and returns its
@@ -119,11 +123,8 @@ impl PolicyTable {
                 self.acquire_peer_set(&peers.pods, pods);
             }
         }
-        let name = self.new_name(spec.direction.name());
-        let chain = SharedTableObject {
-            name: name.clone(),
-            reference_count: 1,
-        };
+        let chain = self.new_object(spec.direction.name());
+        let name = chain.name.clone();
         self.chains.insert(spec.clone(), chain);
         name
     }
@@ -158,19 +159,14 @@ impl PolicyTable {
             set.reference_count += 1;
             return;
         }
-        let name = self.new_name("pods");
+        let set = self.new_object("pods");
         for (ip, pod) in &pods.by_address {
             if pods.is_peer(pod, peers) {
-                self.elements.add_to_set(&name, ElementKey::Address(*ip));
+                self.elements
+                    .add_to_set(&set.name, ElementKey::Address(*ip));
             }
         }
-        self.peer_sets.insert(
-            peers.clone(),
-            SharedTableObject {
-                name,
-                reference_count: 1,
-            },
-        );
+        self.peer_sets.insert(peers.clone(), set);
     }
 
     fn acquire_port_set(&mut self, port: &(Protocol, String), pods: &ClusterPods) {
@@ -178,19 +174,13 @@ impl PolicyTable {
             set.reference_count += 1;
             return;
         }
-        let name = self.new_name("ports");
+        let set = self.new_object("ports");
         for (ip, pod) in &pods.by_address {
             for key in ports_of(*ip, pod, port) {
-                self.elements.add_to_set(&name, key);
+                self.elements.add_to_set(&set.name, key);
             }
         }
-        self.port_sets.insert(
-            port.clone(),
-            SharedTableObject {
-                name,
-                reference_count: 1,
-            },
-        );
+        self.port_sets.insert(port.clone(), set);
     }
 
     /// Updates the sets that select this pod, or no longer select it.
@@ -224,44 +214,36 @@ impl PolicyTable {
         }
     }
 
-    fn add_set(table: &str, name: &str, declaration: &str, comment: &str, out: &mut String) {
-        let comment = rules::comment(comment);
-        writeln!(out, "add set {table} {name} {{ {declaration} {comment}}}")
-            .expect("writing to a String does not fail");
+    /// The family and name of the table.
+    fn qualified_name(&self) -> String {
+        nft::qualified_table_name(self.family, TABLE_NAME)
     }
 
     /// The commands that create the sets and chains with these names.
     fn create_commands(&self, is_included: impl Fn(&Arc<str>) -> bool) -> String {
-        let (table, address) = (
-            nft::qualified_table_name(self.family, TABLE_NAME),
-            nft::address_type(self.family),
-        );
+        let (table, address) = (self.qualified_name(), nft::address_type(self.family));
         let mut out = String::new();
+        let mut add = |kind: &str, name: &str, rest: &str| {
+            writeln!(out, "add {kind} {table} {name} {rest}")
+                .expect("writing to a String does not fail");
+        };
         for (peers, set) in self.peer_sets.iter().filter(|(_, s)| is_included(&s.name)) {
             let selectors: Vec<String> = peers.iter().map(ToString::to_string).collect();
-            let declaration = format!("type {address};");
-            Self::add_set(
-                &table,
-                &set.name,
-                &declaration,
-                &selectors.join(" or "),
-                &mut out,
-            );
+            let comment = rules::comment(&selectors.join(" or "));
+            add("set", &set.name, &format!("{{ type {address}; {comment}}}"));
         }
         for ((protocol, port), set) in self.port_sets.iter().filter(|(_, s)| is_included(&s.name)) {
             let declaration = format!("type {address} . inet_proto . inet_service;");
-            let comment = format!("{} {port}", protocol.name());
-            Self::add_set(&table, &set.name, &declaration, &comment, &mut out);
+            let comment = rules::comment(&format!("{} {port}", protocol.name()));
+            add("set", &set.name, &format!("{{ {declaration} {comment}}}"));
         }
         let peer_set = |peers: &BTreeSet<Arc<PodPeer>>| self.peer_sets[peers].name.clone();
         let port_set = |port: &(Protocol, String)| self.port_sets[port].name.clone();
         for (spec, chain) in self.chains.iter().filter(|(_, c)| is_included(&c.name)) {
             let comment = rules::comment(&spec.comment);
-            writeln!(out, "add chain {table} {} {{ {comment}}}", chain.name)
-                .expect("writing to a String does not fail");
+            add("chain", &chain.name, &format!("{{ {comment}}}"));
             for rule in rules::chain_rules(self.family, spec, peer_set, port_set) {
-                writeln!(out, "add rule {table} {} {rule}", chain.name)
-                    .expect("writing to a String does not fail");
+                add("rule", &chain.name, &rule);
             }
         }
         out
@@ -276,10 +258,7 @@ impl PolicyTable {
             self.create_commands(|name| new.contains(name))
         };
         let (delete, add) = self.elements.take_changes();
-        let (table, mut after) = (
-            nft::qualified_table_name(self.family, TABLE_NAME),
-            String::new(),
-        );
+        let (table, mut after) = (self.qualified_name(), String::new());
         let mut remove = |verb: &str, kind: &str, names: &[Arc<str>]| {
             for name in names {
                 after.push_str(&format!("{verb} {kind} {table} {name}\n"));
@@ -302,11 +281,7 @@ impl PolicyTable {
     /// The commands that create everything.
     pub(crate) fn full_script(&self) -> String {
         self.create_commands(|_| true)
-            + &nft::elements::to_commands(
-                &nft::qualified_table_name(self.family, TABLE_NAME),
-                &[],
-                &self.elements.all(),
-            )
+            + &nft::elements::to_commands(&self.qualified_name(), &[], &self.elements.all())
     }
 }
 

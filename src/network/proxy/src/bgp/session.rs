@@ -73,6 +73,12 @@ impl BgpConnection {
             }
         }
     }
+
+    /// The next message of the handshake.
+    async fn receive_in_time(&mut self) -> Result<Message, SessionError> {
+        let received = timeout(STEP_TIMEOUT, self.receive()).await;
+        received.map_err(|_| refused(NotificationCode::HoldTimerExpired))?
+    }
 }
 
 fn refused(code: NotificationCode) -> SessionError {
@@ -111,25 +117,17 @@ async fn announce(
     peer: BgpPeer,
     addresses: &mut watch::Receiver<BTreeSet<IpAddr>>,
 ) -> Result<Infallible, SessionError> {
-    let expired = |_| refused(NotificationCode::HoldTimerExpired);
     let next_hop = connection.stream.local_addr()?.ip();
     connection
         .send(&messages::open(local, next_hop.family()))
         .await?;
-    let Message::Open(open) = timeout(STEP_TIMEOUT, connection.receive())
-        .await
-        .map_err(expired)??
-    else {
+    let Message::Open(open) = connection.receive_in_time().await? else {
         return Err(refused(NotificationCode::FsmError));
     };
     let parameters =
         messages::negotiate(local, peer, next_hop, &open).map_err(SessionError::Refused)?;
     connection.send(&Message::Keepalive).await?;
-    if timeout(STEP_TIMEOUT, connection.receive())
-        .await
-        .map_err(expired)??
-        != Message::Keepalive
-    {
+    if connection.receive_in_time().await? != Message::Keepalive {
         return Err(refused(NotificationCode::FsmError));
     }
     tracing::info!(peer = %peer.address, "a BGP session is established");

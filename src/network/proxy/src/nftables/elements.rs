@@ -50,37 +50,20 @@ pub(super) fn frontend_elements(
     // here, so that IPVS balances it there.
     let route = &*config.effective_route(route);
     let is_node_port = frontend.address.is_none();
+    let set_for = |addresses, node_ports| if is_node_port { node_ports } else { addresses };
     let clients = ClientScope::from(route.masquerade);
-    let set = if is_node_port {
-        NODE_PORTS
-    } else {
-        SERVICE_IPS
-    };
+    let set = set_for(SERVICE_IPS, NODE_PORTS);
     add_target(frontend, route, &route.target, clients, set, &mut out);
     if let Some(external_target) = &route.external_clients_target {
-        let set = if is_node_port {
-            OUTSIDE_NODE_PORTS
-        } else {
-            OUTSIDE_IPS
-        };
-        add_target(
-            frontend,
-            route,
-            external_target,
-            ClientScope::OutsideUnmasqueraded,
-            set,
-            &mut out,
-        );
+        let clients = ClientScope::OutsideUnmasqueraded;
+        let set = set_for(OUTSIDE_IPS, OUTSIDE_NODE_PORTS);
+        add_target(frontend, route, external_target, clients, set, &mut out);
     }
     let is_in_service_range = frontend
         .address
         .is_some_and(|ip| config.service_cidr.contains(&ip));
     if route.target == PacketTarget::Reject && !is_in_service_range {
-        let set = if is_node_port {
-            REFUSED_NODE_PORTS
-        } else {
-            REFUSED_IPS
-        };
+        let set = set_for(REFUSED_IPS, REFUSED_NODE_PORTS);
         out.add(set, key(frontend), ElementValue::None);
     }
     if !route.source_ranges.is_empty() && !is_node_port {
@@ -141,11 +124,7 @@ fn add_target(
             (u32::from(is_outside) * OUTSIDE_ENDPOINT_OFFSET, None)
         }
     };
-    let set = if is_node_port {
-        static_rules::node_port_endpoints_map_name(frontend.protocol)
-    } else {
-        static_rules::endpoints_map_name(frontend.protocol)
-    };
+    let set = static_rules::endpoints_map_name(frontend.protocol, is_node_port);
     for (number, e) in (first..).zip(endpoints.iter()).chain((0..).zip(fallback)) {
         let address = frontend.address.map(ElementField::Ip);
         let rest = [

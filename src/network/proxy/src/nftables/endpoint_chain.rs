@@ -51,29 +51,18 @@ impl EndpointChain {
             ClientScope::AllWithNonPodsMasqueraded | ClientScope::AllMasqueraded => String::new(),
         };
         let dnat = |number: String| {
-            dnat_rule(
-                config,
-                self.protocol,
-                self.is_node_port,
-                &(number + &offset),
-            )
+            let number = number + &offset;
+            dnat_rule(config, self.protocol, self.is_node_port, &number)
         };
-        let ip = config.nft_family();
+        let (ip, count) = (config.nft_family(), self.endpoint_count);
         let number = if self.hashes_source {
-            format!(
-                "jhash {ip} saddr mod {} seed {HASH_SEED}",
-                self.endpoint_count
-            )
+            format!("jhash {ip} saddr mod {count} seed {HASH_SEED}")
         } else {
-            format!("numgen random mod {}", self.endpoint_count)
+            format!("numgen random mod {count}")
         };
-        let mut rules: Vec<String> = self
-            .clients
-            .masquerade_mark_rule(config)
-            .into_iter()
-            .collect();
+        let mut rules = Vec::from_iter(self.clients.masquerade_mark_rule(config));
         rules.push(dnat(number));
-        if self.endpoint_count > 1 {
+        if count > 1 {
             // A fallback: while the number of endpoints shrinks, a packet can get the number of a
             // removed endpoint.
             rules.push(dnat("numgen random mod 1".to_owned()));

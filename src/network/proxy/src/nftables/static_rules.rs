@@ -46,21 +46,16 @@ pub(super) const REFUSED_IPS: &str = "refused-ips";
 /// Like [`REFUSED_IPS`], for node ports.
 pub(super) const REFUSED_NODE_PORTS: &str = "refused-node-ports";
 /// The map from Service address, port and endpoint number to an endpoint. Each protocol has its own
-/// map, because nft 1.0 cannot parse the declaration of a shared map.
-pub(super) fn endpoints_map_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp-endpoints",
-        Protocol::Udp => "udp-endpoints",
-        Protocol::Sctp => "sctp-endpoints",
-    }
-}
-
-/// Like [`endpoints_map_name`], for node ports.
-pub(super) fn node_port_endpoints_map_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp-node-port-endpoints",
-        Protocol::Udp => "udp-node-port-endpoints",
-        Protocol::Sctp => "sctp-node-port-endpoints",
+/// map, because nft 1.0 cannot parse the declaration of a shared map. The maps for node ports have
+/// no address in their keys.
+pub(super) fn endpoints_map_name(protocol: Protocol, is_node_port: bool) -> &'static str {
+    match (protocol, is_node_port) {
+        (Protocol::Tcp, false) => "tcp-endpoints",
+        (Protocol::Udp, false) => "udp-endpoints",
+        (Protocol::Sctp, false) => "sctp-endpoints",
+        (Protocol::Tcp, true) => "tcp-node-port-endpoints",
+        (Protocol::Udp, true) => "udp-node-port-endpoints",
+        (Protocol::Sctp, true) => "sctp-node-port-endpoints",
     }
 }
 
@@ -101,9 +96,14 @@ pub(super) struct ElementSet {
 pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
     let (ip, address) = (config.nft_family(), nft::address_type(config.family()));
     let frontend = format!("{address} . {PORT_KEY_TYPE}");
-    let set = |name, key: &str| ("set", name, format!("type {key};"));
-    let verdicts = |name, key: &str| ("map", name, format!("type {key} : verdict;"));
-    let fixed = [
+    let declare = |kind, name, declaration| ElementSet {
+        kind,
+        name,
+        declaration,
+    };
+    let set = |name, key: &str| declare("set", name, format!("type {key};"));
+    let verdicts = |name, key: &str| declare("map", name, format!("type {key} : verdict;"));
+    let mut sets = vec![
         verdicts(SERVICE_IPS, &frontend),
         verdicts(NODE_PORTS, PORT_KEY_TYPE),
         verdicts(OUTSIDE_IPS, &frontend),
@@ -120,27 +120,14 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
         set(HAIRPIN, &format!("{address} . {address}")),
         set(ASSIGNED_LB_IPS, address),
     ];
-    let mut sets: Vec<ElementSet> = fixed
-        .into_iter()
-        .map(|(kind, name, declaration)| ElementSet {
-            kind,
-            name,
-            declaration,
-        })
-        .collect();
     for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
         let port = format!("{} dport", protocol.name());
         let number = "numgen random mod 2";
-        let map = |name, key: String| ElementSet {
-            kind: "map",
-            name,
-            declaration: format!("typeof {key} . {number} : {ip} daddr . {port};"),
-        };
-        sets.push(map(
-            endpoints_map_name(protocol),
-            format!("{ip} daddr . {port}"),
-        ));
-        sets.push(map(node_port_endpoints_map_name(protocol), port.clone()));
+        for (is_node_port, key) in [(false, &format!("{ip} daddr . {port}")), (true, &port)] {
+            let name = endpoints_map_name(protocol, is_node_port);
+            let declaration = format!("typeof {key} . {number} : {ip} daddr . {port};");
+            sets.push(declare("map", name, declaration));
+        }
     }
     sets
 }
@@ -163,12 +150,17 @@ struct Chain {
     rules: Vec<String>,
 }
 
-fn chain(name: &'static str, hook: &'static str, rules: &[&str]) -> Chain {
+fn regular_chain(name: &'static str, rules: Vec<String>) -> Chain {
     Chain {
         name,
-        hook,
-        rules: rules.iter().map(|&r| r.to_owned()).collect(),
+        hook: "",
+        rules,
     }
+}
+
+fn base_chain(name: &'static str, hook: &'static str, rules: &[&str]) -> Chain {
+    let rules = rules.iter().map(|&r| r.to_owned()).collect();
+    Chain { name, hook, rules }
 }
 
 /// Matches packets to the addresses that serve node ports: the node's addresses, except loopback
@@ -223,43 +215,28 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
         format!("ct original {ip} daddr . ct protocol . ct original proto-dst");
     let jump_services = "jump services".to_owned();
     let mut static_chains = vec![
-        chain(layout_version_chain(config), "", &[]),
-        chain(
+        regular_chain(layout_version_chain(config), Vec::new()),
+        regular_chain(
             MARK_MASQUERADE_CHAIN,
-            "",
-            &[&format!("meta mark set meta mark or {MASQUERADE_MARK}")],
+            vec![format!("meta mark set meta mark or {MASQUERADE_MARK}")],
         ),
-        chain(
+        regular_chain(
             "refuse",
-            "",
-            &[
-                "meta l4proto tcp reject with tcp reset",
-                &format!("reject with {icmp} type port-unreachable"),
+            vec![
+                "meta l4proto tcp reject with tcp reset".to_owned(),
+                format!("reject with {icmp} type port-unreachable"),
             ],
         ),
-        chain(
+        regular_chain(
             "outside",
-            "",
-            &[
-                &format!("{by_address} vmap @{OUTSIDE_IPS}"),
-                &format!("{node_port_address} {PORT_KEY} vmap @{OUTSIDE_NODE_PORTS}"),
+            vec![
+                format!("{by_address} vmap @{OUTSIDE_IPS}"),
+                format!("{node_port_address} {PORT_KEY} vmap @{OUTSIDE_NODE_PORTS}"),
             ],
         ),
-        Chain {
-            name: "services",
-            hook: "",
-            rules: service_rules(config, &node_port_address),
-        },
-        Chain {
-            name: FEW_ENDPOINTS_CHAIN,
-            hook: "",
-            rules: few_endpoints_rules(config),
-        },
-        Chain {
-            name: "unserved",
-            hook: "",
-            rules: rejection_rules(config, &node_port_address),
-        },
+        regular_chain("services", service_rules(config, &node_port_address)),
+        regular_chain(FEW_ENDPOINTS_CHAIN, few_endpoints_rules(config)),
+        regular_chain("unserved", rejection_rules(config, &node_port_address)),
         nat(
             "nat-prerouting",
             "nat hook prerouting priority -100",
@@ -270,7 +247,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
             "nat hook output priority -100",
             &[jump_services],
         ),
-        chain(
+        base_chain(
             "nat-postrouting",
             "nat hook postrouting priority 100",
             &[
@@ -281,17 +258,17 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
                 "masquerade fully-random",
             ],
         ),
-        chain(
+        base_chain(
             "filter-input",
             "filter hook input priority -10",
             &["jump unserved"],
         ),
-        chain(
+        base_chain(
             "filter-forward",
             "filter hook forward priority -10",
             &["jump unserved"],
         ),
-        chain(
+        base_chain(
             "filter-output",
             "filter hook output priority -10",
             &[
@@ -305,20 +282,14 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
         ),
     ];
     if config.ipvs_balances_cluster_ips {
-        let mark = ClientScope::AllWithNonPodsMasqueraded
-            .masquerade_mark_rule(config)
-            .into_iter();
-        static_chains.push(Chain {
-            name: IPVS_CHAIN,
-            hook: "",
-            rules: mark.collect(),
-        });
+        let mark = ClientScope::AllWithNonPodsMasqueraded.masquerade_mark_rule(config);
+        static_chains.push(regular_chain(IPVS_CHAIN, Vec::from_iter(mark)));
         // IPVS consumes its packets at priority 99, so the packets that remain belong to no virtual
         // service.
         let unknown = format!(
             "ct direction original {ip} daddr {cidr} {by_address} != @{LOCAL_VIPS} goto refuse"
         );
-        static_chains.push(chain(
+        static_chains.push(base_chain(
             "left-by-ipvs",
             "filter hook input priority 101",
             &[&unknown],
@@ -350,10 +321,11 @@ pub(super) fn dnat_rule(
     number: &str,
 ) -> String {
     let (ip, port) = (config.nft_family(), protocol.name());
-    let (address, map) = if is_node_port {
-        (String::new(), node_port_endpoints_map_name(protocol))
+    let map = endpoints_map_name(protocol, is_node_port);
+    let address = if is_node_port {
+        String::new()
     } else {
-        (format!("{ip} daddr . "), endpoints_map_name(protocol))
+        format!("{ip} daddr . ")
     };
     format!("dnat to {address}{port} dport . {number} map @{map}")
 }
@@ -466,26 +438,14 @@ pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) 
     }
     // A separate table blocks pods from the metadata services of clouds.
     cloud_metadata::write(config, out);
-    for ElementSet {
-        kind,
-        name,
-        declaration,
-    } in element_sets(config)
-    {
-        out.push_command("add", kind, &format!("{name} {{ {declaration} }}"));
+    for set in element_sets(config) {
+        let (name, declaration) = (set.name, set.declaration);
+        out.push_command("add", set.kind, &format!("{name} {{ {declaration} }}"));
     }
-    let declarations = [
-        (
-            LOCAL_VIPS,
-            format!(
-                "type {} . {PORT_KEY_TYPE};",
-                nft::address_type(config.family())
-            ),
-        ),
-        (HOST_PORTS, format!("type {PORT_KEY_TYPE};")),
-    ];
-    for (name, declaration) in declarations {
-        out.push_command("add", "set", &format!("{name} {{ {declaration} }}"));
+    let address = nft::address_type(config.family());
+    let frontend = format!("{address} . {PORT_KEY_TYPE}");
+    for (name, key) in [(LOCAL_VIPS, frontend.as_str()), (HOST_PORTS, PORT_KEY_TYPE)] {
+        out.push_command("add", "set", &format!("{name} {{ type {key}; }}"));
         out.push_command("flush", "set", name);
     }
     out.add_elements(&static_elements(config));

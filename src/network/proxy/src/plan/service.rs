@@ -55,14 +55,9 @@ pub fn plan_service(
         .labels
         .get(PROXY_NAME_LABEL)
         .is_some_and(|name| name != PROXY_NAME);
-    let all_ips = if spec.cluster_ips.is_empty() {
-        std::slice::from_ref(&spec.cluster_ip)
-    } else {
-        &spec.cluster_ips
-    };
     let family = node.service_cidr.family();
-    let cluster_ips = parse_addresses(family, all_ips.iter().map(String::as_str));
-    if has_other_proxy || spec.kind == "ExternalName" || cluster_ips.is_empty() {
+    let cluster_ips = usable_addresses(family, service.cluster_ips());
+    if has_other_proxy || service.is_external_name() || cluster_ips.is_empty() {
         return ServicePlan::default();
     }
     let name = Arc::new(ServiceName::of(&service.metadata));
@@ -192,7 +187,7 @@ impl PortRoutes<'_> {
         // Rules outlive the agent, so one for a master's port would keep it from ever coming back.
         let is_reserved = reserved_ports::component(&self.port.protocol, self.port.port).is_some();
         let external = spec.external_ips.iter().filter(|_| !is_reserved);
-        let external = parse_addresses(self.family, external.map(String::as_str));
+        let external = usable_addresses(self.family, external.filter_map(|ip| ip.parse().ok()));
         let mut frontends: Vec<Frontend> = external
             .iter()
             .map(|ip| self.frontend(Some(*ip), self.port.port))
@@ -257,7 +252,7 @@ fn load_balancer_ips(family: IpFamily, service: &ServiceView) -> Vec<IpAddr> {
     }
     let ingress = service.status.load_balancer.ingress.iter();
     let by_address = ingress.filter(|i| i.ip_mode.as_deref() != Some("Proxy"));
-    parse_addresses(family, by_address.map(|i| i.ip.as_str()))
+    usable_addresses(family, by_address.filter_map(|i| i.ip.parse().ok()))
 }
 
 /// Parses and aggregates source ranges. If none is valid and of this family, all clients are
@@ -278,12 +273,11 @@ fn parse_source_ranges(family: IpFamily, texts: &[String]) -> Vec<IpNet> {
     aggregated
 }
 
-/// Parses and deduplicates the addresses of a family. Loopback and other special addresses are
+/// Sorts and deduplicates the addresses of a family. Loopback and other special addresses are
 /// ignored, because they would capture packets of the node itself.
-fn parse_addresses<'a>(family: IpFamily, texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
-    let all: BTreeSet<IpAddr> = texts
-        .filter_map(|t| family.parse_in_family(t))
-        .filter(|ip| !super::is_special_address(*ip))
+fn usable_addresses(family: IpFamily, ips: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
+    let all: BTreeSet<IpAddr> = ips
+        .filter(|ip| ip.family() == family && !super::is_special_address(*ip))
         .collect();
     all.into_iter().collect()
 }

@@ -199,14 +199,8 @@ impl Search<'_> {
             for (name, counter) in &consumption.counters {
                 let key = (pool, set, name.as_str());
                 let is_known = self.counters_left.contains_key(&key);
-                self.spend_work_budget(
-                    1 + picked.len()
-                        + if is_known {
-                            0
-                        } else {
-                            content.devices.len() / 8
-                        },
-                )?;
+                let uncounted = if is_known { 0 } else { content.devices.len() };
+                self.spend_work_budget(1 + picked.len() + uncounted / 8)?;
                 let remaining = *self.counters_left.entry(key).or_insert_with(|| {
                     let devices = content.devices.iter().map(PoolDevice::spec);
                     let used = devices.filter(|d| usage.is_some_and(|u| u.contains_key(&d.name)));

@@ -6,16 +6,9 @@ use crate::views::gateway_api::{FilterView, HeaderModifier, PathModifier, ValueV
 
 impl RuleTranslator<'_> {
     pub(super) fn translate_filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
-        let mut out = Vec::new();
-        for view in views {
-            match self.translate_filter(view) {
-                Some(filter) => out.push(filter),
-                // Skipping an invalid filter could expose what it protects, so requests fail
-                // instead.
-                None => out.push(Filter::Respond(500)),
-            }
-        }
-        out
+        // Skipping an invalid filter could expose what it protects, so requests fail instead.
+        let translate = |view| self.translate_filter(view).unwrap_or(Filter::Respond(500));
+        views.iter().map(translate).collect()
     }
 
     fn translate_filter(&mut self, view: &FilterView) -> Option<Filter> {
