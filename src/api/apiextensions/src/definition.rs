@@ -8,7 +8,6 @@ mod conversion_rules;
 // Validates the `default` values in a CRD's schema. `defaults` sets the defaults of the CRD itself.
 mod default_rules;
 mod defaults;
-mod errors;
 mod field_path;
 // Warnings about `format` values in a schema that are not validated.
 mod formats;
@@ -23,7 +22,7 @@ mod tests;
 mod validation;
 mod version_rules;
 
-use kontiki_api::object::{get, list, text};
+use kontiki_api::object::{get, is_true, list, text};
 use kontiki_json::Value;
 
 use crate::{JsonPath, StructuralSchema};
@@ -222,7 +221,7 @@ fn parse_names(value: &Value) -> CustomResourceNames {
 
 fn parse_version(group: &str, names: &CustomResourceNames, value: &Value) -> CustomResourceVersion {
     let name = string_field(value, "name");
-    let flag = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or(false);
+    let flag = |key: &str| is_true(value, &[key]);
     let deprecation_warning =
         flag("deprecated").then(|| match text(value, &["deprecationWarning"]) {
             "" => format!("{group}/{name} {} is deprecated", names.kind),

@@ -1,7 +1,7 @@
 //! Converts a CRD's schemas to OpenAPI definitions, which `kubectl explain` and `kubectl apply`
 //! read. No I/O.
 
-use kontiki_api::object::{get, list, text};
+use kontiki_api::object::{get, list, map_mut, text};
 use kontiki_json::{Value, json};
 use kontiki_schema::{Schemas, definition_name};
 
@@ -29,12 +29,7 @@ fn version_definitions(group: &str, names: &Value, version: &Value) -> [(String,
         .cloned()
         .unwrap_or_else(|| json!({}));
     object["type"] = "object".into();
-    if !object["properties"].is_object() {
-        object["properties"] = json!({});
-    }
-    for field in ["apiVersion", "kind", "metadata"] {
-        object["properties"][field] = builtin_field_schema("Pod", field);
-    }
+    add_resource_fields(&mut object);
     add_embedded_metadata(&mut object["properties"]);
     object["x-kubernetes-group-version-kind"] = gvk(kind);
     let selectable = list(version, &["selectableFields"]).iter();
@@ -62,6 +57,14 @@ fn version_definitions(group: &str, names: &Value, version: &Value) -> [(String,
     [(name.clone(), object), (format!("{name}List"), list)]
 }
 
+/// Adds the properties that every resource has.
+fn add_resource_fields(schema: &mut Value) {
+    let properties = map_mut(schema, &["properties"]);
+    for field in ["apiVersion", "kind", "metadata"] {
+        properties.insert(field.to_owned(), builtin_field_schema("Pod", field));
+    }
+}
+
 /// Adds `apiVersion`, `kind` and `metadata` to the schemas of embedded resources, recursively.
 fn add_embedded_metadata(schema: &mut Value) {
     match schema {
@@ -72,12 +75,7 @@ fn add_embedded_metadata(schema: &mut Value) {
     if schema.get("x-kubernetes-embedded-resource") != Some(&Value::Bool(true)) {
         return;
     }
-    if !schema["properties"].is_object() {
-        schema["properties"] = json!({});
-    }
-    for field in ["apiVersion", "kind", "metadata"] {
-        schema["properties"][field] = builtin_field_schema("Pod", field);
-    }
+    add_resource_fields(schema);
     let mut required = list(schema, &["required"]).to_vec();
     let missing = ["kind", "apiVersion"].map(Value::from);
     let missing = missing.into_iter().filter(|f| !required.contains(f));

@@ -7,8 +7,6 @@ mod correlation;
 mod evaluate;
 #[cfg(test)]
 mod tests;
-// The field path of the value that is being validated.
-mod value_path;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +14,8 @@ use std::sync::Arc;
 use kontiki_api::field::{Error, Path};
 use kontiki_cel::{Declaration, Program};
 use kontiki_json::Value;
+
+use crate::linked_path::FieldPath;
 
 /// The compiled rules of a schema. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -65,7 +65,7 @@ impl Rules {
 
     /// Validates the `default` values of the schema that the rules were compiled from, whose path
     /// is `at`.
-    pub(crate) fn validate_defaults(&self, schema: &Value, at: &Path) -> Vec<Error> {
+    pub(crate) fn validate_defaults(&self, schema: &Value, at: &FieldPath<'_>) -> Vec<Error> {
         match &self.root {
             Some(root) => evaluate::evaluate_defaults(root, schema, at),
             None => Vec::new(),

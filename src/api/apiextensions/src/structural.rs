@@ -7,6 +7,7 @@ use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_json::Value;
 use kontiki_schema::Schema;
 
+use crate::linked_path::FieldPath;
 use crate::rules::Rules;
 
 // Converts to the `Schema` type that built-in kinds use.
@@ -29,10 +30,11 @@ mod validate;
 mod validation_result;
 
 pub use default::EncodedDefault;
+pub(crate) use formats::text_format;
 use node::StructuralNode;
 pub(crate) use prune::MalformedMetadata;
 use source::SchemaSource;
-use validation_result::{ValidationPath, ValidationResult};
+use validation_result::ValidationResult;
 
 /// The schema of the objects of a version (`openAPIV3Schema`). Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -176,7 +178,7 @@ impl StructuralSchema {
 fn validate_value(node: &StructuralNode, new: &Value, old: Option<&Value>) -> Vec<Error> {
     let validate = |old: Option<&Value>| {
         let mut found = ValidationResult::default();
-        validate::validate(node, new, old, &ValidationPath::ROOT, &mut found);
+        validate::validate(node, new, old, &FieldPath::root(), &mut found);
         found.into_errors()
     };
     let errors = validate(None);

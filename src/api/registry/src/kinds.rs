@@ -10,11 +10,10 @@ use kontiki_json::Value;
 
 use crate::apiextensions::customresource::CustomResource;
 use crate::strategy::Strategy;
-use crate::unsupported;
 use crate::{
     admissionregistration, apiextensions, apiregistration, apps, autoscaling, batch, certificates,
     coordination, core, discovery, flowcontrol, networking, node, policy, rbac, resource,
-    scheduling, storage,
+    scheduling, storage, unsupported,
 };
 
 /// The strategy of a kind: static for built-in kinds, reference-counted for custom resources.
@@ -148,8 +147,8 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
     }
 }
 
-/// The warnings for fields and kinds that have no effect yet, for a write of this object through
-/// this subresource.
+/// The warnings for fields that have no effect yet, for a write of this object through this
+/// subresource.
 pub fn unsupported_feature_warnings(
     r: &Resource,
     subresource: &str,
@@ -160,7 +159,6 @@ pub fn unsupported_feature_warnings(
     }
     let unsupported_of = |group, plural| strategy(group, plural).options().unsupported;
     unsupported::warnings(
-        r.kind,
         unsupported_of(r.group, r.plural),
         // The unsupported features of pods also apply to the object's pod template.
         unsupported_of("", "pods"),

@@ -23,7 +23,7 @@ mod printers;
 mod strategy;
 #[cfg(test)]
 mod testing;
-// Kinds and fields that the API accepts but that have no effect yet.
+// Fields that the API accepts but that have no effect yet.
 mod unsupported;
 mod validation;
 

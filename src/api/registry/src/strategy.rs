@@ -15,6 +15,7 @@ use kontiki_json::{Map, Value};
 
 use crate::printers::{self, Column};
 use crate::unsupported::Unsupported;
+use crate::validation::name_to_check;
 
 /// The request that a hook runs for.
 pub struct Context<'a> {
@@ -150,12 +151,7 @@ pub trait Strategy: Send + Sync + 'static {
     /// The errors of a name; by default it has to be a DNS-1123 subdomain. `prefix` is true for a
     /// generateName.
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        let name = if prefix {
-            name.trim_end_matches('-')
-        } else {
-            name
-        };
-        kontiki_api::names::dns1123_subdomain_errors(name)
+        kontiki_api::names::dns1123_subdomain_errors(name_to_check(name, prefix))
     }
 
     /// The group and version in which objects are stored, for a resource that is served as

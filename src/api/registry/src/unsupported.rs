@@ -1,5 +1,5 @@
-//! Kinds and fields that the API accepts but that have no effect yet. Clients get a warning when
-//! they write them, and `docs/reference/kubernetes.md` lists them.
+//! Fields that the API accepts but that have no effect yet. Clients get a warning when they write
+//! them, and `docs/reference/kubernetes.md` lists them.
 //!
 //! A change that implements a feature removes its entry from the options of the kind, and its line
 //! from the document.
@@ -7,13 +7,13 @@
 use kontiki_api::object::get;
 use kontiki_json::Value;
 
-/// A kind or field that has no effect yet, with a text about the consequence for the user.
+/// A field that has no effect yet.
 #[derive(Clone, Copy, Debug)]
-pub enum Unsupported {
-    /// All objects of the kind; the text is the warning.
-    Kind(&'static str),
-    /// The field at this path, and the warning; `*` in the path stands for every item of a list.
-    Field(&'static [&'static str], &'static str),
+pub struct Unsupported {
+    /// The path of the field; `*` stands for every item of a list.
+    pub path: &'static [&'static str],
+    /// The consequence for the user.
+    pub warning: &'static str,
 }
 
 pub(crate) const VOLUME_NOT_MOUNTED_WARNING: &str =
@@ -28,36 +28,22 @@ const POD_TEMPLATES: [&[&str]; 2] = [
 /// The warnings for a write of this object. `entries` are the unsupported features of its kind.
 /// `pod_entries` are the unsupported features of pods, which also apply to pod templates.
 pub(crate) fn warnings(
-    kind: &str,
     entries: &[Unsupported],
     pod_entries: &[Unsupported],
     object: &Value,
 ) -> Vec<String> {
     let mut out = Vec::new();
-    let mut is_unsupported = false;
-    for entry in entries {
-        match entry {
-            Unsupported::Kind(why) => {
-                is_unsupported = true;
-                out.push(format!("{kind}: {why}"));
+    let mut add = |at: &[&str], fields: &[Unsupported]| {
+        let parent = get(object, at).unwrap_or(&Value::Null);
+        for Unsupported { path, warning } in fields {
+            if is_set(parent, path) {
+                out.push(format!("{}: {warning}", field_path(&[at, path])));
             }
-            Unsupported::Field(path, why) if is_set(object, path) => {
-                out.push(format!("{}: {why}", field_path(&[path])));
-            }
-            Unsupported::Field(..) => {}
         }
-    }
-    if is_unsupported {
-        return out;
-    }
+    };
+    add(&[], entries);
     for at in POD_TEMPLATES {
-        let template = get(object, at).unwrap_or(&Value::Null);
-        out.extend(pod_entries.iter().filter_map(|entry| match entry {
-            Unsupported::Field(path, why) if is_set(template, path) => {
-                Some(format!("{}: {why}", field_path(&[at, path])))
-            }
-            _ => None,
-        }));
+        add(at, pod_entries);
     }
     out
 }
@@ -104,10 +90,7 @@ mod tests {
         let mut out = "| resource | part | what does not happen |\n|---|---|---|\n".to_owned();
         for r in catalogue::all().iter().filter(|r| r.version == "v1") {
             for entry in strategy(r.group, r.plural).options().unsupported {
-                let (part, why) = match entry {
-                    Unsupported::Kind(why) => ("all".to_owned(), why),
-                    Unsupported::Field(path, why) => (format!("`{}`", field_path(&[path])), why),
-                };
+                let (part, why) = (format!("`{}`", field_path(&[entry.path])), entry.warning);
                 writeln!(out, "| {} | {part} | {why} |", r.group_resource())
                     .expect("writing to a String cannot fail");
             }

@@ -11,7 +11,7 @@ pub(crate) mod values;
 pub(crate) mod warnings;
 pub(crate) mod workload;
 
-use kontiki_api::field::{Error, ErrorKind, Path};
+use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 
 pub(crate) type Errors = Vec<Error>;
@@ -21,28 +21,13 @@ pub(crate) fn forbidden_altogether(detail: &str) -> Error {
     Error::forbidden(&Path::new("[]"), detail)
 }
 
-/// An `Invalid` error with the value as upstream prints its Go type.
-pub(crate) fn invalid_with_go_value(
-    path: &Path,
-    value_text: String,
-    detail: impl Into<String>,
-) -> Error {
-    Error {
-        kind: ErrorKind::Invalid,
-        field: path.as_str().to_owned(),
-        value: Some(value_text),
-        detail: detail.into(),
+/// The text that the rules of names apply to: a generateName may end with dashes.
+pub(crate) fn name_to_check(name: &str, is_generate_name: bool) -> &str {
+    if is_generate_name {
+        name.trim_end_matches('-')
+    } else {
+        name
     }
-}
-
-/// Adds an `Invalid` error for each message.
-pub(crate) fn add_invalid_per_message(
-    errors: &mut Errors,
-    path: &Path,
-    value: &str,
-    messages: Vec<String>,
-) {
-    errors.extend(messages.into_iter().map(|c| Error::invalid(path, value, c)));
 }
 
 pub(crate) const NOT_NEGATIVE_MESSAGE: &str = "must be greater than or equal to 0";

@@ -8,8 +8,9 @@ use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
 use kontiki_json::Value;
 
 use super::ca_bundle;
-use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 
 /// The versions of ConversionReview that the API server supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
@@ -131,7 +132,7 @@ fn validate_service(errors: &mut DefinitionErrors, at: &FieldPath<'_>, service: 
     let port = service.get("port").unwrap_or(&Value::Null);
     if !port.as_i64().is_some_and(|p| (1..=65535).contains(&p)) {
         let why = "port is not valid: must be between 1 and 65535, inclusive";
-        errors.invalid(&at.child("port"), port, why);
+        errors.invalid_json(&at.child("port"), port, why);
     }
     let (path, at) = (service.text("path"), at.child("path"));
     if matches!(path, "" | "/") {

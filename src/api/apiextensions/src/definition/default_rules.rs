@@ -4,9 +4,10 @@
 use kontiki_api::field::{Error, ErrorKind};
 use kontiki_json::{Value, json};
 
-use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;
 use crate::StructuralSchema;
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 use crate::structural::MalformedMetadata;
 
 /// Adds the errors of all defaults in a schema that is structural.
@@ -53,10 +54,10 @@ fn validate_default(
         // `coerce` prunes the unknown fields, and returns their paths.
         match StructuralSchema::parse(&wrapper).coerce(&mut object, MalformedMetadata::Refused) {
             Ok(unknown) if unknown.is_empty() => {}
-            Ok(_) => errors.invalid(at, value, "must not have unknown fields"),
+            Ok(_) => errors.invalid_json(at, value, "must not have unknown fields"),
             Err(why) => {
                 let why = format!("must result in valid metadata: {why}");
-                errors.invalid(at, value, why);
+                errors.invalid_json(at, value, why);
                 return;
             }
         }

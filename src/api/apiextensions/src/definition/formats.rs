@@ -8,36 +8,7 @@ use kontiki_json::Value;
 use kontiki_schema::DEPTH_MAX;
 
 use super::node::{SchemaNode, is_deeper_than};
-
-/// The formats of strings that are validated, without their hyphens.
-const STRING_FORMATS: [&str; 26] = [
-    "bsonobjectid",
-    "byte",
-    "cidr",
-    "creditcard",
-    "date",
-    "datetime",
-    "duration",
-    "email",
-    "hexcolor",
-    "hostname",
-    "ipv4",
-    "ipv6",
-    "isbn",
-    "isbn10",
-    "isbn13",
-    "k8slongname",
-    "k8sshortname",
-    "mac",
-    "password",
-    "rgbcolor",
-    "ssn",
-    "uri",
-    "uuid",
-    "uuid3",
-    "uuid4",
-    "uuid5",
-];
+use crate::structural::text_format;
 
 /// The warnings for unrecognized formats that `old` did not already use.
 pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -66,7 +37,7 @@ fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
 fn collect<'a>(found: &mut BTreeSet<&'a str>, schema: SchemaNode<'a>) {
     let format = schema.text("format");
     let is_known = match schema.text("type") {
-        "" | "string" => STRING_FORMATS.contains(&format.replace('-', "").as_str()),
+        "" | "string" => text_format(format).is_some(),
         "integer" => matches!(format, "int32" | "int64"),
         "number" => matches!(format, "float" | "double"),
         _ => false,

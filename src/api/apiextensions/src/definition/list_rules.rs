@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use kontiki_json::Value;
 
-use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
@@ -76,10 +77,10 @@ fn validate_set_items(errors: &mut DefinitionErrors, at: &FieldPath<'_>, items: 
     let list_type = items.get(LIST_TYPE).unwrap_or(&Value::Null);
     match items.text("type") {
         "array" if !list_type.is_null() && list_type != "atomic" => {
-            errors.invalid(&at.child(LIST_TYPE), list_type, why);
+            errors.invalid_json(&at.child(LIST_TYPE), list_type, why);
         }
         "object" if items.text(MAP_TYPE) != "atomic" => {
-            errors.invalid(&at.child(MAP_TYPE), list_type, why);
+            errors.invalid_json(&at.child(MAP_TYPE), list_type, why);
         }
         _ => {}
     }
@@ -98,7 +99,7 @@ fn validate_keys(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: Sche
             None => errors.required(&at, "must have a schema if x-kubernetes-list-type is map"),
             Some(items) => {
                 let why = "must only have a single schema if x-kubernetes-list-type is map";
-                errors.invalid(&at, items, why);
+                errors.invalid_json(&at, items, why);
             }
         }
         return;
@@ -119,14 +120,14 @@ fn validate_keys(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: Sche
                 errors.invalid(&properties.key(key).child("type"), kind, why);
             }
             Some(_) => {}
-            None => errors.invalid(
+            None => errors.invalid_json(
                 &keys_at,
                 keys_value,
                 "entries must all be names of item properties",
             ),
         }
         if !seen.insert(key) {
-            errors.invalid(&keys_at, keys_value, "must not contain duplicate entries");
+            errors.invalid_json(&keys_at, keys_value, "must not contain duplicate entries");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! [`SchemaNode`]: read-only access to the raw, possibly invalid JSON schema in a CRD, for
 //! validating the CRD.
 
-use kontiki_api::object::{list, text};
+use kontiki_api::object::{is_true, list, text};
 use kontiki_json::{Map, Value};
 
 /// A JSON schema (`JSONSchemaProps`) in a definition that may be invalid.
@@ -56,12 +56,19 @@ impl<'a> SchemaNode<'a> {
         })
     }
 
+    /// The fields that have a value other than their default.
+    pub(super) fn non_default_keys(self) -> impl Iterator<Item = &'a str> {
+        let keys = self.0.as_object().into_iter().flat_map(Map::keys);
+        keys.map(String::as_str)
+            .filter(move |key| self.has_non_default(key))
+    }
+
     pub(super) fn text(self, key: &str) -> &'a str {
         text(self.0, &[key])
     }
 
     pub(super) fn is_true(self, key: &str) -> bool {
-        self.0.get(key).and_then(Value::as_bool).unwrap_or(false)
+        is_true(self.0, &[key])
     }
 
     pub(super) fn list(self, key: &str) -> &'a [Value] {
@@ -94,8 +101,7 @@ impl<'a> SchemaNode<'a> {
     pub(super) fn is_int_or_string_any_of(self) -> bool {
         let has_only_type = |v: &Value, wanted: &str| {
             let node = SchemaNode(v);
-            let keys = v.as_object().into_iter().flat_map(Map::keys);
-            node.text("type") == wanted && keys.filter(|k| node.has_non_default(k)).count() == 1
+            node.text("type") == wanted && node.non_default_keys().count() == 1
         };
         match self.list("anyOf") {
             [first, second] => has_only_type(first, "integer") && has_only_type(second, "string"),

@@ -1,10 +1,11 @@
 //! Validates the keywords of a CRD's schema, whether it is structural or not (upstream's
 //! `ValidateCustomResourceDefinitionOpenAPISchema`). No I/O.
 
-use super::errors::{DefinitionErrors, FieldPath};
 use super::field_path::{self, PathNotation};
 use super::list_rules;
 use super::node::SchemaNode;
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 /// The allowed values of `reason` in a CEL validation rule.
@@ -194,7 +195,6 @@ fn validate_rule(
     if has_lines(path) {
         errors.invalid(&at, path, ONE_LINE);
     }
-    // `true`: the path may use the notation `['name']`.
     if !path.is_empty() && field_path::resolve(path, schema, PathNotation::DotsAndBrackets).is_err()
     {
         errors.invalid(&at, path, "must be a valid path");

@@ -4,8 +4,9 @@
 
 use kontiki_api::field::Error;
 
-use super::errors::{DefinitionErrors, FieldPath};
 use super::node::{ALL_ANY_ONE_OF, SchemaNode};
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -172,27 +173,27 @@ fn validate_meta_fields(
         "properties" => metadata
             .named_schemas(key)
             .all(|(name, _)| matches!(name, "name" | "generateName")),
-        _ => !metadata.has_non_default(key),
+        _ => false,
     };
-    let mut keys = metadata
-        .0
-        .as_object()
-        .into_iter()
-        .flat_map(kontiki_json::Map::keys);
-    if level == SchemaLevel::Root && !keys.all(|key| may_be_set(key)) {
+    if level == SchemaLevel::Root && !metadata.non_default_keys().all(may_be_set) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&at, why);
     }
 }
 
 /// The `anyOf` lists that may contain types, as an exception for int-or-string.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct IntOrStringExceptions {
     /// In the schema's own `anyOf`.
     any_of: bool,
     /// In the `anyOf` of the first schema of its `allOf`.
     first_any_of: bool,
 }
+
+const NO_EXCEPTIONS: IntOrStringExceptions = IntOrStringExceptions {
+    any_of: false,
+    first_any_of: false,
+};
 
 /// Validates the `allOf`, `anyOf`, `oneOf` and `not` of a schema.
 fn validate_junctors(
@@ -215,12 +216,7 @@ fn validate_junctors(
         }
     }
     if let Some(not) = schema.object_field("not") {
-        validate_nested(
-            errors,
-            &at.child("not"),
-            not,
-            IntOrStringExceptions::default(),
-        );
+        validate_nested(errors, &at.child("not"), not, NO_EXCEPTIONS);
     }
     let pattern = schema.text("pattern");
     if let Err(why) = kontiki_api::pattern::translate_go_regex(pattern) {
@@ -237,61 +233,37 @@ fn validate_nested(
     schema: SchemaNode<'_>,
     excepted: IntOrStringExceptions,
 ) {
+    // The keywords, each with the only value that it may have.
     const FORBIDDEN: [(&str, &str); 13] = [
-        ("type", "must be empty to be structural"),
-        ("additionalProperties", "must be undefined to be structural"),
-        ("default", "must be undefined to be structural"),
-        ("title", "must be empty to be structural"),
-        ("description", "must be empty to be structural"),
-        ("nullable", "must be false to be structural"),
-        (
-            "x-kubernetes-preserve-unknown-fields",
-            "must be false to be structural",
-        ),
-        (
-            "x-kubernetes-embedded-resource",
-            "must be false to be structural",
-        ),
-        (
-            "x-kubernetes-int-or-string",
-            "must be false to be structural",
-        ),
-        (
-            "x-kubernetes-list-map-keys",
-            "must be empty to be structural",
-        ),
-        (
-            "x-kubernetes-list-type",
-            "must be undefined to be structural",
-        ),
-        (
-            "x-kubernetes-map-type",
-            "must be undefined to be structural",
-        ),
-        ("x-kubernetes-validations", "must be empty to be structural"),
+        ("type", "empty"),
+        ("additionalProperties", "undefined"),
+        ("default", "undefined"),
+        ("title", "empty"),
+        ("description", "empty"),
+        ("nullable", "false"),
+        ("x-kubernetes-preserve-unknown-fields", "false"),
+        ("x-kubernetes-embedded-resource", "false"),
+        ("x-kubernetes-int-or-string", "false"),
+        ("x-kubernetes-list-map-keys", "empty"),
+        ("x-kubernetes-list-type", "undefined"),
+        ("x-kubernetes-map-type", "undefined"),
+        ("x-kubernetes-validations", "empty"),
     ];
     validate_junctors(errors, at, schema, excepted);
     if let Some(items) = schema.object_field("items") {
-        validate_nested(
-            errors,
-            &at.child("items"),
-            items,
-            IntOrStringExceptions::default(),
-        );
+        validate_nested(errors, &at.child("items"), items, NO_EXCEPTIONS);
     }
     let properties = at.child("properties");
     for (name, property) in schema.named_schemas("properties") {
-        validate_nested(
-            errors,
-            &properties.key(name),
-            property,
-            IntOrStringExceptions::default(),
-        );
+        validate_nested(errors, &properties.key(name), property, NO_EXCEPTIONS);
     }
-    for (key, why) in FORBIDDEN {
+    for (key, allowed) in FORBIDDEN {
         let allows_nothing = schema.get(key) == Some(&false.into());
         if schema.has_non_default(key) && !(key == "additionalProperties" && allows_nothing) {
-            errors.forbidden(&at.child(key), why);
+            errors.forbidden(
+                &at.child(key),
+                format!("must be {allowed} to be structural"),
+            );
         }
     }
     if schema.property("metadata").is_some() {

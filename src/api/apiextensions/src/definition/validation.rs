@@ -19,11 +19,12 @@ use kontiki_model::{Field, List};
 use kontiki_schema::DEPTH_MAX;
 
 use super::approval::{self, Approval};
-use super::errors::{DefinitionErrors, FieldPath};
 use super::names::is_condition_true;
 use super::node::{SchemaNode, is_deeper_than};
 use super::version_rules::{PerVersionField, Versions};
 use super::{ca_bundle, conversion_rules, version_rules};
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 
 /// Validates a new CRD.
 pub fn validate(definition: &Value) -> Vec<Error> {
@@ -32,11 +33,7 @@ pub fn validate(definition: &Value) -> Vec<Error> {
     let expected_name = format!("{}.{}", spec.names().plural().get(), spec.group().get());
     if !name(definition).is_empty() && name(definition) != expected_name {
         let why = "must be spec.names.plural+\".\"+spec.group";
-        errors.invalid(
-            &FieldPath::new("metadata").child("name"),
-            name(definition),
-            why,
-        );
+        errors.invalid(&FieldPath::new("metadata.name"), name(definition), why);
     }
     validate_object(&mut errors, definition, None);
     errors.into_list()
@@ -146,13 +143,9 @@ fn validate_spec(
     if storage.count() != 1 {
         invalid("must have exactly one version marked as storage version");
     }
-    if let Some(first) = versions
-        .item(0)
-        .name()
-        .opt()
-        .filter(|name| !name.is_empty())
-    {
-        validate_label(errors, &at.child("version"), first);
+    let first = versions.item(0).name();
+    if !first.is_empty() {
+        validate_label(errors, &at.child("version"), first.get());
     }
     let (names, names_at) = (spec.names(), at.child("names"));
     for (key, name) in [
@@ -253,17 +246,9 @@ fn validate_names(
 }
 
 fn validate_accepted_names(errors: &mut DefinitionErrors, definition: &Value) {
-    if let Some(names) = CustomResourceDefinition::of(definition)
-        .status()
-        .accepted_names()
-        .present()
-    {
-        validate_names(
-            errors,
-            &FieldPath::new("status").child("acceptedNames"),
-            names,
-        );
-    }
+    let status = CustomResourceDefinition::of(definition).status();
+    let at = FieldPath::new("status.acceptedNames");
+    validate_names(errors, &at, status.accepted_names());
 }
 
 /// Checks that every version in `status.storedVersions` is still in the spec.
@@ -271,12 +256,11 @@ fn validate_stored_versions(errors: &mut DefinitionErrors, definition: &Value) {
     let stored = CustomResourceDefinition::of(definition)
         .status()
         .stored_versions();
-    let status = FieldPath::new("status");
-    let at = status.child("storedVersions");
+    let at = FieldPath::new("status.storedVersions");
     let stored_value = || stored.to_json();
     if stored.is_empty() {
         let why = "must have at least one stored version";
-        errors.invalid(&at, &Value::Null, why);
+        errors.invalid(&at, Value::Null, why);
         return;
     }
     let versions = CustomResourceDefinition::of(definition).spec().versions();
@@ -302,12 +286,8 @@ fn validate_stored_versions(errors: &mut DefinitionErrors, definition: &Value) {
 /// Validates the annotation `api-approved.kubernetes.io`, which CRDs in Kubernetes' own API groups
 /// need: the URL of an approval, or a reason why there is none (`Bypassed`).
 fn validate_approval(errors: &mut DefinitionErrors, definition: &Value, old: Option<&Value>) {
-    if !approval::is_protected(
-        CustomResourceDefinition::of(definition)
-            .spec()
-            .group()
-            .get(),
-    ) {
+    let group = CustomResourceDefinition::of(definition).spec().group();
+    if !approval::is_protected(group.get()) {
         return;
     }
     let annotation = approval::annotation(definition);
@@ -315,8 +295,7 @@ fn validate_approval(errors: &mut DefinitionErrors, definition: &Value, old: Opt
     if old.is_some_and(|old| approval::classify(approval::annotation(old)).0 == state) {
         return;
     }
-    let (metadata, key) = (FieldPath::new("metadata"), approval::ANNOTATION);
-    let at = metadata.child("annotations");
+    let (at, key) = (FieldPath::new("metadata.annotations"), approval::ANNOTATION);
     match state {
         Approval::Approved | Approval::Bypassed => {}
         Approval::Missing => errors.required(&at.key(key), &why),

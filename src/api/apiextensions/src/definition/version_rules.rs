@@ -8,10 +8,11 @@ use kontiki_api::object::get;
 use kontiki_json::Value;
 use kontiki_model::apiextensions_v1::{CustomResourceDefinitionVersion, SelectableField};
 
-use super::errors::{DefinitionErrors, FieldPath};
 use super::field_path::{self, PathNotation};
 use super::node::SchemaNode;
 use super::{default_rules, schema_rules, structural_rules};
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 use crate::rules::Rules;
 
 /// The maximum number of selectable fields of a version.
@@ -370,7 +371,6 @@ fn validate_selectable(
             errors.required(&at, "");
             continue;
         }
-        // `false`: the notation `['name']` is not allowed here.
         let found = match field_path::resolve(path, schema, PathNotation::Dots) {
             Ok(found) => found,
             Err(why) => {
@@ -409,21 +409,13 @@ fn validate_root_with_status(
         errors.invalid(&at.child("type"), kind, why);
         return;
     }
-    let keys = schema
-        .0
-        .as_object()
-        .into_iter()
-        .flat_map(kontiki_json::Map::keys);
     let is_allowed = |key: &str| ROOT_FIELDS.iter().any(|(allowed, _)| *allowed == key);
-    if keys
-        .filter(|k| schema.has_non_default(k))
-        .any(|k| !is_allowed(k))
-    {
+    if !schema.non_default_keys().all(is_allowed) {
         let allowed = ROOT_FIELDS.map(|(_, go_name)| go_name).join(" ");
         let why = format!(
             "only [{allowed}] fields are allowed at the root of the schema if the status subresource is enabled"
         );
-        errors.invalid(at, schema.0, why);
+        errors.invalid_json(at, schema.0, why);
     }
 }
 
@@ -452,7 +444,7 @@ fn validate_schema(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: Sc
         None => {
             let (rules, compile_errors) = Rules::compile(schema.0, &at.path());
             errors.extend(compile_errors);
-            errors.extend(rules.validate_defaults(schema.0, &at.path()));
+            errors.extend(rules.validate_defaults(schema.0, at));
         }
     }
 }

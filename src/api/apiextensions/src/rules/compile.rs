@@ -1,16 +1,15 @@
 //! Compiles the CEL validation rules of a CRD's schema, and enforces the limits on their estimated
 //! cost. No I/O.
 
-use std::collections::BTreeMap;
-
 use kontiki_api::field::{Error, ErrorKind, Path};
-use kontiki_api::object::text;
+use kontiki_api::object::{is_true, list, text};
 use kontiki_cel::{Declaration, Environment, Program, Type};
 use kontiki_json::Value;
 use kontiki_schema::DEPTH_MAX;
 
-use super::value_path::RulePath;
 use super::{CompiledCelRule, SchemaRules};
+use crate::errors::DefinitionErrors;
+use crate::linked_path::FieldPath;
 
 /// The limit on the estimated cost of one rule, summed over all values of an object that it applies
 /// to.
@@ -22,14 +21,11 @@ const SCHEMA_COST_MAX: u64 = 100_000_000;
 /// How many of the most expensive rules are named when the costs of a schema are too high.
 const EXPENSIVE_RULES_MAX: usize = 4;
 
-/// The maximum size of the collected errors. A property's name is part of every path below it.
-const ERROR_BYTES_MAX: usize = 256 * 1024;
-
 /// The position of a subschema, and the bounds that its ancestors put on its values.
 #[derive(Clone, Copy)]
 struct SchemaContext<'a> {
     /// The field path of the subschema, as a linked list; `path()` turns it into a [`Path`].
-    value_path: &'a RulePath<'a>,
+    value_path: &'a FieldPath<'a>,
     /// The CEL type of the values, if this schema or one above it has rules.
     declaration: Option<&'a Declaration>,
     /// Whether the values are Kubernetes objects: the root, or an embedded resource.
@@ -38,7 +34,7 @@ struct SchemaContext<'a> {
     cardinality: Option<u64>,
     /// The outermost list or map whose values cannot be matched with old values, so that `oldSelf`
     /// is not allowed.
-    uncorrelatable_ancestor: Option<&'a RulePath<'a>>,
+    uncorrelatable_ancestor: Option<&'a FieldPath<'a>>,
     depth: usize,
 }
 
@@ -46,7 +42,7 @@ impl<'a> SchemaContext<'a> {
     /// The context of a direct subschema.
     fn child<'b>(
         &self,
-        value_path: &'b RulePath<'b>,
+        value_path: &'b FieldPath<'b>,
         declaration: Option<&'b Declaration>,
         schema: &Value,
     ) -> SchemaContext<'b>
@@ -56,7 +52,7 @@ impl<'a> SchemaContext<'a> {
         SchemaContext {
             value_path,
             declaration,
-            is_resource: schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)),
+            is_resource: is_true(schema, &["x-kubernetes-embedded-resource"]),
             depth: self.depth + 1,
             ..*self
         }
@@ -65,17 +61,16 @@ impl<'a> SchemaContext<'a> {
 
 #[derive(Default)]
 struct RuleCompiler {
-    errors: Vec<Error>,
-    error_bytes: usize,
+    errors: DefinitionErrors,
     cost: u64,
     /// The cost and the path of the most expensive rules, the highest cost first.
-    most_expensive_rules: Vec<(u64, Path)>,
+    most_expensive_rules: Vec<(u64, String)>,
 }
 
 pub(super) fn compile(schema: &Value, at: &Path) -> (Option<SchemaRules>, Vec<Error>) {
     let mut compiler = RuleCompiler::default();
     let root = SchemaContext {
-        value_path: &RulePath::start(at),
+        value_path: &FieldPath::new(at.as_str()),
         declaration: None,
         is_resource: true,
         cardinality: Some(1),
@@ -84,15 +79,15 @@ pub(super) fn compile(schema: &Value, at: &Path) -> (Option<SchemaRules>, Vec<Er
     };
     let node = compiler.compile(schema, root);
     if compiler.cost > SCHEMA_COST_MAX {
-        for (_, path) in std::mem::take(&mut compiler.most_expensive_rules) {
+        for (_, path) in &compiler.most_expensive_rules {
             let message = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-            compiler.report(Error::forbidden(&path, message));
+            compiler.errors.forbidden(&FieldPath::new(path), message);
         }
         let name = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
         let message = cost_message(name, compiler.cost, SCHEMA_COST_MAX);
-        compiler.report(Error::forbidden(at, message));
+        compiler.errors.forbidden(root.value_path, message);
     }
-    (node, compiler.errors)
+    (node, compiler.errors.into_list())
 }
 
 fn cost_message(name: &str, cost: u64, cost_max: u64) -> String {
@@ -110,23 +105,12 @@ fn cost_message(name: &str, cost: u64, cost_max: u64) -> String {
 }
 
 impl RuleCompiler {
-    fn report(&mut self, error: Error) {
-        if self.error_bytes < ERROR_BYTES_MAX {
-            let value = error.value.as_ref().map_or(0, String::len);
-            self.error_bytes += error.field.len() + error.detail.len() + value;
-            self.errors.push(error);
-        }
-    }
-
     /// Compiles the rules of a schema; `None` if neither it nor a subschema has any.
     fn compile(&mut self, schema: &Value, context: SchemaContext<'_>) -> Option<SchemaRules> {
         if context.depth > DEPTH_MAX {
             return None;
         }
-        let rules = schema
-            .get("x-kubernetes-validations")
-            .and_then(Value::as_array);
-        let rules = rules.map_or(&[][..], Vec::as_slice);
+        let rules = list(schema, &["x-kubernetes-validations"]);
         let new_declaration = if context.declaration.is_none() && !rules.is_empty() {
             if context.is_resource {
                 Declaration::from_resource_schema(schema)
@@ -146,9 +130,10 @@ impl RuleCompiler {
             self.compile_rules(&mut node, schema, rules, declaration, context);
             node.self_declaration = Some(declaration.clone());
         } else if !rules.is_empty() {
-            let at = context.value_path.child("x-kubernetes-validations").path();
+            let at = context.value_path.child("x-kubernetes-validations");
             let why = "rules need a schema with a type, also for its items and values";
-            self.report(Error::new(ErrorKind::Internal, &at, None, why));
+            self.errors
+                .add(&at, |p| Error::new(ErrorKind::Internal, p, None, why));
         }
         let has_rules = !node.rules.is_empty()
             || !node.properties.is_empty()
@@ -196,7 +181,7 @@ impl RuleCompiler {
             let value_path = context.value_path.child("items");
             let mut item_context = context.child(&value_path, element, items);
             if text(schema, &["x-kubernetes-list-type"]) == "map" {
-                let keys = kontiki_api::object::list(schema, &["x-kubernetes-list-map-keys"]);
+                let keys = list(schema, &["x-kubernetes-list-map-keys"]);
                 let keys = keys.iter().filter_map(Value::as_str);
                 node.list_map_keys = keys.map(str::to_owned).collect();
             } else {
@@ -238,11 +223,11 @@ impl RuleCompiler {
                 continue;
             }
             let value_path = rules_path.index(index);
-            let at = value_path.child("rule").path();
-            let program = match self.compile_program(environment, source, &Type::Bool) {
+            let at = value_path.child("rule");
+            let program = match compile_program(environment, source, &Type::Bool) {
                 Ok(program) => program,
                 Err(why) => {
-                    self.report(invalid_rule_error(&at, rule, why));
+                    self.errors.add(&at, |p| invalid_rule_error(p, rule, why));
                     continue;
                 }
             };
@@ -251,16 +236,16 @@ impl RuleCompiler {
             let message_expression = self.compile_message(environment, rule, &value_path);
             if !program.reads_variable("oldSelf") {
                 if let Some(value) = optional_old_self {
-                    let at = value_path.child("optionalOldSelf").path();
+                    let at = value_path.child("optionalOldSelf");
                     let message = "may not be set if oldSelf is not used in rule";
-                    self.report(Error::invalid(&at, value, message));
+                    self.errors.invalid(&at, value, message);
                 }
             } else if let Some(uncorrelated) = context.uncorrelatable_ancestor {
                 let within = uncorrelated.path();
                 let message = format!(
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within {within}"
                 );
-                self.report(Error::invalid(&at, source, message));
+                self.errors.invalid(&at, source, message);
             }
             node.rules.push(CompiledCelRule {
                 program,
@@ -274,32 +259,18 @@ impl RuleCompiler {
         }
     }
 
-    fn compile_program(
-        &self,
-        environment: &Environment,
-        source: &str,
-        kind: &Type,
-    ) -> Result<Program, String> {
-        let program = Program::compile(environment, source)
-            .map_err(|errors| format!("compilation failed: {errors}"))?;
-        if program.result_type() != kind {
-            return Err(format!("cel expression must evaluate to a {kind}"));
-        }
-        Ok(program)
-    }
-
     fn compile_message(
         &mut self,
         environment: &Environment,
         rule: &Value,
-        value_path: &RulePath<'_>,
+        value_path: &FieldPath<'_>,
     ) -> Option<Program> {
         let source = text(rule, &["messageExpression"]);
         if source.is_empty() {
             return None;
         }
-        let at = value_path.child("messageExpression").path();
-        match self.compile_program(environment, source, &Type::String) {
+        let at = value_path.child("messageExpression");
+        match compile_program(environment, source, &Type::String) {
             Ok(program) => {
                 let cost = program.estimated_cost_max();
                 self.observe_cost("estimated messageExpression cost", cost, &at);
@@ -310,26 +281,39 @@ impl RuleCompiler {
                     Some(rest) => format!("messageExpression{rest}"),
                     None => format!("messageExpression {why}"),
                 };
-                self.report(invalid_rule_error(&at, rule, why));
+                self.errors.add(&at, |p| invalid_rule_error(p, rule, why));
                 None
             }
         }
     }
 
-    fn observe_cost(&mut self, name: &str, cost: u64, at: &Path) {
+    fn observe_cost(&mut self, name: &str, cost: u64, at: &FieldPath<'_>) {
         if cost > RULE_COST_MAX {
             let message = cost_message(name, cost, RULE_COST_MAX);
-            self.report(Error::forbidden(at, message));
+            self.errors.forbidden(at, message);
         }
         self.cost = self.cost.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
             let index = self
                 .most_expensive_rules
                 .partition_point(|(c, _)| *c >= cost);
-            self.most_expensive_rules.insert(index, (cost, at.clone()));
+            self.most_expensive_rules.insert(index, (cost, at.text()));
             self.most_expensive_rules.truncate(EXPENSIVE_RULES_MAX);
         }
     }
+}
+
+fn compile_program(
+    environment: &Environment,
+    source: &str,
+    kind: &Type,
+) -> Result<Program, String> {
+    let program = Program::compile(environment, source)
+        .map_err(|errors| format!("compilation failed: {errors}"))?;
+    if program.result_type() != kind {
+        return Err(format!("cel expression must evaluate to a {kind}"));
+    }
+    Ok(program)
 }
 
 fn limit(schema: &Value, key: &str) -> Option<u64> {
@@ -360,16 +344,10 @@ fn invalid_rule_error(at: &Path, rule: &Value, detail: String) -> Error {
 
 /// Quotes a string as Go's JSON encoder does.
 fn quoted(text: &str) -> String {
-    let escapes = BTreeMap::from([('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026")]);
     let json = Value::from(text).to_string();
-    let mut quoted = String::with_capacity(json.len());
-    for c in json.chars() {
-        match escapes.get(&c) {
-            Some(escape) => quoted.push_str(escape),
-            None => quoted.push(c),
-        }
-    }
-    quoted
+    json.replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026")
 }
 
 /// A `fieldPath` as errors name it: `.a['b.c']` is `a.b.c`, and the key of a map is in brackets.

@@ -1,13 +1,13 @@
 //! Evaluates the CEL validation rules of a schema against a custom resource, within cost limits. No
 //! I/O.
 
-use kontiki_api::field::{Error, ErrorKind, Path};
+use kontiki_api::field::{Error, ErrorKind};
 use kontiki_cel::{EvaluationError, Value as Evaluated};
 use kontiki_json::Value;
 
 use super::correlation::{Correlation, NewAndOldValue, items_by_map_keys, map_keys_of};
-use super::value_path::RulePath;
 use super::{CompiledCelRule, SchemaRules};
+use crate::linked_path::FieldPath;
 
 /// The limit on the total cost of all rules for one object, in CEL cost units.
 const OBJECT_COST_MAX: u64 = 10_000_000;
@@ -30,16 +30,20 @@ struct Stopped;
 pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> Vec<Error> {
     let mut evaluation = RuleEvaluation::new();
     // The reason for stopping is already among the errors.
-    let _ = evaluation.evaluate(root, new, old, &RulePath::start(&Path::root()));
+    let _ = evaluation.evaluate(root, new, old, &FieldPath::root());
     evaluation.errors
 }
 
 /// Evaluates the rules against the `default` values of `schema`, whose path is `at`. All defaults
 /// share one cost budget.
-pub(super) fn evaluate_defaults(root: &SchemaRules, schema: &Value, at: &Path) -> Vec<Error> {
+pub(super) fn evaluate_defaults(
+    root: &SchemaRules,
+    schema: &Value,
+    at: &FieldPath<'_>,
+) -> Vec<Error> {
     let mut evaluation = RuleEvaluation::new();
     // The reason for stopping is already among the errors.
-    let _ = evaluation.visit_defaults(root, schema, &RulePath::start(at));
+    let _ = evaluation.visit_defaults(root, schema, at);
     evaluation.errors
 }
 
@@ -63,7 +67,7 @@ impl RuleEvaluation {
         node: &SchemaRules,
         new: &Value,
         old: Option<&Value>,
-        value_path: &RulePath<'_>,
+        value_path: &FieldPath<'_>,
     ) -> Result<(), Stopped> {
         let pair = old.map(|old| NewAndOldValue::new(new, old));
         // A correlation pairs a value with its old value. A value without one counts as unchanged
@@ -79,7 +83,7 @@ impl RuleEvaluation {
         &mut self,
         node: &SchemaRules,
         schema: &Value,
-        at: &RulePath<'_>,
+        at: &FieldPath<'_>,
     ) -> Result<(), Stopped> {
         if let Some(default) = schema.get("default") {
             // A default must be valid in a new object, and in an update that keeps it.
@@ -119,7 +123,7 @@ impl RuleEvaluation {
         node: &SchemaRules,
         value: &Value,
         correlation: Correlation<'_, '_>,
-        value_path: &RulePath<'_>,
+        value_path: &FieldPath<'_>,
     ) -> Result<(), Stopped> {
         if value.is_null() {
             return Ok(());
@@ -165,7 +169,7 @@ impl RuleEvaluation {
         rule: &CompiledCelRule,
         new: &Value,
         correlation: Correlation<'_, '_>,
-        value_path: &RulePath<'_>,
+        value_path: &FieldPath<'_>,
     ) -> Result<(), Stopped> {
         let old = correlation
             .pair
@@ -259,7 +263,7 @@ fn rule_violation_error(
     rule: &CompiledCelRule,
     node: &SchemaRules,
     value: &Value,
-    value_path: &RulePath<'_>,
+    value_path: &FieldPath<'_>,
     detail: String,
 ) -> Error {
     let mut path = value_path.path();

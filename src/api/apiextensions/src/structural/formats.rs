@@ -35,15 +35,17 @@ impl SchemaFormat {
             (JsonType::Number, "float") => Some(SchemaFormat::Float),
             (JsonType::Number, "double") => Some(SchemaFormat::Double),
             (JsonType::Any | JsonType::String | JsonType::IntOrString, name) => {
-                Some(SchemaFormat::Text(text_format(&name.replace('-', ""))?))
+                Some(SchemaFormat::Text(text_format(name)?))
             }
             _ => None,
         }
     }
 }
 
-fn text_format(name: &str) -> Option<fn(&str) -> bool> {
-    Some(match name {
+/// The check of a format of strings; `None` if the format is unknown. Hyphens in the name are
+/// ignored.
+pub(crate) fn text_format(name: &str) -> Option<fn(&str) -> bool> {
+    Some(match name.replace('-', "").as_str() {
         "bsonobjectid" => |s| s.len() == 24 && is_hex(s),
         "uri" => is_uri,
         "email" => is_email,

@@ -4,43 +4,27 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_json::{Map, Value};
 use kontiki_schema::ListType;
 
 use super::node::{AdditionalProperties, StructuralNode};
+use crate::linked_path::FieldPath;
 
 /// Up to this number of items, pairwise comparison is faster than a hash map.
 const PAIRWISE_ITEMS_MAX: usize = 16;
 
-/// A step from a value to one below it.
-#[derive(Clone, Copy)]
-enum ListPathStep<'a> {
-    Child(&'a str),
-    Key(&'a str),
-    Index(usize),
-}
-
 /// The errors of the lists of an object.
 pub(super) fn validate(root: &StructuralNode, object: &Value) -> Vec<Error> {
     let mut errors = Vec::new();
-    validate_value(root, object, &mut Vec::new(), &mut errors);
+    validate_value(root, object, &FieldPath::root(), &mut errors);
     errors
 }
 
-fn path(steps: &[ListPathStep<'_>]) -> Path {
-    let next = |path: Path, step: &ListPathStep<'_>| match step {
-        ListPathStep::Child(name) => path.child(name),
-        ListPathStep::Key(key) => path.key(key),
-        ListPathStep::Index(i) => path.index(*i),
-    };
-    steps.iter().fold(Path::root(), next)
-}
-
-fn validate_value<'a>(
+fn validate_value(
     node: &StructuralNode,
-    value: &'a Value,
-    steps: &mut Vec<ListPathStep<'a>>,
+    value: &Value,
+    at: &FieldPath<'_>,
     errors: &mut Vec<Error>,
 ) {
     if !node.contains_set_or_map_lists {
@@ -49,22 +33,18 @@ fn validate_value<'a>(
     match value {
         Value::Object(map) => {
             for (name, value) in map {
-                let (node, step) = match (node.property(name), &node.additional) {
-                    (Some(property), _) => (property, ListPathStep::Child(name)),
-                    (None, AdditionalProperties::Schema(node)) => {
-                        (&**node, ListPathStep::Key(name))
-                    }
+                let (node, at) = match (node.property(name), &node.additional) {
+                    (Some(property), _) => (property, at.child(name)),
+                    (None, AdditionalProperties::Schema(node)) => (&**node, at.key(name)),
                     _ => continue,
                 };
-                steps.push(step);
-                validate_value(node, value, steps, errors);
-                steps.pop();
+                validate_value(node, value, &at, errors);
             }
         }
         Value::Array(items) => {
             match node.list_type {
-                ListType::Set => validate_set(items, steps, errors),
-                ListType::Map => validate_map_list(&node.list_map_keys, items, steps, errors),
+                ListType::Set => validate_set(items, at, errors),
+                ListType::Map => validate_map_list(&node.list_map_keys, items, at, errors),
                 _ => {}
             }
             if let Some(item) = node
@@ -73,9 +53,7 @@ fn validate_value<'a>(
                 .filter(|n| n.contains_set_or_map_lists)
             {
                 for (i, value) in items.iter().enumerate() {
-                    steps.push(ListPathStep::Index(i));
-                    validate_value(item, value, steps, errors);
-                    steps.pop();
+                    validate_value(item, value, &at.index(i), errors);
                 }
             }
         }
@@ -109,22 +87,22 @@ fn duplicate_indices<'a, K: Hash + Eq>(
     repeated
 }
 
-fn validate_set(items: &[Value], steps: &[ListPathStep<'_>], errors: &mut Vec<Error>) {
+fn validate_set(items: &[Value], at: &FieldPath<'_>, errors: &mut Vec<Error>) {
     for i in duplicate_indices(items, |item| item) {
-        errors.push(Error::duplicate(&path(steps).index(i), items[i].clone()));
+        errors.push(Error::duplicate(&at.index(i).path(), items[i].clone()));
     }
 }
 
 fn validate_map_list(
     keys: &[Box<str>],
     items: &[Value],
-    steps: &[ListPathStep<'_>],
+    at: &FieldPath<'_>,
     errors: &mut Vec<Error>,
 ) {
     let is_item = |v: &Value| v.is_object() || v.is_null();
     if let Some(i) = items.iter().position(|v| !is_item(v)) {
         let detail = "must be an object for an array of list-type map";
-        let path = path(steps).index(i);
+        let path = at.index(i).path();
         errors.push(Error::invalid(&path, items[i].clone(), detail));
         return;
     }
@@ -140,6 +118,6 @@ fn validate_map_list(
             Some((key.to_string(), value.clone()))
         });
         let key: Map = present.collect();
-        errors.push(Error::duplicate(&path(steps).index(i), key));
+        errors.push(Error::duplicate(&at.index(i).path(), key));
     }
 }

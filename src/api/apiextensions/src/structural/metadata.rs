@@ -6,6 +6,8 @@ use std::sync::LazyLock;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use kontiki_json::{Map, Value};
+use kontiki_model::Field;
+use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_schema::{DecodeError, SchemaDefinition, Schemas, Strictness, check, definition_name};
 
 use super::node::{AdditionalProperties, StructuralNode};
@@ -113,60 +115,42 @@ fn validate_resource(map: &Map, path: &Path, errors: &mut Vec<Error>) {
             Some(other) => errors.push(Error::invalid(&path, other.clone(), "must be a string")),
         }
     }
-    if let Some(Value::Object(metadata)) = map.get("metadata") {
-        validate_metadata(metadata, &path.child("metadata"), errors);
+    if let Some(metadata) = map.get("metadata") {
+        validate_metadata(ObjectMeta::of(metadata), &path.child("metadata"), errors);
     }
 }
 
 /// Validates the coerced metadata of an embedded resource. Its kind is unknown, so names only need
 /// to be valid URL path segments.
-fn validate_metadata(metadata: &Map, path: &Path, errors: &mut Vec<Error>) {
+fn validate_metadata(metadata: Field<'_, ObjectMeta>, path: &Path, errors: &mut Vec<Error>) {
     let mut add = |path: &Path, value: &str, problems: Vec<String>| {
         let invalid = problems.into_iter().map(|p| Error::invalid(path, value, p));
         errors.extend(invalid);
     };
-    let text = |key: &str| {
-        metadata
-            .get(key)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
-    for key in ["generateName", "name"] {
-        add(
-            &path.child(key),
-            text(key),
-            names::path_segment_errors(text(key)),
-        );
+    for (key, name) in [
+        ("generateName", metadata.generate_name()),
+        ("name", metadata.name()),
+    ] {
+        let problems = names::path_segment_errors(name.get());
+        add(&path.child(key), name.get(), problems);
     }
-    let namespace = text("namespace");
+    let namespace = metadata.namespace().get();
     if !namespace.is_empty() {
         let problems = names::dns1123_label_errors(namespace);
         add(&path.child("namespace"), namespace, problems);
     }
-    let entries = |key: &str| {
-        metadata
-            .get(key)
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-    };
     let labels = path.child("labels");
-    for (key, value) in entries("labels") {
-        let value = value.as_str().unwrap_or_default();
+    for (key, value) in metadata.labels().iter() {
+        let value = value.get();
         add(&labels, key, names::qualified_name_errors(key));
         add(&labels, value, names::label_value_errors(value));
     }
     let annotations = path.child("annotations");
-    for (key, _) in entries("annotations") {
-        add(
-            &annotations,
-            key,
-            names::qualified_name_errors(&key.to_lowercase()),
-        );
+    for key in metadata.annotations().keys() {
+        let problems = names::qualified_name_errors(&key.to_lowercase());
+        add(&annotations, key, problems);
     }
-    let finalizers = metadata.get("finalizers").and_then(Value::as_array);
-    let finalizers = finalizers.into_iter().flatten();
-    for finalizer in finalizers.filter_map(Value::as_str) {
+    for finalizer in metadata.finalizers().iter().filter_map(|f| f.opt()) {
         let problems = names::qualified_name_errors(finalizer);
         add(&path.child("finalizers"), finalizer, problems);
     }

@@ -8,6 +8,7 @@ use super::metadata::{
 };
 use super::node::{AdditionalProperties, StructuralNode};
 use super::numbers;
+use crate::linked_path::FieldPath;
 
 /// The limit for reported fields; further ones are removed silently.
 const REPORTED_MAX: usize = kontiki_schema::check::UNKNOWN_FIELDS_MAX;
@@ -34,24 +35,14 @@ pub(super) fn prune(
     let Value::Object(map) = object else {
         return Ok(Vec::new());
     };
-    let mut pruning = Pruning {
-        malformed,
-        removed: Vec::new(),
-        removed_metadata: Vec::new(),
-    };
+    let mut pruning = Pruning::new(malformed);
     let mut removed = Vec::new();
     if let Some(metadata) = map.get_mut("metadata") {
-        let unknown = match prune_metadata(metadata) {
-            Ok(unknown) => unknown,
-            Err(_) if malformed == MalformedMetadata::Removed => {
-                prune_metadata_dropping_malformed(metadata)
-            }
-            Err(e) => return Err(e.to_string()),
-        };
+        let unknown = pruning.coerce_metadata(metadata)?;
         removed.extend(unknown.into_iter().map(|path| format!("metadata.{path}")));
         removed.sort_unstable();
     }
-    pruning.prune_object(root, map, None, root.preserve_unknown, true)?;
+    pruning.prune_object(root, map, &FieldPath::root(), root.preserve_unknown, true)?;
     for mut more in [pruning.removed, pruning.removed_metadata] {
         more.sort_unstable();
         removed.append(&mut more);
@@ -61,45 +52,9 @@ pub(super) fn prune(
 
 /// Prunes a value below an object.
 pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
-    let mut pruning = Pruning {
-        malformed: MalformedMetadata::Removed,
-        removed: Vec::new(),
-        removed_metadata: Vec::new(),
-    };
-    let (parent, step) = (None, PrunePathStep::Field(""));
+    let mut pruning = Pruning::new(MalformedMetadata::Removed);
     // This cannot fail, because malformed metadata is removed.
-    let _ = pruning.prune_nested_value(node, value, &PrunePath { parent, step }, false);
-}
-
-/// The path to a value as a linked list on the stack, which is only formatted for removed fields
-/// and errors.
-#[derive(Clone, Copy)]
-struct PrunePath<'a> {
-    parent: Option<&'a PrunePath<'a>>,
-    step: PrunePathStep<'a>,
-}
-
-#[derive(Clone, Copy)]
-enum PrunePathStep<'a> {
-    Field(&'a str),
-    Index(usize),
-}
-
-fn path(value_path: Option<&PrunePath<'_>>) -> String {
-    let Some(value_path) = value_path else {
-        return String::new();
-    };
-    let mut text = path(value_path.parent);
-    match value_path.step {
-        PrunePathStep::Field(name) => {
-            if !text.is_empty() {
-                text.push('.');
-            }
-            text.push_str(name);
-        }
-        PrunePathStep::Index(i) => text.push_str(&format!("[{i}]")),
-    }
-    text
+    let _ = pruning.prune_nested_value(node, value, &FieldPath::root(), false);
 }
 
 struct Pruning {
@@ -109,25 +64,42 @@ struct Pruning {
 }
 
 impl Pruning {
+    fn new(malformed: MalformedMetadata) -> Pruning {
+        Pruning {
+            malformed,
+            removed: Vec::new(),
+            removed_metadata: Vec::new(),
+        }
+    }
+
+    /// Prunes the metadata of the object or of an embedded resource. Returns the paths of its
+    /// unknown fields.
+    fn coerce_metadata(&self, metadata: &mut Value) -> Result<Vec<String>, String> {
+        match prune_metadata(metadata) {
+            Err(_) if self.malformed == MalformedMetadata::Removed => {
+                Ok(prune_metadata_dropping_malformed(metadata))
+            }
+            pruned => pruned.map_err(|e| e.to_string()),
+        }
+    }
+
     /// Prunes a value below the object. `preserves_unknown` is set for the items of lists that
     /// preserve unknown fields.
     fn prune_nested_value(
         &mut self,
         node: &StructuralNode,
         value: &mut Value,
-        value_path: &PrunePath<'_>,
+        value_path: &FieldPath<'_>,
         preserves_unknown: bool,
     ) -> Result<(), String> {
         let preserves_unknown = preserves_unknown || node.preserve_unknown;
         match value {
             Value::Object(map) => {
-                self.prune_object(node, map, Some(value_path), preserves_unknown, false)
+                self.prune_object(node, map, value_path, preserves_unknown, false)
             }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
-                    let step = PrunePathStep::Index(i);
-                    let parent = Some(value_path);
-                    let value_path = PrunePath { parent, step };
+                    let value_path = value_path.index(i);
                     match node.items.as_deref() {
                         Some(node) => {
                             self.prune_nested_value(node, item, &value_path, preserves_unknown)?;
@@ -150,7 +122,7 @@ impl Pruning {
         &mut self,
         node: &StructuralNode,
         map: &mut Map,
-        parent: Option<&PrunePath<'_>>,
+        parent: &FieldPath<'_>,
         preserves_unknown: bool,
         is_root: bool,
     ) -> Result<(), String> {
@@ -160,8 +132,7 @@ impl Pruning {
             if result.is_err() || (is_root && is_meta) {
                 return true;
             }
-            let step = PrunePathStep::Field(name);
-            let value_path = PrunePath { parent, step };
+            let value_path = parent.child(name);
             let field_schema = node.field(name);
             if value.is_null() && field_schema.is_some_and(|m| !m.nullable && m.default.is_none()) {
                 return false;
@@ -191,27 +162,24 @@ impl Pruning {
         result
     }
 
-    fn report(&mut self, value_path: &PrunePath<'_>) {
+    fn report(&mut self, value_path: &FieldPath<'_>) {
         if self.removed.len() < REPORTED_MAX {
-            self.removed.push(path(Some(value_path)));
+            self.removed.push(value_path.text());
         }
     }
 
     /// Removes all fields of objects without a schema. Scalars and lists stay.
-    fn prune_without_schema(&mut self, value: &mut Value, value_path: &PrunePath<'_>) {
-        let parent = Some(value_path);
+    fn prune_without_schema(&mut self, value: &mut Value, value_path: &FieldPath<'_>) {
         match value {
             Value::Object(map) => {
                 for name in map.keys() {
-                    let step = PrunePathStep::Field(name);
-                    self.report(&PrunePath { parent, step });
+                    self.report(&value_path.child(name));
                 }
                 map.clear();
             }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
-                    let step = PrunePathStep::Index(i);
-                    self.prune_without_schema(item, &PrunePath { parent, step });
+                    self.prune_without_schema(item, &value_path.index(i));
                 }
             }
             Value::Number(n) => numbers::canonicalize(n),
@@ -225,35 +193,28 @@ impl Pruning {
         &mut self,
         name: &str,
         value: &mut Value,
-        value_path: &PrunePath<'_>,
+        value_path: &FieldPath<'_>,
     ) -> Result<bool, String> {
-        let refuse = |value: &Value, why: &str| {
+        let refusal = |value: &Value, why: &str| {
             let value = match value {
                 Value::Number(n) => numbers::format_number_as_go(n),
                 other => other.to_string(),
             };
-            Err(format!(
-                "{}: Invalid value: {value}: {why}",
-                path(Some(value_path))
-            ))
+            format!("{}: Invalid value: {value}: {why}", value_path.text())
         };
         if name != "metadata" {
             return match self.malformed {
                 _ if value.is_string() => Ok(true),
                 MalformedMetadata::Removed => Ok(false),
-                MalformedMetadata::Refused => refuse(value, "must be a string"),
+                MalformedMetadata::Refused => Err(refusal(value, "must be a string")),
             };
         }
-        let unknown = match prune_metadata(value) {
-            Ok(unknown) => unknown,
-            Err(_) if self.malformed == MalformedMetadata::Removed => {
-                prune_metadata_dropping_malformed(value)
-            }
-            Err(e) => return refuse(value, &e.to_string()),
-        };
+        let unknown = self
+            .coerce_metadata(value)
+            .map_err(|e| refusal(value, &e))?;
         let room = REPORTED_MAX.saturating_sub(self.removed_metadata.len());
         let unknown = unknown.into_iter().take(room);
-        let unknown = unknown.map(|field| format!("{}.{field}", path(Some(value_path))));
+        let unknown = unknown.map(|field| format!("{}.{field}", value_path.text()));
         self.removed_metadata.extend(unknown);
         Ok(true)
     }

@@ -10,7 +10,8 @@ use super::formats::SchemaFormat;
 use super::json_type::JsonType;
 use super::node::Constraints;
 use super::numbers::{format_float_as_go, format_number_as_go, is_integer};
-use super::validation_result::{ValidationPath, ValidationResult};
+use super::validation_result::ValidationResult;
+use crate::linked_path::FieldPath;
 
 /// Formats a value for a message.
 fn format_value(value: &Value) -> String {
@@ -25,7 +26,7 @@ fn format_value(value: &Value) -> String {
 pub(super) fn check_enum(
     constraints: &Constraints,
     v: &Value,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) {
     let is_same = |allowed: &Value| match (allowed, v) {
@@ -52,7 +53,7 @@ pub(super) fn check_enum(
 pub(super) fn check_text(
     constraints: &Constraints,
     input: &str,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) {
     let mut refuse = |requirement: &dyn Fn() -> String| {
@@ -98,7 +99,7 @@ pub(super) fn check_number(
     ty: JsonType,
     constraints: Option<&Constraints>,
     n: &Number,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) {
     let format = constraints.and_then(|c| c.format.as_ref());

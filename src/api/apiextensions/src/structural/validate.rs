@@ -10,7 +10,8 @@ use super::json_type::JsonType;
 use super::node::{AdditionalProperties, StructuralNode};
 use super::numbers::is_integer;
 use super::scalars::{check_enum, check_number, check_text};
-use super::validation_result::{ValidationPath, ValidationResult};
+use super::validation_result::ValidationResult;
+use crate::linked_path::FieldPath;
 
 // `anyOf`, `oneOf`, `allOf` and `not`.
 mod alternatives;
@@ -64,7 +65,7 @@ fn type_and_format(value: &Value) -> (&'static str, &'static str) {
 }
 
 fn add_type_error(
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     wanted: &str,
     found: &str,
     out: &mut ValidationResult,
@@ -81,7 +82,7 @@ pub(super) fn validate(
     node: &StructuralNode,
     value: &Value,
     old: Option<&Value>,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let (was_invalid, checkpoint) = (std::mem::take(&mut out.is_invalid), out.checkpoint());
@@ -105,7 +106,7 @@ fn check(
     node: &StructuralNode,
     value: &Value,
     old: Option<&Value>,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let constraints = node.constraints.as_deref();
@@ -160,7 +161,7 @@ fn check_type(
     node: &StructuralNode,
     format: Option<&(Box<str>, SchemaFormat)>,
     value: &Value,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) {
     let ty = node.ty;
@@ -194,7 +195,7 @@ fn check_count(
     size: usize,
     (min, max): (Option<u64>, Option<u64>),
     noun: &str,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) {
     let size = size as u64;
@@ -217,7 +218,7 @@ fn check_items(
     node: &StructuralNode,
     items: &[Value],
     old: Option<&Value>,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let mut is_changed = false;
@@ -242,7 +243,7 @@ fn check_fields(
     node: &StructuralNode,
     map: &Map,
     old: Option<&Value>,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let constraints = node.constraints.as_deref();
@@ -259,7 +260,7 @@ fn check_fields(
             };
             let old_field = old.and_then(|old| old.get(name));
             is_changed |= old.is_some() && old_field.is_none();
-            is_changed |= validate(field_schema, v, old_field, &value_path.field(name), out);
+            is_changed |= validate(field_schema, v, old_field, &value_path.child(name), out);
             if out.is_invalid_and_needs_no_errors() {
                 return false;
             }
@@ -267,7 +268,7 @@ fn check_fields(
     }
     for name in constraints.map_or(&[][..], |c| &c.required) {
         if !map.contains_key(name) {
-            let value_path = value_path.field(name);
+            let value_path = value_path.child(name);
             out.add_error(ErrorKind::Required, &value_path, |_| (None, String::new()));
         }
     }

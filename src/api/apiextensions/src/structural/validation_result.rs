@@ -5,61 +5,12 @@ use std::collections::HashSet;
 
 use kontiki_api::field::{Error, ErrorKind};
 
+use crate::linked_path::FieldPath;
+
 /// The limits for the errors of an object: a response shows a thousand, and each can contain a long
 /// value.
 const ERRORS_MAX: usize = 1000;
 const ERRORS_BYTES_MAX: usize = 16 << 20;
-
-/// The path to a value as a linked list on the stack, which is only formatted for errors.
-#[derive(Clone, Copy)]
-pub(super) struct ValidationPath<'a> {
-    parent: Option<&'a ValidationPath<'a>>,
-    step: ValidationPathStep<'a>,
-}
-
-#[derive(Clone, Copy)]
-enum ValidationPathStep<'a> {
-    Root,
-    Field(&'a str),
-    Index(usize),
-}
-
-impl<'a> ValidationPath<'a> {
-    pub(super) const ROOT: ValidationPath<'static> = ValidationPath {
-        parent: None,
-        step: ValidationPathStep::Root,
-    };
-
-    pub(super) fn field(&'a self, name: &'a str) -> ValidationPath<'a> {
-        ValidationPath {
-            parent: Some(self),
-            step: ValidationPathStep::Field(name),
-        }
-    }
-
-    pub(super) fn index(&'a self, index: usize) -> ValidationPath<'a> {
-        ValidationPath {
-            parent: Some(self),
-            step: ValidationPathStep::Index(index),
-        }
-    }
-
-    /// The path as text, as in `spec.ports[0]`; empty for the root.
-    pub(super) fn path(&self) -> String {
-        let mut text = self.parent.map(ValidationPath::path).unwrap_or_default();
-        match self.step {
-            ValidationPathStep::Root => {}
-            ValidationPathStep::Field(name) => {
-                if !text.is_empty() {
-                    text.push('.');
-                }
-                text.push_str(name);
-            }
-            ValidationPathStep::Index(i) => text.push_str(&format!("[{i}]")),
-        }
-        text
-    }
-}
 
 /// The path of the object itself in errors.
 pub(super) const ROOT_FIELD: &str = "<nil>";
@@ -124,11 +75,11 @@ impl ValidationResult {
     pub(super) fn add_error(
         &mut self,
         kind: ErrorKind,
-        value_path: &ValidationPath<'_>,
+        value_path: &FieldPath<'_>,
         describe: impl FnOnce(&str) -> (Option<String>, String),
     ) {
         self.add(|| {
-            let path = value_path.path();
+            let path = value_path.text();
             let (value, detail) = describe(&path);
             let field = if path.is_empty() {
                 ROOT_FIELD.to_owned()
@@ -147,14 +98,14 @@ impl ValidationResult {
     /// Adds an error that upstream reports for the whole object, with the path in its text.
     pub(super) fn add_whole_object_error(
         &mut self,
-        value_path: &ValidationPath<'_>,
+        value_path: &FieldPath<'_>,
         detail: impl FnOnce(&str) -> String,
     ) {
         self.add(|| Error {
             kind: ErrorKind::Invalid,
             field: ROOT_FIELD.to_owned(),
             value: Some("\"\"".to_owned()),
-            detail: detail(&value_path.path()),
+            detail: detail(&value_path.text()),
         });
     }
 

@@ -54,21 +54,14 @@ pub(crate) fn validate_rule(errors: &mut Errors, rule: Field<'_, RuleWithOperati
 
 /// Validates that a list is not empty, and has no other items if it has `*`.
 fn validate_wildcard_list(errors: &mut Errors, choices: Field<'_, List<str>>, plural_noun: &str) {
-    if choices.is_empty() {
-        errors.required(choices, "");
-    }
-    if choices.len() > 1 && choices.contains("*") {
-        let why = format!("if '*' is present, must not specify other {plural_noun}");
-        errors.invalid(choices, why);
-    }
+    errors.check_has_items(choices, "");
+    errors.check_wildcard(choices, plural_noun);
 }
 
 /// Validates resources with their subresources: `x`, `x/y`, `x/*`, `*/y`, `*` and `*/*`. No entry
 /// may be covered by an earlier entry.
 fn validate_resources(errors: &mut Errors, resources: Field<'_, List<str>>) {
-    if resources.is_empty() {
-        errors.required(resources, "");
-    }
+    errors.check_has_items(resources, "");
     let mut with_all_subresources = Seen::new();
     let mut wildcard_subresources = Seen::new();
     let mut last_is_named_resource = false;

@@ -73,9 +73,7 @@ impl Strategy for AdmissionPolicyBinding {
 }
 
 fn validate_actions(errors: &mut Errors, actions: Field<'_, List<ValidationAction>>) {
-    if actions.is_empty() {
-        errors.required(actions, "at least one validation action is required");
-    }
+    errors.check_has_items(actions, "at least one validation action is required");
     let mut seen = Seen::new();
     for action in actions.iter() {
         errors.check_known(action);

@@ -11,18 +11,16 @@ use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::ValidatingWebhook;
 
-/// The cost limit of all conditions of a webhook together (upstream's
-/// `RuntimeCELCostBudgetMatchConditions`).
-const COST_MAX: u64 = 2_500_000;
-/// The cost limit of one condition (upstream's `PerCallLimit`).
-const CONDITION_COST_MAX: u64 = 1_000_000;
+use super::policy_evaluation::{
+    CONDITIONS_COST_MAX, EVALUATION_COST_MAX, OUT_OF_BUDGET, match_unless_failed,
+};
+use super::policy_expressions::compile_program;
+use super::policy_variables::with_authorizer;
 
 /// The variables of conditions.
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     let names = ["object", "oldObject", "request", "namespaceObject"];
-    let environment = Environment::new()
-        .with_variable("authorizer", Declaration::authorizer())
-        .with_variable("authorizer.requestResource", Declaration::resource_check());
+    let environment = with_authorizer(Environment::new());
     names.iter().fold(environment, |all, name| {
         all.with_variable(name, Declaration::dynamic())
     })
@@ -33,14 +31,7 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
 /// # Errors
 /// The expression is not valid; the message is upstream's.
 fn compile(expression: &str) -> Result<Program, String> {
-    match Program::compile(&ENVIRONMENT, expression) {
-        Ok(program) if *program.result_type() == Type::Bool => Ok(program),
-        Ok(program) => Err(format!(
-            "must evaluate to bool but got {}",
-            program.result_type()
-        )),
-        Err(e) => Err(format!("compilation failed: {e}")),
-    }
+    compile_program(&ENVIRONMENT, expression, &[Type::Bool])
 }
 
 /// The error of a condition's expression.
@@ -98,7 +89,7 @@ impl MatchConditions {
     /// A condition cannot be evaluated, and no other condition is false. The failure policy decides
     /// then.
     pub fn matches(&self, variables: &ConditionVariables<'_>) -> Result<bool, String> {
-        let (mut errors, mut remaining) = (Vec::new(), COST_MAX);
+        let (mut errors, mut remaining) = (Vec::new(), CONDITIONS_COST_MAX);
         let resolve = |name: &str| {
             let authorize = variables.authorize;
             let value = match name {
@@ -127,23 +118,15 @@ impl MatchConditions {
                     continue;
                 }
             };
-            let outcome = program.evaluate(&resolve, remaining.min(CONDITION_COST_MAX));
-            let Some(budget_left) = remaining.checked_sub(outcome.cost) else {
-                let why = "validation failed due to running out of cost budget, no further validation rules will be run";
-                return Err(why.into());
-            };
-            remaining = budget_left;
+            let outcome = program.evaluate(&resolve, remaining.min(EVALUATION_COST_MAX));
+            remaining = remaining.checked_sub(outcome.cost).ok_or(OUT_OF_BUDGET)?;
             match outcome.value {
                 Ok(value) if value.as_bool() == Some(false) => return Ok(false),
                 Ok(_) => {}
                 Err(e) => errors.push(format!("expression '{expression}' resulted in error: {e}")),
             }
         }
-        match &errors[..] {
-            [] => Ok(true),
-            [one] => Err(one.clone()),
-            many => Err(format!("[{}]", many.join(", "))),
-        }
+        match_unless_failed(&errors)
     }
 }
 

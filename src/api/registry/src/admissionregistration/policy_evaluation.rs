@@ -3,24 +3,24 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_cel::{EvaluationError, Value as CelValue};
+use kontiki_cel::{EvaluationError, Program, Value as CelValue};
 use kontiki_json::Value;
 
 use super::policy_expressions::{Mutation, PolicyExpression, PolicyExpressions, Validation};
 use super::policy_variables::{EvaluationResult, PolicyVariables};
 
-/// The cost limit of all match conditions of a policy together (upstream's
+/// The cost limit of all match conditions of a policy or a webhook together (upstream's
 /// `RuntimeCELCostBudgetMatchConditions`).
-const CONDITIONS_COST_MAX: u64 = 2_500_000;
+pub(super) const CONDITIONS_COST_MAX: u64 = 2_500_000;
 /// The cost limit of all validations of a policy together, or of one mutation (upstream's
 /// `RuntimeCELCostBudget`).
 const POLICY_COST_MAX: u64 = 10_000_000;
 /// The cost limit of one expression (upstream's `PerCallLimit`).
-const EVALUATION_COST_MAX: u64 = 1_000_000;
+pub(super) const EVALUATION_COST_MAX: u64 = 1_000_000;
 /// The longest result of a `messageExpression`.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
-const OUT_OF_BUDGET: &str =
+pub(super) const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// The result of a ValidatingAdmissionPolicy for a request.
@@ -192,6 +192,15 @@ impl PolicyExpressions {
     }
 }
 
+/// The result of match conditions of which none is false, given the errors of those that failed.
+pub(super) fn match_unless_failed(errors: &[String]) -> Result<bool, String> {
+    match errors {
+        [] => Ok(true),
+        [one] => Err(one.clone()),
+        many => Err(format!("[{}]", many.join(", "))),
+    }
+}
+
 /// Why an expression has no value.
 enum ExpressionFailure {
     /// The cost budget is exhausted; no further expression is evaluated.
@@ -229,8 +238,8 @@ impl<'a> PolicyEvaluation<'a> {
         for index in needed {
             let variable = &self.policy.variables[index];
             let value = match &variable.program {
-                Ok(_) => self
-                    .run(variable)?
+                Ok(program) => self
+                    .run(program)?
                     .map_err(|why| ("evaluate", why.to_string())),
                 Err(why) => Err(("compile", why.clone())),
             };
@@ -249,25 +258,18 @@ impl<'a> PolicyEvaluation<'a> {
         &mut self,
         expression: &'a PolicyExpression,
     ) -> Result<CelValue<'a>, ExpressionFailure> {
-        if let Err(why) = &expression.program {
-            return Err(ExpressionFailure::Failed(format!(
-                "compilation error: {why}"
-            )));
-        }
+        let program = expression
+            .program
+            .as_ref()
+            .map_err(|why| ExpressionFailure::Failed(format!("compilation error: {why}")))?;
         self.evaluate_needed_variables(expression)?;
-        self.run(expression)?.map_err(|why| {
+        self.run(program)?.map_err(|why| {
             let source = &expression.source;
             ExpressionFailure::Failed(format!("expression '{source}' resulted in error: {why}"))
         })
     }
 
-    fn run(
-        &mut self,
-        expression: &'a PolicyExpression,
-    ) -> Result<EvaluationResult<'a>, ExpressionFailure> {
-        let Ok(program) = &expression.program else {
-            return Ok(Err(EvaluationError::Failed(String::new())));
-        };
+    fn run(&mut self, program: &'a Program) -> Result<EvaluationResult<'a>, ExpressionFailure> {
         let outcome = program.evaluate(&|name| self.resolve(name), EVALUATION_COST_MAX);
         let budget_left = self.budget.checked_sub(outcome.cost);
         self.budget = budget_left.ok_or(ExpressionFailure::OutOfBudget)?;
@@ -284,11 +286,7 @@ impl<'a> PolicyEvaluation<'a> {
                 Err(ExpressionFailure::Failed(why)) => errors.push(why),
             }
         }
-        match &errors[..] {
-            [] => Ok(true),
-            [one] => Err(one.clone()),
-            many => Err(format!("[{}]", many.join(", "))),
-        }
+        match_unless_failed(&errors)
     }
 
     /// The message of a validation that does not hold.

@@ -82,15 +82,7 @@ impl PolicyCompiler {
         (source, field): (&str, Field<'_, str>),
         result_types: &[Type],
     ) -> PolicyExpression {
-        let program = match Program::compile(environment, source) {
-            Ok(program)
-                if result_types.is_empty() || result_types.contains(program.result_type()) =>
-            {
-                Ok(program)
-            }
-            Ok(program) => Err(wrong_type(result_types, program.result_type())),
-            Err(errors) => Err(format!("compilation failed: {errors}")),
-        };
+        let program = compile_program(environment, source, result_types);
         if let Err(why) = &program {
             let at = field.error_path();
             let error = Error::invalid(&at, source, why.as_str());
@@ -104,6 +96,23 @@ impl PolicyCompiler {
             program,
         }
     }
+}
+
+/// Compiles an expression whose result must have one of these types, or any if there are none.
+///
+/// # Errors
+/// The expression is not valid; the message is upstream's.
+pub(super) fn compile_program(
+    environment: &Environment,
+    source: &str,
+    result_types: &[Type],
+) -> Result<Program, String> {
+    let program = Program::compile(environment, source)
+        .map_err(|errors| format!("compilation failed: {errors}"))?;
+    if !result_types.is_empty() && !result_types.contains(program.result_type()) {
+        return Err(wrong_type(result_types, program.result_type()));
+    }
+    Ok(program)
 }
 
 fn wrong_type(expected: &[Type], found: &Type) -> String {

@@ -2,7 +2,6 @@
 //! upstream's order.
 
 use kontiki_api::names;
-use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     MatchResources, Mutation, OperationType, ParamKind, ParamRef, PatchType,
     ValidatingAdmissionPolicy, Validation, Variable,
@@ -180,9 +179,7 @@ pub(super) fn validate_validations(
         if validation.message().get().trim().contains(['\n', '\r']) {
             errors.invalid(validation.message(), "must not contain line breaks");
         }
-        if validation.reason().is_set() {
-            errors.check_one_of(validation.reason(), &REASONS);
-        }
+        errors.check_enum_if_set(validation.reason(), &REASONS);
     }
 }
 
@@ -202,11 +199,9 @@ pub(super) fn validate_audit_annotations(
         match policy.metadata().name().get() {
             "" => errors.invalid(key, "requires metadata.name be non-empty"),
             name => {
-                let qualified = Value::from(format!("{name}/{}", key.get()));
-                errors.check_text(
-                    Field::<str>::root(&qualified).reported_as(key),
-                    names::qualified_name_errors,
-                );
+                let qualified = format!("{name}/{}", key.get());
+                let messages = names::qualified_name_errors(&qualified);
+                errors.invalid_each_showing(key, &qualified, messages);
             }
         }
         let expression = annotation.value_expression();
@@ -230,9 +225,7 @@ pub(super) fn validate_mutations(
     mutations: Field<'_, List<Mutation>>,
     compiled: &mut ExpressionErrors,
 ) {
-    if mutations.is_empty() {
-        errors.required(mutations, "mutations must contain at least one item");
-    }
+    errors.check_has_items(mutations, "mutations must contain at least one item");
     for mutation in mutations.iter() {
         let (patch, other, other_text) = match errors.check_required_known(mutation.patch_type()) {
             Some(PatchType::ApplyConfiguration) => (

@@ -86,17 +86,12 @@ fn validate_webhook(errors: &mut Errors, webhook: Field<'_, MutatingWebhook>) {
     }
     errors.check_known_if_set(webhook.failure_policy());
     validate_match_policy_and_selectors(errors, webhook.cast());
-    if webhook.side_effects().is_set() {
-        errors.check_one_of(
-            webhook.side_effects(),
-            &[SideEffectClass::None, SideEffectClass::NoneOnDryRun],
-        );
-    } else {
-        errors.required(
-            webhook.side_effects(),
-            "must specify one of None, NoneOnDryRun",
-        );
-    }
+    let effects = webhook.side_effects();
+    errors.check_set(effects, "must specify one of None, NoneOnDryRun");
+    errors.check_enum_if_set(
+        effects,
+        &[SideEffectClass::None, SideEffectClass::NoneOnDryRun],
+    );
     let timeout = webhook.timeout_seconds();
     if timeout
         .opt()

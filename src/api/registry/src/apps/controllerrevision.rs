@@ -42,11 +42,7 @@ impl Strategy for ControllerRevision {
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let revision = apps_v1::ControllerRevision::of(object);
-        let owner = revision
-            .metadata()
-            .owner_references()
-            .iter()
-            .find(|o| o.controller().get());
+        let owner = revision.metadata().controller().present();
         let controller = owner.map_or("<none>".into(), |owner| {
             let kind = owner.kind().get().to_lowercase();
             match owner.api_version().get().split_once('/') {

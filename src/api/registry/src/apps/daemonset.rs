@@ -13,6 +13,7 @@ use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_warnings;
 use crate::printers::cells::{labels_cell, selector_cell, workload_cells};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::labels::annotation;
 use crate::validation::values::{
     int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_non_negative,
@@ -40,13 +41,7 @@ impl Strategy for DaemonSet {
 
     fn default(&self, object: &mut Value) {
         let mut set = apps_v1::DaemonSet::of_mut(object);
-        if !set
-            .read()
-            .metadata()
-            .annotations()
-            .entry(TEMPLATE_GENERATION)
-            .is_set()
-        {
+        if !annotation(set.read().metadata(), TEMPLATE_GENERATION).is_set() {
             set.metadata()
                 .annotations()
                 .insert(TEMPLATE_GENERATION, "0");
@@ -157,12 +152,8 @@ fn has_template_changed(new: &Value, old: &Value) -> bool {
 }
 
 fn template_generation(set: &Value) -> i64 {
-    let annotations = apps_v1::DaemonSet::of(set).metadata().annotations();
-    annotations
-        .entry(TEMPLATE_GENERATION)
-        .get()
-        .parse()
-        .unwrap_or(1)
+    let generation = annotation(apps_v1::DaemonSet::of(set).metadata(), TEMPLATE_GENERATION);
+    generation.get().parse().unwrap_or(1)
 }
 
 fn set_template_generation(set: &mut Value, generation: i64) {
@@ -179,12 +170,7 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, DaemonSetUp
         None => {
             let why = "supported values: \"RollingUpdate\", \"OnDelete\"";
             let name = strategy.type_().get();
-            return errors.push(workload::unknown_strategy_error(
-                ErrorKind::NotSupported,
-                strategy,
-                name,
-                why,
-            ));
+            return workload::refuse_strategy(errors, ErrorKind::NotSupported, strategy, name, why);
         }
     }
     let unavailable = strategy.rolling_update().max_unavailable();

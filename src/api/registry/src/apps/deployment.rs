@@ -65,14 +65,7 @@ impl Strategy for Deployment {
         let mut errors = Errors::new();
         let spec = apps_v1::Deployment::of(object).spec();
         validate_non_negative(&mut errors, spec.replicas());
-        if workload::validate_selector_and_template(
-            &mut errors,
-            spec.selector(),
-            spec.template(),
-            "deployment",
-        ) {
-            workload::validate_runs_forever(&mut errors, spec.template(), "ReplicaSet");
-        }
+        workload::validate_replica_set_pods(&mut errors, spec.selector(), spec.template());
         validate_strategy(&mut errors, spec.strategy());
         let deadline = spec.progress_deadline_seconds();
         let numbers = [
@@ -143,12 +136,7 @@ fn validate_strategy(errors: &mut Errors, strategy: Field<'_, DeploymentStrategy
         None => {
             let why = "supported values: \"Recreate\", \"RollingUpdate\"";
             let name = strategy.type_().get();
-            errors.push(workload::unknown_strategy_error(
-                ErrorKind::NotSupported,
-                strategy,
-                name,
-                why,
-            ));
+            workload::refuse_strategy(errors, ErrorKind::NotSupported, strategy, name, why);
         }
     }
 }

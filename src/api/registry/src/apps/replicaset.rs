@@ -39,14 +39,7 @@ impl Strategy for ReplicaSet {
             &mut errors,
             &[spec.replicas(), spec.min_ready_seconds()],
         );
-        if workload::validate_selector_and_template(
-            &mut errors,
-            spec.selector(),
-            spec.template(),
-            "deployment",
-        ) {
-            workload::validate_runs_forever(&mut errors, spec.template(), "ReplicaSet");
-        }
+        workload::validate_replica_set_pods(&mut errors, spec.selector(), spec.template());
         errors
     }
 

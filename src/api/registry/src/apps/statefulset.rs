@@ -25,7 +25,7 @@ use crate::validation::values::{
     validate_non_negative,
 };
 use crate::validation::warnings::Warn;
-use crate::validation::{Errors, workload};
+use crate::validation::{Errors, name_to_check, workload};
 
 pub(crate) struct StatefulSet;
 
@@ -40,11 +40,7 @@ impl Strategy for StatefulSet {
     }
 
     fn validate_name(&self, name: &str, is_generate_name: bool) -> Vec<String> {
-        dns1123_label_errors(if is_generate_name {
-            name.trim_end_matches('-')
-        } else {
-            name
-        })
+        dns1123_label_errors(name_to_check(name, is_generate_name))
     }
 
     fn default(&self, object: &mut Value) {
@@ -230,12 +226,7 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, StatefulSet
         None => {
             let why = "must be 'RollingUpdate' or 'OnDelete'";
             let name = strategy.type_().get();
-            errors.push(workload::unknown_strategy_error(
-                ErrorKind::Invalid,
-                strategy,
-                name,
-                why,
-            ));
+            workload::refuse_strategy(errors, ErrorKind::Invalid, strategy, name, why);
         }
     }
 }

@@ -162,9 +162,7 @@ fn default_scaling_rules(mut rules: FieldMut<'_, HPAScalingRules>, policies: Val
 }
 
 fn validate_metric(errors: &mut Errors, metric: Field<'_, MetricSpec>) {
-    if metric.type_().is_empty() {
-        errors.required(metric.type_(), "must specify a metric source type");
-    }
+    errors.check_has_text(metric.type_(), "must specify a metric source type");
     // Upstream reports an unknown type twice: for the type, and for its missing source.
     if errors.check_known(metric.type_()).is_none() {
         errors.check_known(metric.type_());
@@ -194,13 +192,8 @@ fn validate_metric(errors: &mut Errors, metric: Field<'_, MetricSpec>) {
 
 fn validate_behavior(errors: &mut Errors, rules: Field<'_, HPAScalingRules>) {
     let window = rules.stabilization_window_seconds();
-    let check_maximum = |errors: &mut Errors, seconds: Field<'_, i64>, max: i64| {
-        if seconds.get() > max {
-            errors.invalid(seconds, format!("must be less than or equal to {max}"));
-        }
-    };
     errors.check_minimum(window, 0, "must be greater than or equal to zero");
-    check_maximum(errors, window, STABILIZATION_WINDOW_MAX_SECONDS);
+    errors.check_maximum(window, STABILIZATION_WINDOW_MAX_SECONDS, "");
     errors.check_known_if_set(rules.select_policy());
     for policy in rules.policies().iter() {
         errors.check_known(policy.type_());
@@ -209,7 +202,7 @@ fn validate_behavior(errors: &mut Errors, rules: Field<'_, HPAScalingRules>) {
                 errors.invalid(number, "must be greater than zero");
             }
         }
-        check_maximum(errors, policy.period_seconds(), PERIOD_MAX_SECONDS);
+        errors.check_maximum(policy.period_seconds(), PERIOD_MAX_SECONDS, "");
     }
     if rules.tolerance().get().is_negative() {
         errors.invalid(rules.tolerance(), NOT_NEGATIVE_MESSAGE);
@@ -265,30 +258,22 @@ fn validate_source(
         MetricSourceType::Resource | MetricSourceType::ContainerResource
     ) {
         let name = source.metric().name();
-        if name.is_empty() {
-            errors.required(name, "must specify a metric name");
-        }
+        errors.check_has_text(name, "must specify a metric name");
         return errors.check_text(name, names::path_segment_errors);
     }
     let source = source.cast::<ContainerResourceMetricSource>();
-    if source.name().is_empty() {
-        errors.required(source.name(), "must specify a resource name");
-    }
+    errors.check_has_text(source.name(), "must specify a resource name");
     if kind == MetricSourceType::ContainerResource {
         if !source.name().is_empty() {
             validate_container_resource_name(errors, source.name(), source.name().get());
         }
-        if source.container().is_empty() {
-            errors.required(source.container(), "must specify a container");
-        }
+        errors.check_has_text(source.container(), "must specify a container");
         errors.check_text_unless_empty(source.container(), names::dns1123_label_errors);
     }
 }
 
 fn validate_target(errors: &mut Errors, kind: MetricSourceType, target: Field<'_, MetricTarget>) {
-    if target.type_().is_empty() {
-        errors.required(target.type_(), "must specify a metric target type");
-    }
+    errors.check_has_text(target.type_(), "must specify a metric target type");
     if target.type_().variant().is_none() {
         errors.invalid(
             target.type_(),

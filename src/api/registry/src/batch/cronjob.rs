@@ -8,7 +8,8 @@ use kontiki_model::{Field, Report};
 
 use super::job;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
-use crate::printers::cells::{selector_cell, since_cell, workload_cells};
+use crate::printers::cells::{selector_cell, workload_cells};
+use crate::printers::format_time_since;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -115,7 +116,7 @@ impl Strategy for CronJob {
             if last.is_empty() {
                 "<none>".into()
             } else {
-                since_cell(last, now)
+                format_time_since(last.get(), now).into()
             },
         ];
         let job = spec.job_template().spec();

@@ -2,10 +2,11 @@
 
 use jiff::Timestamp;
 use kontiki_json::Value;
-use kontiki_model::{Report, coordination_v1};
+use kontiki_model::coordination_v1;
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
+use crate::validation::checks::Checks;
 use crate::validation::values::validate_non_negative;
 
 pub(crate) struct Lease;
@@ -23,13 +24,7 @@ impl Strategy for Lease {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let spec = coordination_v1::Lease::of(object).spec();
-        if spec
-            .lease_duration_seconds()
-            .opt()
-            .is_some_and(|seconds| seconds <= 0)
-        {
-            errors.invalid(spec.lease_duration_seconds(), "must be greater than 0");
-        }
+        errors.check_minimum(spec.lease_duration_seconds(), 1, "must be greater than 0");
         validate_non_negative(&mut errors, spec.lease_transitions());
         errors
     }

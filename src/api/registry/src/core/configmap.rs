@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_json::Value;
-use kontiki_model::{Bytes, Field, Map, Report, core_v1};
+use kontiki_model::{Bytes, Field, Map, core_v1};
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
-use crate::validation::{Errors, add_invalid_per_message, config_key_errors};
+use crate::validation::{Errors, config_key_errors};
 
 /// The limit for all values of a ConfigMap or Secret together.
 pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
@@ -28,12 +28,7 @@ impl Strategy for ConfigMap {
         let map = core_v1::ConfigMap::of(object);
         let mut bytes = validate_binary_data(&mut errors, map.binary_data());
         for (key, value) in map.data().iter() {
-            add_invalid_per_message(
-                &mut errors,
-                &value.error_path(),
-                key,
-                config_key_errors(key),
-            );
+            errors.invalid_each_showing(value, key, config_key_errors(key));
             if map.binary_data().entry(key).is_set() {
                 errors.invalid_showing(value, key, "duplicate of key present in binaryData");
             }
@@ -68,16 +63,14 @@ impl Strategy for ConfigMap {
 pub(super) fn validate_binary_data(errors: &mut Errors, data: Field<'_, Map<Bytes>>) -> usize {
     let mut bytes = 0;
     for (key, value) in data.iter() {
-        add_invalid_per_message(errors, &value.error_path(), key, config_key_errors(key));
+        errors.invalid_each_showing(value, key, config_key_errors(key));
         bytes += value.get().trim_end_matches('=').len() * 3 / 4;
     }
     bytes
 }
 
 pub(super) fn forbid_change<T: ?Sized>(errors: &mut Errors, new: Field<'_, T>, old: Field<'_, T>) {
-    if !new.equals(old) {
-        errors.forbidden(new, "field is immutable when `immutable` is set");
-    }
+    errors.check_unchanged(new, old, "field is immutable when `immutable` is set");
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use kontiki_model::{Field, Report, Text, core_v1, events_v1};
 
 use crate::printers::format_time_since;
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy};
-use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::{Errors, name_to_check};
 
 pub(crate) struct Event {
     /// Whether the rules of `events.k8s.io/v1` apply.
@@ -88,11 +88,7 @@ impl Strategy for Event {
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
         if self.is_events_group {
-            return names::dns1123_subdomain_errors(if prefix {
-                name.trim_end_matches('-')
-            } else {
-                name
-            });
+            return names::dns1123_subdomain_errors(name_to_check(name, prefix));
         }
         // Events of `v1` are named after their object, whose name can have any form.
         Vec::new()
@@ -162,12 +158,8 @@ impl Strategy for Event {
             ("type", event.type_().get()),
         ];
         let of_core = (!self.is_events_group).then(|| ("reportingComponent", reporter.get()));
-        Vec::from_iter(
-            fields
-                .into_iter()
-                .chain(of_core)
-                .map(|(name, value)| (name, value.into())),
-        )
+        let fields = fields.into_iter().chain(of_core);
+        fields.map(|(name, value)| (name, value.into())).collect()
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {

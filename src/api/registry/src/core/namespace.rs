@@ -10,8 +10,8 @@ use kontiki_model::core_v1::{FinalizerName, NamespacePhase};
 use kontiki_model::{Field, Report, core_v1};
 
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
-use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::{Errors, name_to_check};
 
 pub(crate) struct Namespace;
 
@@ -31,11 +31,7 @@ impl Strategy for Namespace {
     }
 
     fn validate_name(&self, name: &str, is_generate_name: bool) -> Vec<String> {
-        names::dns1123_label_errors(if is_generate_name {
-            name.trim_end_matches('-')
-        } else {
-            name
-        })
+        names::dns1123_label_errors(name_to_check(name, is_generate_name))
     }
 
     fn default(&self, object: &mut Value) {

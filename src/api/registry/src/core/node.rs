@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::names;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
@@ -20,7 +20,7 @@ use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::{cidr_warning, validate_cidr};
-use crate::validation::warnings::warning;
+use crate::validation::warnings::Warn;
 
 pub(crate) struct Node;
 
@@ -67,9 +67,7 @@ impl Strategy for Node {
             .swap()
             .reported_at(&path)
             .capacity();
-        if swap.opt().is_some_and(|bytes| bytes <= 0) {
-            errors.invalid(swap, "must be greater than zero");
-        }
+        errors.check_minimum(swap, 1, "must be greater than zero");
         let cidrs = node.spec().pod_cidrs();
         let ranges = Vec::from_iter(
             cidrs
@@ -106,13 +104,13 @@ impl Strategy for Node {
         let spec = core_v1::Node::of(new).spec();
         let mut warnings = Vec::new();
         if spec.config_source().is_set() {
-            warnings.push(warning(spec.config_source(), "the feature is removed"));
+            warnings.warn(spec.config_source(), "the feature is removed");
         }
         if !spec.external_id().is_empty() {
-            warnings.push(warning(
+            warnings.warn(
                 spec.external_id(),
                 "this field is deprecated, and is unused by Kubernetes",
-            ));
+            );
         }
         warnings.extend(spec.pod_cidrs().iter().filter_map(cidr_warning));
         warnings
@@ -137,9 +135,7 @@ impl Strategy for Node {
             let why = "node updates may not change providerID except from \"\" to valid";
             errors.forbidden(spec.provider_id(), why);
         }
-        if !spec.external_id().equals(old.external_id()) {
-            errors.forbidden(spec.external_id(), "may not be updated");
-        }
+        errors.check_unchanged(spec.external_id(), old.external_id(), "may not be updated");
         errors
     }
 
@@ -207,30 +203,23 @@ fn validate_taints(errors: &mut Errors, taints: Field<'_, List<Taint>>) {
         if !messages.is_empty() {
             errors.invalid(taint.value(), messages.join(";"));
         }
-        if errors.check_not_empty(taint.effect()) {
-            errors.check_one_of(taint.effect(), TaintEffect::ALL);
-        }
+        errors.check_required_enum(taint.effect(), TaintEffect::ALL);
         if !seen.insert((taint.key().get(), taint.effect().get())) {
-            let mut error = Error::duplicate(&taint.error_path(), "");
-            error.value = Some(format!(
+            let go_json = format!(
                 "{{\"Key\":{:?},\"Value\":{:?},\"Effect\":{:?},\"TimeAdded\":{}}}",
                 taint.key().get(),
                 taint.value().get(),
                 taint.effect().get(),
                 taint.time_added().json().unwrap_or(&Value::Null)
-            ));
-            error.detail = "taints must be unique by key and effect pair".into();
-            errors.push(error);
+            );
+            let why = "taints must be unique by key and effect pair";
+            errors.add_with_go_value(ErrorKind::Duplicate, taint, go_json, why);
         }
     }
 }
 
 fn status_cell(node: Field<'_, core_v1::Node>) -> String {
-    let ready = node
-        .status()
-        .conditions()
-        .iter()
-        .find(|c| c.type_().is(NodeConditionType::Ready));
+    let ready = node.condition(NodeConditionType::Ready).present();
     let status = match ready {
         Some(c) if c.status().is(ConditionStatus::True) => "Ready",
         Some(_) => "NotReady",
@@ -254,12 +243,8 @@ fn roles_cell(node: Field<'_, core_v1::Node>) -> Value {
 }
 
 fn address_cell(node: Field<'_, core_v1::Node>, kind: NodeAddressType) -> Value {
-    let found = node
-        .status()
-        .addresses()
-        .iter()
-        .find(|a| a.type_().is(kind));
-    text_or_none_cell(found.map_or("", |a| a.address().get()))
+    let found = node.status().addresses().find(|a| a.type_().is(kind));
+    text_or_none_cell(found.address().get())
 }
 
 fn validate_on_every_write(errors: &mut Errors, node: Field<'_, core_v1::Node>) {

@@ -18,7 +18,8 @@ use crate::pod_spec::warnings::add_removed_source_warnings;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
-use crate::validation::node_labels::add_node_label_warning;
+use crate::validation::labels::annotation;
+use crate::validation::node_labels::add_node_selector_warnings;
 use crate::validation::pvc_spec::storage;
 use crate::validation::warnings::Warn;
 
@@ -32,10 +33,10 @@ impl Strategy for PersistentVolume {
             short_names: &["pv"],
             returns_deleted_object: true,
             metadata_error_repeats: 4,
-            unsupported: &[Unsupported::Field(
-                &["spec", "fc"],
-                VOLUME_NOT_MOUNTED_WARNING,
-            )],
+            unsupported: &[Unsupported {
+                path: &["spec", "fc"],
+                warning: VOLUME_NOT_MOUNTED_WARNING,
+            }],
             ..KindOptions::default()
         }
     }
@@ -104,11 +105,7 @@ impl Strategy for PersistentVolume {
         let metadata = core_v1::PersistentVolume::of(new).metadata();
         let spec = core_v1::PersistentVolume::of(new).spec();
         let mut out = Vec::from_iter(class_annotation_warning(metadata));
-        if let Some(options) = metadata
-            .annotations()
-            .entry(MOUNT_OPTIONS_ANNOTATION)
-            .present()
-        {
+        if let Some(options) = annotation(metadata, MOUNT_OPTIONS_ANNOTATION).present() {
             out.warn(
                 options,
                 "deprecated since v1.31; use \"mountOptions\" attribute instead",
@@ -119,13 +116,7 @@ impl Strategy for PersistentVolume {
                        is to use dynamic provisioning.";
             out.warn(spec.persistent_volume_reclaim_policy(), why);
         }
-        let terms = spec.node_affinity().required().node_selector_terms();
-        for expression in terms
-            .iter()
-            .flat_map(|term| term.match_expressions().iter())
-        {
-            add_node_label_warning(&mut out, expression.key());
-        }
+        add_node_selector_warnings(&mut out, spec.node_affinity().required());
         add_removed_source_warnings(&mut out, spec.cast());
         out
     }

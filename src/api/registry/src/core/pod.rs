@@ -33,10 +33,10 @@ impl Strategy for Pod {
             has_generation: true,
             returns_deleted_object: true,
             metadata_error_repeats: 4,
-            unsupported: &[Unsupported::Field(
-                &["spec", "volumes", "*", "fc"],
-                VOLUME_NOT_MOUNTED_WARNING,
-            )],
+            unsupported: &[Unsupported {
+                path: &["spec", "volumes", "*", "fc"],
+                warning: VOLUME_NOT_MOUNTED_WARNING,
+            }],
             status_metadata: WritableMetadata::Except(&["deletionTimestamp", "ownerReferences"]),
             ..KindOptions::default()
         }
@@ -113,7 +113,7 @@ impl Strategy for Pod {
     fn deletion_grace_seconds(&self, object: &Value, requested: Option<i64>) -> Option<i64> {
         let pod = core_v1::Pod::of(object);
         // No kubelet has to stop an unscheduled or finished pod.
-        if pod.spec().node_name().is_empty() || is_finished(pod.status()) {
+        if pod.spec().node_name().is_empty() || pod.has_finished() {
             return Some(0);
         }
         let seconds = requested.or(pod.spec().termination_grace_period_seconds().opt());
@@ -174,10 +174,6 @@ impl Strategy for Pod {
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         table::cells(object, now)
     }
-}
-
-fn is_finished(status: Field<'_, PodStatus>) -> bool {
-    status.phase().is(PodPhase::Succeeded) || status.phase().is(PodPhase::Failed)
 }
 
 /// Makes `podIP` and the first of `podIPs` equal; `podIP` wins.

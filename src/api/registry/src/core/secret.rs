@@ -12,6 +12,7 @@ use super::configmap::{DATA_BYTES_MAX, forbid_change, validate_binary_data};
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::labels::annotation;
 
 pub(crate) struct Secret;
 
@@ -109,12 +110,8 @@ fn validate_type(errors: &mut Errors, secret: Field<'_, core_v1::Secret>) {
             validate_docker_config(errors, data.entry(".dockerconfigjson"));
         }
         Some(SecretType::KubernetesIoServiceAccountToken) => {
-            errors.check_not_empty(
-                secret
-                    .metadata()
-                    .annotations()
-                    .entry(SERVICE_ACCOUNT_NAME_ANNOTATION),
-            );
+            let account = annotation(secret.metadata(), SERVICE_ACCOUNT_NAME_ANNOTATION);
+            errors.check_not_empty(account);
         }
         _ => {}
     }

@@ -16,11 +16,11 @@ use kontiki_model::core_v1::{
 };
 use kontiki_model::{Field, core_v1};
 
-use crate::printers::cells::{joined, labels_cell};
+use crate::printers::cells::{joined, labels_cell, load_balancer_addresses};
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
-use crate::validation::Errors;
-use crate::validation::network::ip_warning;
+use crate::validation::network::load_balancer_warnings;
+use crate::validation::{Errors, name_to_check};
 
 pub(crate) use allocation::ipaddress_reserves_its_address;
 
@@ -43,11 +43,7 @@ impl Strategy for Service {
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        names::dns1123_label_errors(if prefix {
-            name.trim_end_matches('-')
-        } else {
-            name
-        })
+        names::dns1123_label_errors(name_to_check(name, prefix))
     }
 
     fn default(&self, object: &mut Value) {
@@ -157,14 +153,7 @@ impl Strategy for Service {
     }
 
     fn status_warnings(&self, new: &Value) -> Vec<String> {
-        let ingress = core_v1::Service::of(new)
-            .status()
-            .load_balancer()
-            .ingress()
-            .iter();
-        ingress
-            .filter_map(|point| ip_warning(point.ip().reported_as(point)))
-            .collect()
+        load_balancer_warnings(core_v1::Service::of(new).status().load_balancer())
     }
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
@@ -220,16 +209,8 @@ fn external_ips(service: Field<'_, core_v1::Service>) -> Value {
     if spec.type_().is(ServiceType::ExternalName) {
         return spec.external_name().get().into();
     }
-    let ingress = service
-        .status()
-        .load_balancer()
-        .ingress()
-        .iter()
-        .filter(|_| is_load_balancer(spec));
-    let ingress = ingress.map(|i| match i.ip().get() {
-        "" => i.hostname().get(),
-        ip => ip,
-    });
+    let ingress = load_balancer_addresses(service.status().load_balancer());
+    let ingress = ingress.filter(|_| is_load_balancer(spec));
     match joined(ingress.chain(spec.external_ips().texts())).as_str() {
         "" if is_load_balancer(spec) => "<pending>".into(),
         addresses => text_or_none_cell(addresses),

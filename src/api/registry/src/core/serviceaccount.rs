@@ -2,10 +2,11 @@
 //! columns.
 
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1;
 use kontiki_model::core_v1::ObjectReference;
+use kontiki_model::{core_v1, metadata};
 
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::labels::annotation;
 use crate::validation::warnings::warning;
 
 pub(crate) struct ServiceAccount;
@@ -37,16 +38,11 @@ impl Strategy for ServiceAccount {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let annotation = |object| {
-            core_v1::ServiceAccount::of(object)
-                .metadata()
-                .annotations()
-                .entry(MOUNTABLE_SECRETS_ANNOTATION)
-        };
-        let is_added = annotation(new).is_set() && !old.is_some_and(|old| annotation(old).is_set());
+        let marker = |object| annotation(metadata(object), MOUNTABLE_SECRETS_ANNOTATION);
+        let is_added = marker(new).is_set() && !old.is_some_and(|old| marker(old).is_set());
         let why = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted \
             secrets";
-        Vec::from_iter(is_added.then(|| warning(annotation(new), why)))
+        Vec::from_iter(is_added.then(|| warning(marker(new), why)))
     }
 }
 

@@ -8,6 +8,7 @@ use kontiki_model::core_v1::Protocol;
 use kontiki_model::discovery_v1::{AddressType, Endpoint, EndpointPort};
 use kontiki_model::{Enum, Field, List, Report, discovery_v1};
 
+use crate::printers::cells::truncated_list_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::{Checks, Format};
@@ -21,8 +22,6 @@ pub(crate) struct EndpointSlice;
 const ENDPOINTS_MAX: usize = 1000;
 const PORTS_MAX: usize = 20_000;
 const ADDRESSES_MAX: usize = 100;
-/// The number of ports and of addresses in a table row.
-const SHOWN_MAX: usize = 3;
 
 const HINTS_MAX: usize = 8;
 
@@ -107,20 +106,9 @@ impl Strategy for EndpointSlice {
         let addresses = slice.endpoints().iter().flat_map(|e| e.addresses().texts());
         vec![
             slice.address_type().get().into(),
-            truncated_list_cell(ports),
-            truncated_list_cell(addresses.map(str::to_owned)),
+            truncated_list_cell(ports, "<unset>"),
+            truncated_list_cell(addresses, "<unset>"),
         ]
-    }
-}
-
-/// The first items and the number of the others; `<unset>` for none.
-fn truncated_list_cell(mut items: impl Iterator<Item = String>) -> Value {
-    let first: Vec<String> = items.by_ref().take(SHOWN_MAX).collect();
-    let more = items.count();
-    match (first.is_empty(), more) {
-        (true, _) => "<unset>".into(),
-        (false, 0) => first.join(",").into(),
-        (false, n) => format!("{} + {n} more...", first.join(",")).into(),
     }
 }
 
@@ -130,9 +118,7 @@ fn validate_endpoint(
     kind: Field<'_, AddressType>,
 ) {
     let addresses = endpoint.addresses();
-    if addresses.is_empty() {
-        errors.required(addresses, "must contain at least 1 address");
-    }
+    errors.check_has_items(addresses, "must contain at least 1 address");
     errors.check_items(addresses, ADDRESSES_MAX);
     for address in addresses.iter() {
         if kind.is(AddressType::FQDN) {
@@ -156,17 +142,11 @@ fn validate_endpoint(
     errors.check_text_if_set(endpoint.hostname(), names::dns1123_label_errors);
     let (zones, nodes) = (endpoint.hints().for_zones(), endpoint.hints().for_nodes());
     if errors.check_items(zones, HINTS_MAX) {
-        validate_hints(
-            errors,
-            zones.iter().map(|zone| zone.name()),
-            names::label_value_errors,
-        );
+        let zones = zones.iter().map(|zone| zone.name());
+        validate_hints(errors, zones, names::label_value_errors);
         if errors.check_items(nodes, HINTS_MAX) {
-            validate_hints(
-                errors,
-                nodes.iter().map(|node| node.name()),
-                names::dns1123_subdomain_errors,
-            );
+            let nodes = nodes.iter().map(|node| node.name());
+            validate_hints(errors, nodes, names::dns1123_subdomain_errors);
         }
     }
 }

@@ -83,9 +83,7 @@ impl Strategy for FlowSchema {
             ));
         }
         let level = spec.priority_level_configuration().name();
-        if level.is_empty() {
-            errors.required(level, "must reference a priority level");
-        }
+        errors.check_has_text(level, "must reference a priority level");
         errors.check_text_unless_empty(level, names::dns1123_subdomain_errors);
         for rule in spec.rules().iter() {
             validate_rule(&mut errors, rule);
@@ -116,9 +114,7 @@ impl Strategy for FlowSchema {
 }
 
 fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRulesWithSubjects>) {
-    if rule.subjects().is_empty() {
-        errors.required(rule.subjects(), "subjects must contain at least one value");
-    }
+    errors.check_has_items(rule.subjects(), "subjects must contain at least one value");
     for subject in rule.subjects().iter() {
         validate_subject(errors, subject);
     }
@@ -128,18 +124,14 @@ fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRulesWithSubjects>) 
     }
     for rule in rule.resource_rules().iter() {
         validate_verbs(errors, rule.verbs());
-        for (names, noun) in [
-            (rule.api_groups(), "api group"),
-            (rule.resources(), "resource"),
-        ] {
-            if names.is_empty() {
-                errors.required(
-                    names,
-                    format!("resource rules must supply at least one {noun}"),
-                );
-            }
-            check_wildcard(errors, names, noun);
-        }
+        let (groups, resources) = (rule.api_groups(), rule.resources());
+        errors.check_has_items(groups, "resource rules must supply at least one api group");
+        errors.check_wildcard(groups, "api groups");
+        errors.check_has_items(
+            resources,
+            "resource rules must supply at least one resource",
+        );
+        errors.check_wildcard(resources, "resources");
         validate_namespaces(errors, rule);
     }
     for rule in rule.non_resource_rules().iter() {
@@ -148,22 +140,10 @@ fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRulesWithSubjects>) 
     }
 }
 
-/// Whether a list has the wildcard. If it has other items, too, that is an error.
-fn check_wildcard(errors: &mut Errors, items: Field<'_, List<str>>, noun: &str) -> bool {
-    let has_wildcard = items.contains("*");
-    if has_wildcard && items.len() > 1 {
-        errors.invalid(
-            items,
-            format!("if '*' is present, must not specify other {noun}s"),
-        );
-    }
-    has_wildcard
-}
-
 fn validate_verbs(errors: &mut Errors, verbs: Field<'_, List<str>>) {
     if verbs.is_empty() {
         errors.required(verbs, "verbs must contain at least one value");
-    } else if !check_wildcard(errors, verbs, "verb")
+    } else if !errors.check_wildcard(verbs, "verbs")
         && !verbs.texts().all(|verb| VERBS.contains(&verb))
     {
         errors.not_supported(verbs, &VERBS);
@@ -176,7 +156,7 @@ fn validate_namespaces(errors: &mut Errors, rule: Field<'_, ResourcePolicyRule>)
         let why = "resource rules that are not cluster scoped must supply at least one namespace";
         errors.required(namespaces, why);
     }
-    if check_wildcard(errors, namespaces, "namespace") {
+    if errors.check_wildcard(namespaces, "namespaces") {
         return;
     }
     for namespace in namespaces.iter() {
@@ -188,10 +168,8 @@ fn validate_namespaces(errors: &mut Errors, rule: Field<'_, ResourcePolicyRule>)
 }
 
 fn validate_paths(errors: &mut Errors, paths: Field<'_, List<str>>) {
-    if paths.is_empty() {
-        errors.required(paths, "nonResourceURLs must contain at least one value");
-    }
-    if check_wildcard(errors, paths, "non-resource URL") {
+    errors.check_has_items(paths, "nonResourceURLs must contain at least one value");
+    if errors.check_wildcard(paths, "non-resource URLs") {
         return;
     }
     for field in paths.iter() {
@@ -247,12 +225,10 @@ fn validate_service_account(errors: &mut Errors, account: Field<'_, ServiceAccou
     if account.name().get() != "*" {
         errors.check_text_unless_empty(account.name(), names::dns1123_subdomain_errors);
     }
-    if account.namespace().is_empty() {
-        errors.required(
-            account.namespace(),
-            "must specify namespace for service account",
-        );
-    }
+    errors.check_has_text(
+        account.namespace(),
+        "must specify namespace for service account",
+    );
     errors.check_text_unless_empty(account.namespace(), names::dns1123_label_errors);
 }
 

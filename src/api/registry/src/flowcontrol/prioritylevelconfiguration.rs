@@ -87,16 +87,12 @@ impl Strategy for PriorityLevelConfiguration {
         }
         match errors.check_known(spec.type_()) {
             Some(PriorityLevelEnablement::Exempt) => {
-                if spec.limited().is_set() {
-                    errors.forbidden(spec.limited(), "must be nil if the type is not Limited");
-                }
+                errors.check_unset(spec.limited(), "must be nil if the type is not Limited");
                 errors.check_minimum(spec.exempt().nominal_concurrency_shares(), 0, NOT_NEGATIVE);
-                validate_lendable(&mut errors, spec.exempt().lendable_percent());
+                errors.check_between(spec.exempt().lendable_percent(), 0..=100);
             }
             Some(PriorityLevelEnablement::Limited) => {
-                if spec.exempt().is_set() {
-                    errors.forbidden(spec.exempt(), "must be nil if the type is Limited");
-                }
+                errors.check_unset(spec.exempt(), "must be nil if the type is Limited");
                 validate_limited(&mut errors, spec.limited());
             }
             None => {}
@@ -128,12 +124,6 @@ impl Strategy for PriorityLevelConfiguration {
     }
 }
 
-fn validate_lendable(errors: &mut Errors, percent: Field<'_, i64>) {
-    if !(0..=100).contains(&percent.get()) {
-        errors.invalid(percent, "must be between 0 and 100, inclusive");
-    }
-}
-
 fn validate_limited(errors: &mut Errors, limited: Field<'_, LimitedPriorityLevelConfiguration>) {
     if !limited.is_set() {
         return errors.required(limited, "must not be empty when type is Limited");
@@ -155,7 +145,7 @@ fn validate_limited(errors: &mut Errors, limited: Field<'_, LimitedPriorityLevel
         (Some(LimitResponseType::Queue), true) => validate_queuing(errors, queuing),
         _ => {}
     }
-    validate_lendable(errors, limited.lendable_percent());
+    errors.check_between(limited.lendable_percent(), 0..=100);
     errors.check_minimum(
         limited.borrowing_limit_percent(),
         0,

@@ -11,18 +11,17 @@ use kontiki_model::networking_v1::{
 };
 use kontiki_model::{Field, Report, networking_v1};
 
-use crate::printers::cells::joined;
+use crate::printers::cells::{joined, load_balancer_addresses, truncated_list_cell};
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
-use crate::validation::network::ip_warning;
-use crate::validation::network::{parse_legacy_ip, validate_hostname, validate_ip, validate_port};
+use crate::validation::labels::annotation;
+use crate::validation::network::{
+    load_balancer_warnings, parse_legacy_ip, validate_hostname, validate_ip, validate_port,
+};
 use crate::validation::{Errors, port_name_errors};
 
 pub(crate) struct Ingress;
-
-/// The number of hosts in a table row.
-const HOSTS_SHOWN_MAX: usize = 3;
 
 impl Strategy for Ingress {
     fn options(&self) -> KindOptions {
@@ -89,14 +88,8 @@ impl Strategy for Ingress {
     }
 
     fn status_warnings(&self, new: &Value) -> Vec<String> {
-        let ingress = networking_v1::Ingress::of(new)
-            .status()
-            .load_balancer()
-            .ingress()
-            .iter();
-        ingress
-            .filter_map(|point| ip_warning(point.ip().reported_as(point)))
-            .collect()
+        let status = networking_v1::Ingress::of(new).status();
+        load_balancer_warnings(status.load_balancer().cast())
     }
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
@@ -106,16 +99,8 @@ impl Strategy for Ingress {
             "" => class_annotation(ingress).unwrap_or_default(),
             class => class,
         };
-        let addresses =
-            ingress
-                .status()
-                .load_balancer()
-                .ingress()
-                .iter()
-                .map(|i| match i.ip().get() {
-                    "" => i.hostname().get(),
-                    ip => ip,
-                });
+        let hosts = spec.rules().iter().map(|rule| rule.host().get());
+        let addresses = load_balancer_addresses(ingress.status().load_balancer().cast());
         let ports = if spec.tls().is_empty() {
             "80"
         } else {
@@ -123,24 +108,10 @@ impl Strategy for Ingress {
         };
         vec![
             text_or_none_cell(class),
-            hosts_cell(spec).into(),
+            truncated_list_cell(hosts.filter(|host| !host.is_empty()), "*"),
             joined(addresses.filter(|a| !a.is_empty())).into(),
             ports.into(),
         ]
-    }
-}
-
-fn hosts_cell(spec: Field<'_, IngressSpec>) -> String {
-    let mut hosts = spec
-        .rules()
-        .iter()
-        .map(|r| r.host().get())
-        .filter(|h| !h.is_empty());
-    let shown = joined(hosts.by_ref().take(HOSTS_SHOWN_MAX));
-    match hosts.count() {
-        0 if shown.is_empty() => "*".into(),
-        0 => shown,
-        more => format!("{shown} + {more} more..."),
     }
 }
 
@@ -232,11 +203,7 @@ fn validate_backend(errors: &mut Errors, backend: Field<'_, IngressBackend>) {
 }
 
 fn class_annotation(ingress: Field<'_, networking_v1::Ingress>) -> Option<&str> {
-    ingress
-        .metadata()
-        .annotations()
-        .entry(INGRESS_CLASS_ANNOTATION)
-        .opt()
+    annotation(ingress.metadata(), INGRESS_CLASS_ANNOTATION).opt()
 }
 
 /// The errors of a DNS name, which may start with `*.`.

@@ -1,6 +1,7 @@
 //! The API server's strategy for IPAddresses: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_api::field::ErrorKind;
 use kontiki_api::names;
 use kontiki_api::object::name;
 use kontiki_json::Value;
@@ -10,9 +11,9 @@ use kontiki_model::{Field, Report};
 use crate::core::service::ipaddress_reserves_its_address;
 use crate::printers::age;
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::{validate_canonical, validate_ip};
-use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct IpAddress;
 
@@ -73,11 +74,7 @@ impl Strategy for IpAddress {
                 parent.namespace().get(),
                 parent.name().get()
             );
-            errors.push(invalid_with_go_value(
-                &parent.error_path(),
-                go_json,
-                "field is immutable",
-            ));
+            errors.add_with_go_value(ErrorKind::Invalid, parent, go_json, "field is immutable");
         }
         errors
     }

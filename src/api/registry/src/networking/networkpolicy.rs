@@ -145,9 +145,7 @@ fn rules(
 
 fn validate_port_range(errors: &mut Errors, range: Field<'_, NetworkPolicyPort>) {
     let (port, end) = (range.port(), range.end_port());
-    if range.protocol().is_set() {
-        errors.check_one_of(range.protocol(), Protocol::ALL);
-    }
+    errors.check_enum_if_set(range.protocol(), Protocol::ALL);
     if port.is_set() {
         validate_port_or_name(errors, port);
     }

@@ -58,9 +58,7 @@ pub(super) fn validate_affinity(errors: &mut Errors, affinity: Field<'_, Affinit
 /// Validates a required node selector, such as that of a pod or of a PersistentVolume.
 pub(crate) fn validate_node_selector(errors: &mut Errors, selector: Field<'_, NodeSelector>) {
     let terms = selector.node_selector_terms();
-    if terms.is_empty() {
-        errors.required(terms, "must have at least one node selector term");
-    }
+    errors.check_has_items(terms, "must have at least one node selector term");
     for term in terms.iter() {
         validate_node_selector_term(errors, term);
         // In preferred terms, malformed values cause only a warning.
@@ -144,9 +142,7 @@ fn validate_pod_affinity_term(errors: &mut Errors, term: Field<'_, PodAffinityTe
         }
     }
     validate_label_keys(errors, term);
-    if term.topology_key().is_empty() {
-        errors.required(term.topology_key(), "can not be empty");
-    }
+    errors.check_has_text(term.topology_key(), "can not be empty");
     errors.check_text(term.topology_key(), qualified_name_errors);
 }
 

@@ -3,8 +3,8 @@
 use kontiki_api::field::Error;
 use kontiki_api::names::dns1123_label_errors;
 use kontiki_model::core_v1::{
-    Container, ContainerPort, ContainerRestartPolicy, PodSpec, ResourceResizeRestartPolicy,
-    RestartPolicy, TerminationMessagePolicy,
+    Container, ContainerPort, PodSpec, ResourceResizeRestartPolicy, RestartPolicy,
+    TerminationMessagePolicy,
 };
 use kontiki_model::{Enum, Field, Json, List, Report};
 
@@ -20,16 +20,12 @@ pub(super) fn validate_containers(
     spec: Field<'_, PodSpec>,
     volumes: &VolumeNames<'_>,
 ) {
-    if spec.containers().is_empty() {
-        errors.required(spec.containers(), "");
-    }
+    errors.check_has_items(spec.containers(), "");
     let grace_seconds = spec.termination_grace_period_seconds().opt();
     let mut names = Seen::new();
     for container in spec.containers().iter() {
         validate_container(errors, container, spec, volumes);
-        if !names.insert(container.name().get()) {
-            errors.duplicate(container.name());
-        }
+        errors.check_unique(container.name(), &mut names);
         probes::validate_probes_and_lifecycle(errors, container, grace_seconds);
         restart_rules::validate(errors, container);
     }
@@ -48,10 +44,7 @@ pub(super) fn validate_containers(
         // Upstream checks each init container as a list of one.
         let alone = container.reported_as(spec.init_containers().item(0));
         validate_host_ports(errors, std::iter::once(alone));
-        if container
-            .restart_policy()
-            .is(ContainerRestartPolicy::Always)
-        {
+        if container.is_sidecar() {
             probes::validate_probes_and_lifecycle(errors, container, grace_seconds);
         } else {
             validate_init_container(errors, container);

@@ -70,17 +70,24 @@ pub(crate) fn default_pod_spec(mut spec: FieldMut<'_, PodSpec>) {
     round_resources(spec.resources());
 }
 
-pub(crate) fn round_status(mut status: FieldMut<'_, PodStatus>) {
-    let round = |mut container: FieldMut<'_, ContainerStatus>| {
-        round_to_millis(container.allocated_resources());
-        round_resources(container.resources());
-    };
-    status.container_statuses().items().for_each(round);
-    status.init_container_statuses().items().for_each(round);
+/// Changes the statuses of the regular containers, the init containers and the ephemeral ones.
+pub(crate) fn change_container_statuses(
+    status: &mut FieldMut<'_, PodStatus>,
+    change: fn(FieldMut<'_, ContainerStatus>),
+) {
+    status.container_statuses().items().for_each(change);
+    status.init_container_statuses().items().for_each(change);
     status
         .ephemeral_container_statuses()
         .items()
-        .for_each(round);
+        .for_each(change);
+}
+
+pub(crate) fn round_status(mut status: FieldMut<'_, PodStatus>) {
+    change_container_statuses(&mut status, |mut container| {
+        round_to_millis(container.allocated_resources());
+        round_resources(container.resources());
+    });
     round_to_millis(status.allocated_resources());
     round_resources(status.resources());
 }
@@ -186,7 +193,8 @@ fn default_pull_policy(image: &str) -> PullPolicy {
         Some((name, tag)) => (name, tag == "latest"),
         None => (tagged, digest.is_none()),
     };
-    match is_latest && is_image_name(name) {
+    let is_image_id = image.len() == 64 && image.bytes().all(|c| c.is_ascii_hexdigit());
+    match is_latest && is_image_name(name) && !is_image_id {
         true => PullPolicy::Always,
         false => PullPolicy::IfNotPresent,
     }
@@ -330,6 +338,8 @@ mod tests {
             ("nginx", "Always"),
             (&"a".repeat(247), "Always"),
             (&"a".repeat(248), "IfNotPresent"),
+            (&"a".repeat(64), "IfNotPresent"),
+            (&"g".repeat(64), "Always"),
             ("", "IfNotPresent"),
             ("Nginx", "IfNotPresent"),
             ("a..b/c", "IfNotPresent"),

@@ -176,10 +176,7 @@ pub(super) fn validate_field_ref(
             } else {
                 key.to_lowercase()
             };
-            for why in qualified_name_errors(&key) {
-                errors.invalid_showing(reference, &key, why);
-            }
-            return;
+            return errors.invalid_each_showing(reference, &key, qualified_name_errors(&key));
         }
         Some(_) => format!("field label does not support subscript: {path}"),
         None if allowed.contains(&path) => return,

@@ -1,6 +1,5 @@
 //! Validation of probes and lifecycle handlers.
 
-use kontiki_api::field::Error;
 use kontiki_api::names;
 use kontiki_model::core_v1::{
     Container, HTTPGetAction, LifecycleHandler, Probe, ProbeHandler, URIScheme,
@@ -60,9 +59,7 @@ fn validate_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
         validate_non_negative(errors, number);
     }
     let grace_seconds = probe.termination_grace_period_seconds();
-    if grace_seconds.opt().is_some_and(|n| n <= 0) {
-        errors.invalid(grace_seconds, "must be greater than 0");
-    }
+    errors.check_minimum(grace_seconds, 1, "must be greater than 0");
 }
 
 fn validate_lifecycle_handler(
@@ -76,7 +73,7 @@ fn validate_lifecycle_handler(
         if let Some(max) = grace_seconds.filter(|max| !(0..=*max).contains(&seconds)) {
             let why =
                 format!("must be non-negative and less than terminationGracePeriodSeconds ({max})");
-            errors.push(Error::invalid(&sleep.error_path(), seconds, why));
+            errors.invalid_showing(sleep, seconds, why);
         }
     });
     handlers.finish(handler);
@@ -86,9 +83,7 @@ fn validate_lifecycle_handler(
 fn common_handlers<'e>(errors: &'e mut Errors, handler: Field<'_, ProbeHandler>) -> OneOf<'e> {
     let mut handlers = OneOf::new(errors, "handler");
     handlers.check(handler.exec(), |errors, exec| {
-        if exec.command().is_empty() {
-            errors.required(exec.command(), "");
-        }
+        errors.check_has_items(exec.command(), "");
     });
     handlers.check(handler.http_get(), validate_http_get);
     handlers.check(handler.tcp_socket(), |errors, tcp| {

@@ -111,9 +111,7 @@ pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: Field<'
                 "must match the name of an entry in `spec.resourceClaims`",
             );
         }
-        if !seen.insert(name.get()) {
-            errors.duplicate(name);
-        }
+        errors.check_unique(name, &mut seen);
         errors.check_text_if_set(status.resource_claim_name(), dns1123_subdomain_errors);
     }
     if pod.status().extended_resource_claim_status().is_set() {
@@ -123,12 +121,10 @@ pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: Field<'
 
 fn validate_extended_resource_status(errors: &mut Errors, pod: Field<'_, Pod>) {
     let status = pod.status().extended_resource_claim_status();
-    if status.request_mappings().is_empty() {
-        errors.required(
-            status.request_mappings(),
-            "at least one request mapping is required",
-        );
-    }
+    errors.check_has_items(
+        status.request_mappings(),
+        "at least one request mapping is required",
+    );
     let containers =
         BTreeMap::from_iter(pod.spec().lasting_containers().map(|c| (c.name().get(), c)));
     let mut seen = Seen::new();

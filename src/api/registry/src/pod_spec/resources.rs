@@ -71,9 +71,7 @@ pub(crate) fn validate_resource_name<T: ?Sized>(
         messages.push("must be a standard resource type or fully qualified".into());
     }
     let is_valid = messages.is_empty();
-    for why in messages {
-        errors.invalid_showing(at, name, why);
-    }
+    errors.invalid_each_showing(at, name, messages);
     is_valid
 }
 
@@ -266,9 +264,7 @@ pub(super) fn validate_resize_policy(
 ) {
     let mut seen = Seen::new();
     for policy in policies.iter() {
-        if !seen.insert(policy.resource_name().get()) {
-            errors.duplicate(policy.resource_name().reported_as(policy));
-        }
+        errors.check_unique(policy.resource_name().reported_as(policy), &mut seen);
         errors.check_required_enum(
             policy.resource_name().reported_as(policies),
             &CPU_AND_MEMORY,

@@ -77,9 +77,7 @@ pub(super) fn validate_topology_spread_constraints<'a>(
             errors.invalid(constraint.max_skew(), NOT_POSITIVE_MESSAGE);
         }
         let (key, action) = identity(constraint);
-        if key.is_empty() {
-            errors.required(constraint.topology_key(), "can not be empty");
-        }
+        errors.check_has_text(constraint.topology_key(), "can not be empty");
         errors.check_one_of(constraint.when_unsatisfiable(), Action::ALL);
         if last_indexes.get(&(key, action)) != Some(&index) {
             let path = constraint
@@ -114,9 +112,7 @@ pub(super) fn validate_scheduling_gates(
     let mut names = Seen::new();
     for name in gates.iter().map(|gate| gate.name().reported_as(gate)) {
         errors.check_text(name, qualified_name_errors);
-        if !names.insert(name.get()) {
-            errors.duplicate(name);
-        }
+        errors.check_unique(name, &mut names);
     }
 }
 

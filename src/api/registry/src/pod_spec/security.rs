@@ -1,5 +1,6 @@
 //! Validation of the security contexts of pods and containers.
 
+use kontiki_api::field::ErrorKind;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
     AppArmorProfile, AppArmorProfileType as AppArmor, PodSELinuxChangePolicy, PodSecurityContext,
@@ -8,10 +9,10 @@ use kontiki_model::core_v1::{
 use kontiki_model::{Field, Json, List, Report};
 
 use super::operating_system::validate_windows_options;
+use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
 use crate::validation::values::validate_local_descending_path;
-use crate::validation::{Errors, invalid_with_go_value};
 
 const SYSCTL_BYTES_MAX: usize = 253;
 /// `PATH_MAX` without the final zero byte.
@@ -76,8 +77,8 @@ fn validate_sysctls(
                 "must have at most {SYSCTL_BYTES_MAX} characters and match regex {pattern}"
             );
             errors.invalid(field, why);
-        } else if !seen.insert(name) {
-            errors.duplicate(field);
+        } else {
+            errors.check_unique(field, &mut seen);
         }
         // Such a pod would change the settings of the host.
         match name.split_once(['.', '/']) {
@@ -110,14 +111,7 @@ fn validate_seccomp_profile(errors: &mut Errors, profile: Field<'_, SeccompProfi
     let kind = profile.type_();
     let file = profile.localhost_profile();
     if !kind.is_empty() {
-        errors.check_one_of(
-            kind,
-            &[
-                Seccomp::Localhost,
-                Seccomp::RuntimeDefault,
-                Seccomp::Unconfined,
-            ],
-        );
+        errors.check_known(kind);
     } else if profile.is_set() {
         errors.required(kind, "type is required when seccompProfile is set");
     }
@@ -139,23 +133,14 @@ pub(super) fn validate_app_armor_profile(errors: &mut Errors, profile: Field<'_,
         }
         return;
     }
-    match errors.check_one_of(
-        kind,
-        &[
-            AppArmor::Localhost,
-            AppArmor::RuntimeDefault,
-            AppArmor::Unconfined,
-        ],
-    ) {
+    match errors.check_known(kind) {
         Some(AppArmor::Localhost) => {
             if name.is_empty() {
                 errors.required(name, "must be set when AppArmor type is Localhost");
             } else if name.get().trim() != name.get() {
                 errors.invalid(name, "must not be padded with whitespace");
             }
-            if name.get().len() > APP_ARMOR_PROFILE_BYTES_MAX {
-                errors.too_long(name, APP_ARMOR_PROFILE_BYTES_MAX);
-            }
+            errors.check_bytes(name, APP_ARMOR_PROFILE_BYTES_MAX);
         }
         Some(_) if name.is_set() => {
             errors.invalid(name, "can only be set when AppArmor type is Localhost");
@@ -188,11 +173,12 @@ pub(super) fn validate_security_context(
         ] {
             if is_set {
                 let why = format!("cannot set `allowPrivilegeEscalation` to false and {setting}");
-                errors.push(invalid_with_go_value(
-                    &context.error_path(),
+                errors.add_with_go_value(
+                    ErrorKind::Invalid,
+                    context,
                     go_struct_text(context),
-                    why,
-                ));
+                    &why,
+                );
             }
         }
     }

@@ -156,9 +156,7 @@ fn validate_hostname_override(errors: &mut Errors, spec: Field<'_, PodSpec>) {
     if spec.host_network().get() {
         errors.forbidden(name, "may not be specified when hostNetwork is true");
     }
-    if name.get().len() > HOSTNAME_BYTES_MAX {
-        errors.too_long(name, HOSTNAME_BYTES_MAX);
-    }
+    errors.check_bytes(name, HOSTNAME_BYTES_MAX);
     errors.check_text(name, dns1123_subdomain_errors);
 }
 
@@ -197,9 +195,7 @@ fn validate_dns(errors: &mut Errors, spec: Field<'_, PodSpec>) {
     }
     for search in searches.iter().filter(|search| search.get() != ".") {
         let domain = search.get().strip_suffix('.').unwrap_or(search.get());
-        for why in dns1123_subdomain_with_underscores(domain) {
-            errors.invalid_showing(search, domain, why);
-        }
+        errors.invalid_each_showing(search, domain, dns1123_subdomain_with_underscores(domain));
     }
     for option in config.options().iter().filter(|o| o.name().is_empty()) {
         errors.required(option, "must not be empty");

@@ -17,7 +17,9 @@ use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
 use super::affinity::pod_affinities;
 use super::annotations::app_armor_field;
 use crate::validation::network::ip_warning;
-use crate::validation::node_labels::{add_node_label_warning, node_label_deprecation};
+use crate::validation::node_labels::{
+    add_node_label_warning, add_node_selector_warnings, node_label_deprecation,
+};
 use crate::validation::pvc_spec::add_claim_warnings;
 use crate::validation::seen::Seen;
 use crate::validation::warnings::{Warn, add_fractional_byte_warning};
@@ -174,15 +176,8 @@ fn add_scheduling_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
         }
     }
     let node = spec.affinity().node_affinity();
-    let required = node
-        .required_during_scheduling_ignored_during_execution()
-        .node_selector_terms();
-    for expression in required
-        .iter()
-        .flat_map(|term| term.match_expressions().iter())
-    {
-        add_node_label_warning(out, expression.key());
-    }
+    let required = node.required_during_scheduling_ignored_during_execution();
+    add_node_selector_warnings(out, required);
     let preferred = node
         .preferred_during_scheduling_ignored_during_execution()
         .iter();

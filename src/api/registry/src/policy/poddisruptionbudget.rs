@@ -1,17 +1,18 @@
 //! The strategy for PodDisruptionBudgets: validation and table cells.
 
 use jiff::Timestamp;
+use kontiki_api::field::ErrorKind;
 use kontiki_json::{Value, json};
 use kontiki_model::policy_v1;
 
 use crate::printers::cells::int_or_string_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::conditions::validate_conditions;
 use crate::validation::labels::validate_label_selector;
 use crate::validation::values::{validate_at_most_100_percent, validate_int_or_percent};
 use crate::validation::workload::validate_all_non_negative;
-use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct PodDisruptionBudget;
 
@@ -53,7 +54,7 @@ impl Strategy for PodDisruptionBudget {
                  \"UnhealthyPodEvictionPolicy\":{policy}}}"
             );
             let why = "minAvailable and maxUnavailable cannot be both set";
-            errors.push(invalid_with_go_value(&spec.error_path(), go_json, why));
+            errors.add_with_go_value(ErrorKind::Invalid, spec, go_json, why);
         }
         for amount in [spec.min_available(), spec.max_unavailable()] {
             validate_int_or_percent(&mut errors, amount);

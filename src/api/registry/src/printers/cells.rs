@@ -1,23 +1,45 @@
 //! Cells of table rows, from typed fields.
 
-use jiff::Timestamp;
+use std::borrow::Borrow;
+
 use kontiki_api::labels;
 use kontiki_json::Value;
-use kontiki_model::core_v1::PodTemplateSpec;
+use kontiki_model::core_v1::{LoadBalancerStatus, PodTemplateSpec};
 use kontiki_model::meta_v1::LabelSelector;
-use kontiki_model::{Field, IntOrString, Map, Time};
+use kontiki_model::{Field, IntOrString, Map};
 use serde::Deserialize;
 
-use super::{format_time_since, text_or_none_cell};
+use super::text_or_none_cell;
+
+/// The number of items that a truncated list shows.
+const SHOWN_MAX: usize = 3;
 
 /// The texts with commas between them.
 pub(crate) fn joined<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     Vec::from_iter(texts).join(",")
 }
 
-/// The duration from a time to `now`; `<unknown>` if the time is not set.
-pub(crate) fn since_cell(time: Field<'_, Time>, now: Timestamp) -> Value {
-    format_time_since(time.get(), now).into()
+/// The first items and the number of the others; `empty` if there are none.
+pub(crate) fn truncated_list_cell<T: Borrow<str>>(
+    mut items: impl Iterator<Item = T>,
+    empty: &str,
+) -> Value {
+    let first: Vec<T> = items.by_ref().take(SHOWN_MAX).collect();
+    match items.count() {
+        0 if first.is_empty() => empty.into(),
+        0 => first.join(",").into(),
+        more => format!("{} + {more} more...", first.join(",")).into(),
+    }
+}
+
+/// The address, or else the host name, of each ingress point of a Service or an Ingress.
+pub(crate) fn load_balancer_addresses(
+    status: Field<'_, LoadBalancerStatus>,
+) -> impl Iterator<Item = &str> {
+    status.ingress().iter().map(|point| match point.ip().get() {
+        "" => point.hostname().get(),
+        ip => ip,
+    })
 }
 
 /// A number or a percentage as text; `unset` if there is none.

@@ -1,6 +1,5 @@
 //! The API server's strategy for Roles and ClusterRoles: validation.
 
-use kontiki_api::field::Error;
 use kontiki_api::names;
 use kontiki_json::Value;
 use kontiki_model::rbac_v1::{ClusterRole, PolicyRule};
@@ -8,6 +7,7 @@ use kontiki_model::{Field, Report};
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
+use crate::validation::checks::Checks;
 use crate::validation::labels::validate_label_selector;
 
 pub(crate) struct Role {
@@ -44,11 +44,7 @@ impl Strategy for Role {
             let before = errors.len();
             validate_label_selector(&mut errors, selector);
             if errors.len() > before {
-                errors.push(Error::invalid(
-                    &selector.error_path(),
-                    Value::Null,
-                    "invalid label selector.",
-                ));
+                errors.invalid_showing(selector, Value::Null, "invalid label selector.");
             }
         }
         errors
@@ -56,9 +52,7 @@ impl Strategy for Role {
 }
 
 fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRule>, namespaced: bool) {
-    if rule.verbs().is_empty() {
-        errors.required(rule.verbs(), "verbs must contain at least one value");
-    }
+    errors.check_has_items(rule.verbs(), "verbs must contain at least one value");
     let urls = rule.non_resource_urls();
     if !urls.is_empty() {
         if namespaced {
@@ -70,18 +64,14 @@ fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRule>, namespaced: b
         }
         return;
     }
-    if rule.api_groups().is_empty() {
-        errors.required(
-            rule.api_groups(),
-            "resource rules must supply at least one api group",
-        );
-    }
-    if rule.resources().is_empty() {
-        errors.required(
-            rule.resources(),
-            "resource rules must supply at least one resource",
-        );
-    }
+    errors.check_has_items(
+        rule.api_groups(),
+        "resource rules must supply at least one api group",
+    );
+    errors.check_has_items(
+        rule.resources(),
+        "resource rules must supply at least one resource",
+    );
 }
 
 #[cfg(test)]

@@ -2,14 +2,15 @@
 //! table cells.
 
 use jiff::Timestamp;
+use kontiki_api::field::ErrorKind;
 use kontiki_api::names;
 use kontiki_json::Value;
 use kontiki_model::rbac_v1::Subject;
 use kontiki_model::{Field, Report, rbac_v1};
 
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct RoleBinding {
     /// True for RoleBindings, false for ClusterRoleBindings.
@@ -72,11 +73,7 @@ impl Strategy for RoleBinding {
                 role.kind().get(),
                 role.name().get()
             );
-            errors.push(invalid_with_go_value(
-                &role.error_path(),
-                go_json,
-                "cannot change roleRef",
-            ));
+            errors.add_with_go_value(ErrorKind::Invalid, role, go_json, "cannot change roleRef");
         }
         errors
     }

@@ -71,9 +71,7 @@ impl Strategy for PriorityClass {
                 format!("maximum allowed value of a user defined priority is {USER_PRIORITY_MAX}");
             errors.forbidden(class.value(), why);
         }
-        if errors.check_not_empty(class.preemption_policy()) {
-            errors.check_one_of(class.preemption_policy(), PreemptionPolicy::ALL);
-        }
+        errors.check_required_enum(class.preemption_policy(), PreemptionPolicy::ALL);
         errors
     }
 

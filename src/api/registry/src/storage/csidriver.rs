@@ -54,12 +54,8 @@ impl Strategy for CsiDriver {
         errors.check_known(spec.fs_group_policy());
         validate_token_requests(&mut errors, spec);
         let period = spec.node_allocatable_update_period_seconds();
-        if period
-            .opt()
-            .is_some_and(|seconds| seconds < UPDATE_PERIOD_SECONDS_MIN)
-        {
-            errors.invalid(period, "must be greater than or equal to 10 seconds");
-        }
+        let why = "must be greater than or equal to 10 seconds";
+        errors.check_minimum(period, UPDATE_PERIOD_SECONDS_MIN, why);
         errors
     }
 

@@ -8,8 +8,7 @@ use kontiki_model::storage_v1::CSIStorageCapacity;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::labels::validate_label_selector;
-use crate::validation::node_labels::node_label_deprecation;
-use crate::validation::warnings::warning;
+use crate::validation::node_labels::{add_node_label_warning, node_label_deprecation};
 use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
 
 pub(crate) struct CsiStorageCapacity;
@@ -47,13 +46,10 @@ impl Strategy for CsiStorageCapacity {
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let selector = CSIStorageCapacity::of(new).node_topology();
-        let keys = selector.match_expressions().iter().map(|e| e.key());
-        let mut warnings = Vec::from_iter(keys.filter_map(|key| {
-            Some(warning(
-                key,
-                format!("{} is {}", key.get(), node_label_deprecation(key.get())?),
-            ))
-        }));
+        let mut warnings = Vec::new();
+        for expression in selector.match_expressions().iter() {
+            add_node_label_warning(&mut warnings, expression.key());
+        }
         let labels = selector.match_labels();
         warnings.extend(labels.keys().filter_map(|key| {
             Some(format!(

@@ -17,6 +17,7 @@ use crate::printers;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::labels::annotation;
 use crate::validation::node_labels::node_label_deprecation;
 use crate::validation::seen::Seen;
 use crate::validation::warnings::warning;
@@ -91,13 +92,7 @@ impl Strategy for StorageClass {
             class.allow_volume_expansion().get().into(),
         ];
         let mut row = printers::row(kind, object, now, cells);
-        if class
-            .metadata()
-            .annotations()
-            .entry(DEFAULT_STORAGE_CLASS_ANNOTATION)
-            .get()
-            == "true"
-        {
+        if annotation(class.metadata(), DEFAULT_STORAGE_CLASS_ANNOTATION).get() == "true" {
             row[0] = format!("{} (default)", class.metadata().name().get()).into();
         }
         row
@@ -119,12 +114,7 @@ pub(super) fn validate_provisioner(
     if parameters.keys().any(str::is_empty) {
         errors.invalid_showing(parameters, "", "field can not be empty.");
     }
-    let sizes = parameters
-        .iter()
-        .map(|(key, value)| key.len() + value.get().len());
-    if sizes.sum::<usize>() > PARAMETERS_BYTES_MAX {
-        errors.too_long(parameters, PARAMETERS_BYTES_MAX);
-    }
+    errors.check_total_bytes(parameters, PARAMETERS_BYTES_MAX);
 }
 
 fn validate_topologies(errors: &mut Errors, terms: Field<'_, List<TopologySelectorTerm>>) {
@@ -134,9 +124,7 @@ fn validate_topologies(errors: &mut Errors, terms: Field<'_, List<TopologySelect
         let mut selected = BTreeMap::new();
         for expression in term.match_label_expressions().iter() {
             let (key, values) = (expression.key(), expression.values());
-            if values.is_empty() {
-                errors.required(values, "");
-            }
+            errors.check_has_items(values, "");
             let mut seen_values = Seen::new();
             for value in values.iter() {
                 errors.check_unique(value, &mut seen_values);

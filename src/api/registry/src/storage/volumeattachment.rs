@@ -65,21 +65,11 @@ impl Strategy for VolumeAttachment {
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
         let status = storage_v1::VolumeAttachment::of(new).status();
-        let sizes = status
-            .attachment_metadata()
-            .iter()
-            .map(|(key, value)| key.len() + value.get().len());
-        if sizes.sum::<usize>() > METADATA_BYTES_MAX {
-            errors.too_long(status.attachment_metadata(), METADATA_BYTES_MAX);
-        }
+        errors.check_total_bytes(status.attachment_metadata(), METADATA_BYTES_MAX);
         for error in [status.attach_error(), status.detach_error()] {
             errors.check_bytes(error.message(), MESSAGE_BYTES_MAX);
-            if error.error_code().get() < 0 {
-                errors.invalid(
-                    error.error_code(),
-                    "must be between 0 and 2147483647, inclusive",
-                );
-            }
+            let why = "must be between 0 and 2147483647, inclusive";
+            errors.check_minimum(error.error_code(), 0, why);
         }
         errors
     }

@@ -7,6 +7,7 @@ use kontiki_model::{Report, storage_v1};
 use super::storageclass::validate_provisioner;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct VolumeAttributesClass;
 
@@ -36,12 +37,16 @@ impl Strategy for VolumeAttributesClass {
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         let [new, old] = [new, old].map(storage_v1::VolumeAttributesClass::of);
-        if !new.driver_name().equals(old.driver_name()) {
-            errors.forbidden(new.driver_name(), "updates to driverName are forbidden.");
-        }
-        if !new.parameters().equals(old.parameters()) {
-            errors.forbidden(new.parameters(), "updates to parameters are forbidden.");
-        }
+        errors.check_unchanged(
+            new.driver_name(),
+            old.driver_name(),
+            "updates to driverName are forbidden.",
+        );
+        errors.check_unchanged(
+            new.parameters(),
+            old.parameters(),
+            "updates to parameters are forbidden.",
+        );
         errors
     }
 

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_model::{Enum, Field, FieldType, Report, Text};
+use kontiki_json::Value;
+use kontiki_model::{Enum, Field, FieldType, List, Map, Report, Text};
 
 use super::Errors;
 use super::seen::Seen;
-use kontiki_model::List;
 
 /// The messages about a malformed text, as from `kontiki_api::names`.
 pub(crate) type Format = fn(&str) -> Vec<String>;
@@ -57,6 +57,38 @@ pub(crate) trait Checks: Report {
         list.len() <= max
     }
 
+    /// Checks the size of all keys and values of a map.
+    fn check_total_bytes(&mut self, map: Field<'_, Map<str>>, max: usize) {
+        let sizes = map.iter().map(|(key, value)| key.len() + value.get().len());
+        if sizes.sum::<usize>() > max {
+            self.too_long(map, max);
+        }
+    }
+
+    fn check_has_items<T: ?Sized>(&mut self, list: Field<'_, List<T>>, detail: &str) {
+        if list.is_empty() {
+            self.required(list, detail);
+        }
+    }
+
+    /// Returns whether a list has `*`. If it has other items, too, that is an error.
+    fn check_wildcard(&mut self, list: Field<'_, List<str>>, plural_noun: &str) -> bool {
+        let has_wildcard = list.contains("*");
+        if has_wildcard && list.len() > 1 {
+            let why = format!("if '*' is present, must not specify other {plural_noun}");
+            self.invalid(list, why);
+        }
+        has_wildcard
+    }
+
+    /// Checks a number, if it is set. `reason` is appended to the message.
+    fn check_maximum(&mut self, number: Field<'_, i64>, maximum: i64, reason: &str) {
+        if number.opt() > Some(maximum) {
+            let why = format!("must be less than or equal to {maximum}{reason}");
+            self.invalid(number, why);
+        }
+    }
+
     /// Checks a number, if it is set. The message differs from kind to kind.
     fn check_minimum(&mut self, number: Field<'_, i64>, minimum: i64, detail: &str) {
         if number.opt().is_some_and(|n| n < minimum) {
@@ -76,12 +108,17 @@ pub(crate) trait Checks: Report {
         }
         is_new
     }
+
     /// Checks that a text is not empty, and returns whether that is so.
     fn check_not_empty<T: Text + ?Sized>(&mut self, field: Field<'_, T>) -> bool {
-        if field.is_empty() {
-            self.required(field, "");
-        }
+        self.check_has_text(field, "");
         !field.is_empty()
+    }
+
+    fn check_has_text<T: Text + ?Sized>(&mut self, field: Field<'_, T>, detail: &str) {
+        if field.is_empty() {
+            self.required(field, detail);
+        }
     }
 
     fn check_text<T: Text + ?Sized>(&mut self, field: Field<'_, T>, format: Format) {
@@ -128,9 +165,22 @@ pub(crate) trait Checks: Report {
         }
     }
 
+    fn check_set<T: ?Sized>(&mut self, field: Field<'_, T>, detail: &str) {
+        if !field.is_set() {
+            self.required(field, detail);
+        }
+    }
+
     fn check_unset<T: ?Sized>(&mut self, field: Field<'_, T>, detail: &str) {
         if field.is_set() {
             self.forbidden(field, detail);
+        }
+    }
+
+    /// Like `check_immutable`, where upstream reports a change as forbidden.
+    fn check_unchanged<T: ?Sized>(&mut self, new: Field<'_, T>, old: Field<'_, T>, detail: &str) {
+        if !new.equals(old) {
+            self.forbidden(new, detail);
         }
     }
 
@@ -154,10 +204,36 @@ pub(crate) trait Checks: Report {
     fn invalid_showing<T: ?Sized>(
         &mut self,
         field: Field<'_, T>,
-        shown: &str,
+        shown: impl Into<Value>,
         detail: impl Into<String>,
     ) {
         self.add(Error::invalid(&field.error_path(), shown, detail));
+    }
+
+    /// Like `invalid_each`, for a text that is not the value of the field, such as a key.
+    fn invalid_each_showing<T: ?Sized>(
+        &mut self,
+        field: Field<'_, T>,
+        shown: &str,
+        messages: Vec<String>,
+    ) {
+        for message in messages {
+            self.invalid_showing(field, shown, message);
+        }
+    }
+
+    /// Adds an error with the value as upstream prints its Go type.
+    fn add_with_go_value<T: ?Sized>(
+        &mut self,
+        kind: ErrorKind,
+        field: Field<'_, T>,
+        go_value: String,
+        detail: &str,
+    ) {
+        self.add(Error {
+            value: Some(go_value),
+            ..Error::new(kind, &field.error_path(), None, detail)
+        });
     }
 }
 

@@ -1,45 +1,35 @@
 //! Validation of labels, annotations and label selectors.
 
-use kontiki_api::field::Error;
 use kontiki_api::labels::REQUIREMENTS_MAX;
 use kontiki_api::names;
 use kontiki_model::meta_v1::{LabelSelector, LabelSelectorOperator as Operator, ObjectMeta};
 use kontiki_model::{Field, Json, Map, Report};
 
 use super::Errors;
+use super::checks::Checks;
 
 /// The size of all keys and values of annotations.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
-/// Adds an error with the map's path for each message about one of its keys or values.
-pub(crate) fn invalid_in_map<T: ?Sized>(
-    errors: &mut Errors,
-    map: Field<'_, Map<T>>,
-    text: &str,
-    messages: Vec<String>,
-) {
-    let error = |message| Error::invalid(&map.error_path(), text, message);
-    errors.extend(messages.into_iter().map(error));
+/// An annotation, which is not set if the object lacks it.
+pub(crate) fn annotation<'a>(metadata: Field<'a, ObjectMeta>, key: &'a str) -> Field<'a, str> {
+    metadata.annotations().entry(key)
 }
 
 pub(crate) fn validate_labels(errors: &mut Errors, labels: Field<'_, Map<str>>) {
     for (key, value) in labels.iter() {
         let value = value.get();
-        invalid_in_map(errors, labels, key, names::qualified_name_errors(key));
-        invalid_in_map(errors, labels, value, names::label_value_errors(value));
+        errors.invalid_each_showing(labels, key, names::qualified_name_errors(key));
+        errors.invalid_each_showing(labels, value, names::label_value_errors(value));
     }
 }
 
 pub(crate) fn validate_annotations(errors: &mut Errors, annotations: Field<'_, Map<str>>) {
-    let mut bytes = 0;
-    for (key, value) in annotations.iter() {
+    for key in annotations.keys() {
         let messages = names::qualified_name_errors(&key.to_lowercase());
-        invalid_in_map(errors, annotations, key, messages);
-        bytes += key.len() + value.get().len();
+        errors.invalid_each_showing(annotations, key, messages);
     }
-    if bytes > ANNOTATIONS_BYTES_MAX {
-        errors.too_long(annotations, ANNOTATIONS_BYTES_MAX);
-    }
+    errors.check_total_bytes(annotations, ANNOTATIONS_BYTES_MAX);
 }
 
 /// Validates labels and annotations.
@@ -86,10 +76,9 @@ pub(crate) fn validate_label_selector(errors: &mut Errors, selector: Field<'_, L
             Some(_) => {}
             None => errors.invalid(expression.operator(), "not a valid selector operator"),
         }
-        let key = expression.key();
-        errors.invalid_each(key, names::qualified_name_errors(key.get()));
+        errors.check_text(expression.key(), names::qualified_name_errors);
         for value in values.iter() {
-            errors.invalid_each(value, names::label_value_errors(value.get()));
+            errors.check_text(value, names::label_value_errors);
         }
     }
 }

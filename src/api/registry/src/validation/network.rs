@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_api::names;
+use kontiki_model::core_v1::LoadBalancerStatus;
 use kontiki_model::{Field, IntOrString, Report};
 
 use super::{Errors, PORT_RANGE_MESSAGE, is_valid_port, port_name_errors};
@@ -130,6 +131,12 @@ pub(crate) fn ip_warning(field: Field<'_, str>) -> Option<String> {
         format!("non-standard IP address {text:?} is invalid: use {canonical:?}")
     };
     Some(warning(field, why))
+}
+
+/// The warnings for the addresses in the status of a Service or an Ingress.
+pub(crate) fn load_balancer_warnings(status: Field<'_, LoadBalancerStatus>) -> Vec<String> {
+    let ips = status.ingress().iter().map(|p| p.ip().reported_as(p));
+    ips.filter_map(ip_warning).collect()
 }
 
 /// The warning for a valid IPv6 range that is not in its canonical form.

@@ -1,6 +1,7 @@
 //! Warnings for the use of deprecated node labels.
 
 use kontiki_model::Field;
+use kontiki_model::core_v1::NodeSelector;
 
 use super::warnings::Warn;
 
@@ -31,5 +32,13 @@ pub(crate) fn node_label_deprecation(label: &str) -> Option<&'static str> {
 pub(crate) fn add_node_label_warning(out: &mut Vec<String>, key: Field<'_, str>) {
     if let Some(why) = node_label_deprecation(key.get()) {
         out.warn(key, format!("{} is {why}", key.get()));
+    }
+}
+
+/// Adds a warning for each deprecated label that the selector requires.
+pub(crate) fn add_node_selector_warnings(out: &mut Vec<String>, selector: Field<'_, NodeSelector>) {
+    let terms = selector.node_selector_terms().iter();
+    for expression in terms.flat_map(|term| term.match_expressions().iter()) {
+        add_node_label_warning(out, expression.key());
     }
 }

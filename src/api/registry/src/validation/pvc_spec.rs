@@ -31,9 +31,7 @@ pub(crate) fn default_claim_spec(spec: FieldMut<'_, PersistentVolumeClaimSpec>) 
 }
 
 pub(crate) fn validate_claim_spec(errors: &mut Errors, spec: Field<'_, PersistentVolumeClaimSpec>) {
-    if spec.access_modes().is_empty() {
-        errors.required(spec.access_modes(), "at least 1 access mode is required");
-    }
+    errors.check_has_items(spec.access_modes(), "at least 1 access mode is required");
     validate_label_selector(errors, spec.selector());
     validate_access_modes(errors, spec.access_modes());
     let size = storage(spec.resources().requests().reported_as(spec.resources()));

@@ -1,6 +1,6 @@
 //! Rules that all workload kinds share: selectors, pod templates and status counts.
 
-use kontiki_api::field::{Error, ErrorKind};
+use kontiki_api::field::ErrorKind;
 use kontiki_api::labels::Selector;
 use kontiki_json::Value;
 use kontiki_model::apps_v1::{ReplicaSet, ReplicaSetStatus};
@@ -8,10 +8,10 @@ use kontiki_model::core_v1::{PodTemplateSpec, RestartPolicy};
 use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, Report};
 
+use super::Errors;
 use super::checks::Checks;
 use super::labels::{selector_is_empty, validate_label_selector};
 use super::values::validate_non_negative;
-use super::{Errors, invalid_with_go_value};
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::spec::validate_pod_template;
 
@@ -56,9 +56,7 @@ pub(crate) fn validate_selector_and_template(
     template: Field<'_, PodTemplateSpec>,
     kind: &str,
 ) -> bool {
-    if !selector.is_set() {
-        errors.required(selector, "");
-    }
+    errors.check_set(selector, "");
     validate_selector(errors, selector, kind);
     let Some(parsed) = parse_selector(selector) else {
         errors.invalid(selector, "invalid label selector");
@@ -77,6 +75,18 @@ pub(crate) fn validate_template_labels(
     let labels = template.metadata().labels();
     if !selector.matches(labels.json().unwrap_or(&Value::Null)) {
         errors.invalid(labels, "`selector` does not match template `labels`");
+    }
+}
+
+/// Validates the selector and the template of a ReplicaSet or of a Deployment. Upstream's messages
+/// are the same for both.
+pub(crate) fn validate_replica_set_pods(
+    errors: &mut Errors,
+    selector: Field<'_, LabelSelector>,
+    template: Field<'_, PodTemplateSpec>,
+) {
+    if validate_selector_and_template(errors, selector, template, "deployment") {
+        validate_runs_forever(errors, template, "ReplicaSet");
     }
 }
 
@@ -135,17 +145,15 @@ pub(crate) fn validate_collision_count(
     }
 }
 
-/// The error for an unknown type of an update strategy; upstream shows the whole strategy as the
+/// Refuses the unknown type `name` of an update strategy; upstream shows the whole strategy as the
 /// value, with the field names of its Go struct.
-pub(crate) fn unknown_strategy_error<T>(
+pub(crate) fn refuse_strategy<T>(
+    errors: &mut Errors,
     kind: ErrorKind,
     strategy: Field<'_, T>,
     name: &str,
     detail: &str,
-) -> Error {
+) {
     let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(name));
-    Error {
-        kind,
-        ..invalid_with_go_value(&strategy.error_path(), go_json, detail)
-    }
+    errors.add_with_go_value(kind, strategy, go_json, detail);
 }

@@ -20,8 +20,8 @@ pub fn drop_empty_lists(schema: &Schema, value: &mut Value) {
     let Value::Object(fields) = value else {
         return;
     };
-    // Stored text has no such lists.
-    if fields.encoded_depth().is_some() {
+    // Neither stored text nor a map, such as labels, has such lists. Both stay shared.
+    if fields.encoded_depth().is_some() || schema.properties.is_empty() {
         return;
     }
     for (name, v) in fields.iter_mut() {

@@ -223,3 +223,41 @@ async fn a_default_that_a_stored_object_lacks_is_no_change() {
     assert_eq!(job["spec"]["parallelism"], 2, "{job}");
     assert_eq!(job["spec"]["template"]["spec"].get("dnsPolicy"), None);
 }
+
+#[tokio::test]
+async fn only_a_job_without_labels_gets_the_generated_ones() {
+    let c = start_apiserver().await;
+    let labels = json!({"app": "x"});
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"});
+    let template = json!({"metadata": {"labels": labels}, "spec": spec});
+    for (metadata, count) in [
+        (json!({"name": "a"}), 5),
+        (json!({"name": "b", "labels": labels}), 1),
+    ] {
+        let job = json!({"metadata": metadata, "spec": {"template": template}});
+        let path = "/apis/batch/v1/namespaces/default/jobs";
+        let created = c.send_as_admin(Method::POST, path, job).await.json();
+        let labels = created["metadata"]["labels"].as_object().expect("labels");
+        assert_eq!(labels.len(), count, "{created}");
+    }
+}
+
+#[tokio::test]
+async fn amounts_count_without_their_percent_sign_and_beyond_64_bits() {
+    let c = start_apiserver().await;
+    let labels = json!({"app": "x"});
+    let pod = json!({"containers": [{"name": "c", "image": "i"}]});
+    for (amount, cause) in [
+        ("1", "may not be set when maxUnavailable is non-zero"),
+        ("99999999999999999999%", "must not be greater than 100%"),
+    ] {
+        let set = json!({"metadata": {"name": "a"}, "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+            "updateStrategy": {"rollingUpdate": {"maxSurge": "25%", "maxUnavailable": amount}},
+        }});
+        let path = "/apis/apps/v1/namespaces/default/daemonsets";
+        let refusal = c.send_as_admin(Method::POST, path, set).await.json();
+        assert!(refusal.to_string().contains(cause), "{refusal}");
+    }
+}

@@ -112,14 +112,7 @@ fn ipv4(text: &str) -> Option<Ipv4Addr> {
     let mut parts = text.split('.');
     for octet in &mut octets {
         let part = parts.next().filter(|p| is_digits(p))?;
-        *octet = part
-            .trim_start_matches('0')
-            .parse()
-            .or_else(|e| {
-                let is_zero = part.bytes().all(|b| b == b'0');
-                if is_zero { Ok(0) } else { Err(e) }
-            })
-            .ok()?;
+        *octet = part.parse::<u8>().ok()?;
     }
     parts.next().is_none().then(|| octets.into())
 }

@@ -4,15 +4,16 @@
 use kontiki_json::Value;
 
 use super::validate;
+use crate::linked_path::FieldPath;
 use crate::structural::node::{Constraints, StructuralNode};
-use crate::structural::validation_result::{ResultDetail, ValidationPath, ValidationResult};
+use crate::structural::validation_result::{ResultDetail, ValidationResult};
 
 /// Validates a value against one alternative. The old value is not passed, because upstream does
 /// not ratchet errors inside alternatives.
 fn try_alternative(
     node: &StructuralNode,
     value: &Value,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     detail: ResultDetail,
 ) -> ValidationResult {
     let mut out = ValidationResult::new(detail);
@@ -24,7 +25,7 @@ fn try_alternative(
 fn best_alternative(
     nodes: &[StructuralNode],
     value: &Value,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
 ) -> ValidationResult {
     let mut results = nodes
         .iter()
@@ -43,7 +44,7 @@ fn best_alternative(
 pub(super) fn check(
     constraints: &Constraints,
     value: &Value,
-    value_path: &ValidationPath<'_>,
+    value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) {
     if !constraints.any_of.is_empty() {

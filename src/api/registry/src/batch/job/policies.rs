@@ -21,15 +21,6 @@ const EXIT_CODES_MAX: usize = 255;
 const SUCCEEDED_INDEXES_BYTES_MAX: usize = 64 * 1024;
 const NEEDS_INDEXED_MODE_MESSAGE: &str = "requires indexed completion mode";
 
-fn validate_at_most(errors: &mut Errors, number: Field<'_, i64>, max: i64, reason: &str) {
-    if number.opt() > Some(max) {
-        errors.invalid(
-            number,
-            format!("must be less than or equal to {max}{reason}"),
-        );
-    }
-}
-
 /// Validates the numbers that depend on the completion mode.
 pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec>) {
     let per_index = spec.backoff_limit_per_index();
@@ -51,13 +42,12 @@ pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec
     } else if failed.opt() > completions.opt() {
         errors.invalid(failed, "must be less than or equal to completions");
     }
-    validate_at_most(
-        errors,
+    errors.check_maximum(
         spec.parallelism(),
         INDEXES_MAX,
         " when completion mode is Indexed",
     );
-    validate_at_most(errors, failed, INDEXES_MAX, "");
+    errors.check_maximum(failed, INDEXES_MAX, "");
     if completions.get() > INDEXES_MAX && per_index.is_set() {
         if !failed.is_set() {
             errors.required(
@@ -69,7 +59,7 @@ pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec
             " when completions are above {INDEXES_MAX} and used with backoff limit per index"
         );
         for number in [spec.parallelism(), failed] {
-            validate_at_most(errors, number, LARGE_JOB_INDEXES_MAX, &reason);
+            errors.check_maximum(number, LARGE_JOB_INDEXES_MAX, &reason);
         }
     }
 }
@@ -153,10 +143,8 @@ pub(super) fn validate_success_policy(errors: &mut Errors, spec: Field<'_, JobSp
     if !is_indexed(spec) {
         return errors.invalid(policy, NEEDS_INDEXED_MODE_MESSAGE);
     }
-    if policy.rules().is_empty() {
-        let why = "at least one rules must be specified when the successPolicy is specified";
-        errors.required(policy.rules(), why);
-    }
+    let why = "at least one rules must be specified when the successPolicy is specified";
+    errors.check_has_items(policy.rules(), why);
     errors.check_items(policy.rules(), RULES_MAX);
     for rule in policy.rules().iter() {
         validate_success_rule(errors, rule, spec.completions().get());
@@ -175,12 +163,7 @@ fn validate_success_rule(
         errors.required(rule, why);
     }
     validate_non_negative(errors, count);
-    validate_at_most(
-        errors,
-        count,
-        completions,
-        " (the number of specified completions)",
-    );
+    errors.check_maximum(count, completions, " (the number of specified completions)");
     if indexes.is_set() {
         errors.check_bytes(indexes, SUCCEEDED_INDEXES_BYTES_MAX);
         let total = count_indexes(indexes.get(), completions).unwrap_or_else(|why| {
@@ -188,6 +171,6 @@ fn validate_success_rule(
             0
         });
         let reason = " (the number of indexes in the specified succeededIndexes field)";
-        validate_at_most(errors, count, total, reason);
+        errors.check_maximum(count, total, reason);
     }
 }

@@ -53,8 +53,8 @@ fn validate_counts(errors: &mut Errors, status: Field<'_, JobStatus>) {
     {
         if uid.is_empty() {
             errors.invalid(uid, "must not be empty");
-        } else if !seen.insert(uid.get()) {
-            errors.duplicate(uid);
+        } else {
+            errors.check_unique(uid, &mut seen);
         }
     }
     if is_finished(status) {

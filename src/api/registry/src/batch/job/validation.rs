@@ -85,9 +85,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, spec: Field<'_, JobSpec>) {
         errors.check_required_text(manager, domain_prefixed_path_errors);
         errors.check_bytes(manager, MANAGED_BY_BYTES_MAX);
     }
-    if let Some(mode) = spec.completion_mode().present() {
-        errors.check_one_of(mode, CompletionMode::ALL);
-    }
+    errors.check_enum_if_set(spec.completion_mode(), CompletionMode::ALL);
     policies::validate_index_limits(errors, spec);
     policies::validate_failure_policy(errors, spec);
     policies::validate_success_policy(errors, spec);

@@ -65,9 +65,7 @@ pub(super) fn validate(object: &Value) -> Errors {
     if let Err(why) = parse_request(object) {
         errors.invalid(spec.request(), why);
     }
-    if spec.usages().is_empty() {
-        errors.required(spec.usages(), "");
-    }
+    errors.check_has_items(spec.usages(), "");
     let mut seen = Seen::new();
     for usage in spec.usages().iter() {
         errors.check_text_in(usage, &USAGES);
@@ -81,14 +79,8 @@ pub(super) fn validate(object: &Value) -> Errors {
     } else if errors.check_not_empty(spec.signer_name()) {
         validate_signer_name(&mut errors, spec.signer_name());
     }
-    if spec
-        .expiration_seconds()
-        .opt()
-        .is_some_and(|seconds| seconds < EXPIRATION_SECONDS_MIN)
-    {
-        let why = "may not specify a duration less than 600 seconds (10 minutes)";
-        errors.invalid(spec.expiration_seconds(), why);
-    }
+    let why = "may not specify a duration less than 600 seconds (10 minutes)";
+    errors.check_minimum(spec.expiration_seconds(), EXPIRATION_SECONDS_MIN, why);
     errors
 }
 

@@ -121,8 +121,8 @@ fn validate_conditions(errors: &mut Errors, conditions: Field<'_, List<Condition
         // The known conditions can only be `True`.
         if kind.variant().is_none() {
             errors.check_required_known(condition.status());
-        } else if errors.check_not_empty(condition.status()) {
-            errors.check_one_of(condition.status(), &[ConditionStatus::True]);
+        } else {
+            errors.check_required_enum(condition.status(), &[ConditionStatus::True]);
         }
         if (kind.is(Type::Approved) && seen.contains(Type::Denied.as_str()))
             || (kind.is(Type::Denied) && seen.contains(Type::Approved.as_str()))

@@ -42,47 +42,26 @@ pub(crate) fn validate_inline_spec(errors: &mut Errors, spec: Field<'_, Persiste
     let reclaim = spec.persistent_volume_reclaim_policy();
     let mode = spec.volume_mode();
     let unspecified = "may not be specified";
-    let rules: [(Field<'_, Json>, bool, &str); 6] = [
-        (
-            spec.claim_ref().cast(),
-            spec.claim_ref().is_set(),
-            unspecified,
-        ),
-        (
-            spec.capacity().cast(),
-            !spec.capacity().is_empty(),
-            unspecified,
-        ),
-        (
-            spec.node_affinity().cast(),
-            spec.node_affinity().is_set(),
-            unspecified,
-        ),
-        (
-            spec.storage_class_name().cast(),
-            !spec.storage_class_name().is_empty(),
-            unspecified,
-        ),
-        (
-            reclaim.cast(),
-            !reclaim.is_empty() && !reclaim.is(Reclaim::Retain),
-            "may only be Retain",
-        ),
-        (
-            mode.cast(),
-            mode.is_set() && !mode.is(PersistentVolumeMode::Filesystem),
-            "may not specify volumeMode other than Filesystem",
-        ),
-    ];
-    for (field, _, why) in rules.into_iter().filter(|(_, is_broken, _)| *is_broken) {
-        errors.forbidden(field, format!("{why} in the context of inline volumes"));
-    }
-    if !spec.csi().is_set() {
-        errors.required(
-            spec.csi(),
-            "has to be specified in the context of inline volumes",
-        );
-    }
+    let mut forbid_if = |is_broken: bool, field: Field<'_, Json>, why: &str| {
+        if is_broken {
+            errors.forbidden(field, format!("{why} in the context of inline volumes"));
+        }
+    };
+    let (claim, capacity) = (spec.claim_ref(), spec.capacity());
+    forbid_if(claim.is_set(), claim.cast(), unspecified);
+    forbid_if(!capacity.is_empty(), capacity.cast(), unspecified);
+    let (affinity, class) = (spec.node_affinity(), spec.storage_class_name());
+    forbid_if(affinity.is_set(), affinity.cast(), unspecified);
+    forbid_if(!class.is_empty(), class.cast(), unspecified);
+    let is_reclaimed = !reclaim.is_empty() && !reclaim.is(Reclaim::Retain);
+    forbid_if(is_reclaimed, reclaim.cast(), "may only be Retain");
+    let has_other_mode = mode.is_set() && !mode.is(PersistentVolumeMode::Filesystem);
+    let why = "may not specify volumeMode other than Filesystem";
+    forbid_if(has_other_mode, mode.cast(), why);
+    errors.check_set(
+        spec.csi(),
+        "has to be specified in the context of inline volumes",
+    );
     validate_modes(errors, spec);
     validate_source(errors, spec, "");
     validate_attributes_class(errors, spec);
@@ -98,9 +77,7 @@ fn is_root(path: &str) -> bool {
 }
 
 fn validate_modes(errors: &mut Errors, spec: Field<'_, PersistentVolumeSpec>) {
-    if spec.access_modes().is_empty() {
-        errors.required(spec.access_modes(), "");
-    }
+    errors.check_has_items(spec.access_modes(), "");
     validate_access_modes(errors, spec.access_modes());
 }
 
@@ -108,16 +85,12 @@ fn validate_attributes_class(errors: &mut Errors, spec: Field<'_, PersistentVolu
     let Some(class) = spec.volume_attributes_class_name().present() else {
         return;
     };
-    if class.is_empty() {
-        errors.required(class, "an empty string is disallowed");
-    }
+    errors.check_has_text(class, "an empty string is disallowed");
     errors.check_text_unless_empty(class, dns1123_subdomain_errors);
-    if !spec.csi().is_set() {
-        errors.required(
-            spec.csi(),
-            "has to be specified when using volumeAttributesClassName",
-        );
-    }
+    errors.check_set(
+        spec.csi(),
+        "has to be specified when using volumeAttributesClassName",
+    );
 }
 
 fn validate_capacity(errors: &mut Errors, capacity: Field<'_, Map<Quantity>>) {
@@ -192,9 +165,7 @@ pub(super) fn validate_source(
     sources.check(spec.local(), |errors, source| {
         errors.check_not_empty(source.path());
         validate_path_no_backsteps(errors, source.path());
-        if !spec.node_affinity().is_set() {
-            errors.required(spec.node_affinity(), "Local volume requires node affinity");
-        }
+        errors.check_set(spec.node_affinity(), "Local volume requires node affinity");
     });
     sources.check(spec.storageos(), |errors, source| {
         storage::validate_storageos(errors, source.cast());

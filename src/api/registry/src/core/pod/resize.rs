@@ -3,14 +3,14 @@
 
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{
-    Container, ContainerRestartPolicy, OSName, Pod, PodSpec, ResourceRequirements,
-    ResourceResizeRestartPolicy,
+    Container, OSName, Pod, PodSpec, ResourceRequirements, ResourceResizeRestartPolicy,
 };
 use kontiki_model::{Field, Map, Quantity, Report};
 
 use super::qos_class;
 use crate::pod_spec::resources::is_cpu_or_memory;
 use crate::pod_spec::spec::validate_pod;
+use crate::validation::labels::annotation;
 use crate::validation::{Errors, forbidden_altogether};
 
 type Resources<'a> = Field<'a, ResourceRequirements>;
@@ -18,12 +18,7 @@ type Resources<'a> = Field<'a, ResourceRequirements>;
 pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
     let new = pod.spec();
     let old = old_pod.spec();
-    if old_pod
-        .metadata()
-        .annotations()
-        .entry(MIRROR_POD_ANNOTATION)
-        .is_set()
-    {
+    if annotation(old_pod.metadata(), MIRROR_POD_ANNOTATION).is_set() {
         return vec![forbidden_altogether("static pods cannot be resized")];
     }
     if old.os().name().is(OSName::Windows) {
@@ -47,7 +42,11 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
     if running.is_some_and(|status| !status.resources().is_set()) {
         errors.forbidden(new, "Pod running on node without support for resize");
     }
-    validate_pod_resources(&mut errors, new, old);
+    let has_amounts = |r: Resources<'_>| !r.requests().is_empty() || !r.limits().is_empty();
+    let has_pod_resources = has_amounts(new.resources()) || has_amounts(old.resources());
+    if has_pod_resources {
+        validate_pod_resources(&mut errors, new, old);
+    }
     if !validate_same_containers(&mut errors, new, old) {
         return errors;
     }
@@ -61,9 +60,7 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
             errors.forbidden(container, why);
         }
         let mut policies = container.resize_policy().iter();
-        if !container
-            .restart_policy()
-            .is(ContainerRestartPolicy::Always)
+        if !container.is_sidecar()
             && !container.equals(previous)
             && policies.any(|p| {
                 p.restart_policy()
@@ -79,6 +76,11 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
         if !validate_container(&mut errors, container, previous) {
             errors.forbidden(new, "only cpu and memory resources are mutable");
         }
+    }
+    let is_same = new.resources().is_set() == old.resources().is_set()
+        && is_resize(new.resources(), old.resources());
+    if errors.is_empty() && !has_pod_resources && !is_same {
+        errors.forbidden(new, "only cpu and memory resources are mutable");
     }
     errors
 }
@@ -223,6 +225,20 @@ mod tests {
         other["limits"]["x.io/gpu"] = "2".into();
         let mutable = "spec: Forbidden: only cpu and memory resources are mutable";
         assert_eq!(resize_errors(small, other), [mutable]);
+    }
+
+    #[test]
+    fn empty_pod_resources_are_neither_added_nor_removed() {
+        let without = pod(json!({}));
+        let mut with = without.clone();
+        with["spec"]["resources"] = json!({});
+        for (new, old) in [(&with, &without), (&without, &with)] {
+            let errors = Vec::from_iter(validate(new, old).iter().map(ToString::to_string));
+            assert_eq!(
+                errors,
+                ["spec: Forbidden: only cpu and memory resources are mutable"]
+            );
+        }
     }
 
     #[test]

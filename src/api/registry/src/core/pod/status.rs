@@ -11,6 +11,7 @@ use kontiki_model::core_v1::{
 use kontiki_model::{Field, FieldMut, List, Report};
 
 use crate::pod_spec::annotations::{validate_annotation_changes, validate_annotations};
+use crate::pod_spec::defaults::change_container_statuses;
 use crate::pod_spec::resource_claims::validate_resource_claim_statuses;
 use crate::pod_spec::security::validate_id;
 use crate::validation::Errors;
@@ -56,23 +57,11 @@ pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodSta
         }
     }
     status.node_allocatable_resource_claim_statuses().remove();
-    let drop_volume_statuses = |mut container: FieldMut<'_, ContainerStatus>| {
+    change_container_statuses(&mut status, |mut container| {
         for mut mount in container.volume_mounts().items() {
             mount.volume_status().remove();
         }
-    };
-    status
-        .container_statuses()
-        .items()
-        .for_each(drop_volume_statuses);
-    status
-        .init_container_statuses()
-        .items()
-        .for_each(drop_volume_statuses);
-    status
-        .ephemeral_container_statuses()
-        .items()
-        .for_each(drop_volume_statuses);
+    });
 }
 
 pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
@@ -149,9 +138,7 @@ fn validate_conditions(errors: &mut Errors, status: Field<'_, PodStatus>) {
     }
     let generations = status.conditions().iter().map(|c| c.observed_generation());
     for generation in generations.chain([status.observed_generation()]) {
-        if generation.get() < 0 {
-            errors.invalid(generation, NEGATIVE_GENERATION_MESSAGE);
-        }
+        errors.check_minimum(generation, 0, NEGATIVE_GENERATION_MESSAGE);
     }
 }
 
@@ -165,15 +152,8 @@ fn validate_ips(errors: &mut Errors, ips: Field<'_, List<PodIP>>, old: Field<'_,
         validate_ip(errors, entry.ip().reported_as(entry));
     }
     let is_ipv4 = |index| {
-        Some(
-            ips.item(index)
-                .ip()
-                .get()
-                .parse::<IpAddr>()
-                .ok()?
-                .to_canonical()
-                .is_ipv4(),
-        )
+        let ip: IpAddr = ips.item(index).ip().get().parse().ok()?;
+        Some(ip.to_canonical().is_ipv4())
     };
     if ips.len() > 2 || (ips.len() == 2 && is_ipv4(0).zip(is_ipv4(1)).is_none_or(|(a, b)| a == b)) {
         errors.invalid(ips, "may specify no more than one IP for each IP family");
@@ -320,9 +300,7 @@ fn validate_resource_health(
                     errors.required(device.message(), "must be non-empty if specified");
                 }
                 errors.check_bytes(device.message(), HEALTH_MESSAGE_BYTES_MAX);
-                if !ids.insert(device.resource_id().get()) {
-                    errors.duplicate(device.resource_id());
-                }
+                errors.check_unique(device.resource_id(), &mut ids);
             }
         }
     }

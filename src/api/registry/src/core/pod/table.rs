@@ -4,12 +4,10 @@
 use jiff::Timestamp;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
-    ConditionStatus, ContainerRestartPolicy, ContainerStateTerminated, ContainerStatus, Pod,
-    PodConditionType,
+    ConditionStatus, ContainerStateTerminated, ContainerStatus, Pod, PodConditionType,
 };
 use kontiki_model::{Enum, Field};
 
-use super::is_finished;
 use crate::printers::{human_duration, text_or_none_cell};
 use crate::validation::seen::Seen;
 
@@ -78,16 +76,15 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 fn sidecar_names(pod: Field<'_, Pod>) -> impl Iterator<Item = &str> {
     let containers = pod.spec().init_containers().iter();
-    let sidecars = containers.filter(|c| c.restart_policy().is(ContainerRestartPolicy::Always));
+    let sidecars = containers.filter(Field::is_sidecar);
     sidecars.map(|c| c.name().get())
 }
 
 fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
     let status = pod.status();
-    let mut conditions = status.conditions().iter();
-    let scheduled = conditions.find(|c| c.type_().is(PodConditionType::PodScheduled));
-    let mut reason = match (scheduled.map(|c| c.reason().get()), status.reason().get()) {
-        (Some(gated @ "SchedulingGated"), _) => gated.to_owned(),
+    let scheduled = pod.condition(PodConditionType::PodScheduled);
+    let mut reason = match (scheduled.reason().get(), status.reason().get()) {
+        (gated @ "SchedulingGated", _) => gated.to_owned(),
         (_, "") => status.phase().get().to_owned(),
         (_, reason) => reason.to_owned(),
     };
@@ -144,7 +141,7 @@ fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
     if pod.metadata().deletion_timestamp().is_set() {
         if status.reason().get() == "NodeLost" {
             reason = "Unknown".into();
-        } else if !is_finished(status) {
+        } else if !pod.has_finished() {
             reason = "Terminating".into();
         }
     }

@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 
-use kontiki_api::field::Error;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec};
@@ -12,6 +11,8 @@ use kontiki_model::{Field, List, Report};
 use crate::pod_spec::annotations::validate_annotation_changes;
 use crate::pod_spec::scheduling::toleration_identity;
 use crate::pod_spec::spec::validate_pod;
+use crate::validation::checks::Checks;
+use crate::validation::labels::annotation;
 use crate::validation::seen::Seen;
 use crate::validation::{Errors, forbidden_altogether};
 
@@ -51,7 +52,7 @@ fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fiel
         }
         (None, Some(_)) => {
             let why = "must not update from a positive integer to nil value";
-            errors.push(Error::invalid(&deadline.error_path(), Value::Null, why));
+            errors.invalid_showing(deadline, Value::Null, why);
         }
         _ => {}
     }
@@ -86,12 +87,7 @@ fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fiel
 
 /// Ephemeral containers can only be added.
 pub(super) fn validate_ephemeral_containers(pod: Field<'_, Pod>, old: Field<'_, Pod>) -> Errors {
-    if old
-        .metadata()
-        .annotations()
-        .entry(MIRROR_POD_ANNOTATION)
-        .is_set()
-    {
+    if annotation(old.metadata(), MIRROR_POD_ANNOTATION).is_set() {
         let why = "static pods do not support ephemeral containers";
         return vec![forbidden_altogether(why)];
     }

@@ -1,6 +1,6 @@
 //! Validation of Services (upstream's `ValidateService` and `ValidateServiceUpdate`).
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::{ErrorKind, Path};
 use kontiki_api::names;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{Service, ServiceAffinity, ServicePort, ServiceSpec, ServiceType};
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::labels::validate_labels;
+use crate::validation::labels::{annotation, validate_labels};
 use crate::validation::network::{
     validate_cidr, validate_endpoint_ip, validate_hostname, validate_ip, validate_port,
     validate_port_or_name,
@@ -39,14 +39,8 @@ pub(super) fn validate(object: &Value) -> Errors {
     if !errors.is_empty() {
         return errors;
     }
-    let hints = service
-        .metadata()
-        .annotations()
-        .entry(TOPOLOGY_HINTS_ANNOTATION);
-    let mode = service
-        .metadata()
-        .annotations()
-        .entry(TOPOLOGY_MODE_ANNOTATION);
+    let hints = annotation(service.metadata(), TOPOLOGY_HINTS_ANNOTATION);
+    let mode = annotation(service.metadata(), TOPOLOGY_MODE_ANNOTATION);
     if hints.is_set() && mode.is_set() && !mode.equals(hints) {
         let why =
             format!("must match annotations[{TOPOLOGY_HINTS_ANNOTATION}] when both are specified");
@@ -97,9 +91,7 @@ fn validate_type_fields(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
             if !spec.ip_families().is_empty() {
                 errors.forbidden(spec.ip_families(), why);
             }
-            if spec.ip_family_policy().is_set() {
-                errors.forbidden(spec.ip_family_policy(), why);
-            }
+            errors.check_unset(spec.ip_family_policy(), why);
             let target = spec.external_name();
             match target.get().strip_suffix('.').unwrap_or(target.get()) {
                 "" => errors.required(target, ""),
@@ -158,10 +150,7 @@ fn validate_load_balancer(errors: &mut Errors, service: Field<'_, Service>) {
     // Upstream reports the name of the field in Go.
     let path = Path::new("spec.LoadBalancerSourceRanges");
     let ranges = spec.load_balancer_source_ranges().reported_at(&path);
-    let annotation = service
-        .metadata()
-        .annotations()
-        .entry(SOURCE_RANGES_ANNOTATION);
+    let annotation = annotation(service.metadata(), SOURCE_RANGES_ANNOTATION);
     let mut texts = Vec::from_iter(ranges.iter().map(|range| (range, range.get())));
     if ranges.is_empty() && !annotation.get().trim().is_empty() {
         texts.extend(annotation.get().split(',').map(|text| (annotation, text)));
@@ -171,9 +160,7 @@ fn validate_load_balancer(errors: &mut Errors, service: Field<'_, Service>) {
     }
     let allocates = spec.allocate_load_balancer_node_ports();
     if is_load_balancer(spec) {
-        if !allocates.is_set() {
-            errors.required(allocates, "");
-        }
+        errors.check_set(allocates, "");
         return errors.check_text_if_set(spec.load_balancer_class(), names::qualified_name_errors);
     }
     let source = if ranges.is_empty() {
@@ -182,9 +169,7 @@ fn validate_load_balancer(errors: &mut Errors, service: Field<'_, Service>) {
         ranges.cast()
     };
     for field in [source, allocates.cast(), spec.load_balancer_class()] {
-        if field.is_set() {
-            errors.forbidden(field, ONLY_LOAD_BALANCERS);
-        }
+        errors.check_unset(field, ONLY_LOAD_BALANCERS);
     }
 }
 
@@ -195,12 +180,11 @@ fn validate_unique_ports(errors: &mut Errors, ports: Field<'_, List<ServicePort>
         let protocol = port.protocol().get();
         let number = port.port().get();
         if !seen.insert((number, protocol)) {
-            let mut error = Error::duplicate(&port.error_path(), "");
-            error.value = Some(format!(
+            let go_json = format!(
                 "{{\"Name\":\"\",\"Protocol\":{protocol:?},\"AppProtocol\":null,\"Port\":{number},\
 \"TargetPort\":0,\"NodePort\":0}}"
-            ));
-            errors.push(error);
+            );
+            errors.add_with_go_value(ErrorKind::Duplicate, port, go_json, "");
         }
         if port.node_port().get() != 0
             && !seen_node_ports.insert((port.node_port().get(), protocol))
@@ -229,12 +213,8 @@ fn validate_traffic_policies(errors: &mut Errors, spec: Field<'_, ServiceSpec>) 
         errors.invalid(health_port, why);
     }
     let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
-    if spec
-        .traffic_distribution()
-        .opt()
-        .is_some_and(|d| !distributions.contains(&d))
-    {
-        errors.not_supported(spec.traffic_distribution(), &distributions);
+    if let Some(distribution) = spec.traffic_distribution().present() {
+        errors.check_text_in(distribution, &distributions);
     }
     let internal = spec.internal_traffic_policy();
     if !internal.is_set() && needs_cluster_ip(spec) {
@@ -308,9 +288,7 @@ pub(super) fn validate_status(service: Field<'_, Service>) -> Errors {
     for ingress in all.iter() {
         if !ingress.ip().is_empty() {
             validate_ip(&mut errors, ingress.ip());
-            if !ingress.ip_mode().is_set() {
-                errors.required(ingress.ip_mode(), "must be specified when `ip` is set");
-            }
+            errors.check_set(ingress.ip_mode(), "must be specified when `ip` is set");
             errors.check_known_if_set(ingress.ip_mode());
         } else if ingress.ip_mode().is_set() {
             errors.forbidden(

@@ -5,6 +5,7 @@ use kontiki_model::core_v1::{Service, ServiceAffinity, ServiceType};
 
 use super::is_headless;
 use super::validation::TOPOLOGY_HINTS_ANNOTATION;
+use crate::validation::labels::annotation;
 use crate::validation::network::{cidr_warning, ip_warning};
 
 pub(super) fn of(service: Field<'_, Service>) -> Vec<String> {
@@ -14,11 +15,7 @@ pub(super) fn of(service: Field<'_, Service>) -> Vec<String> {
     let has_external_ips = !spec.external_ips().is_empty();
     let rules = [
         (
-            service
-                .metadata()
-                .annotations()
-                .entry(TOPOLOGY_HINTS_ANNOTATION)
-                .is_set(),
+            annotation(service.metadata(), TOPOLOGY_HINTS_ANNOTATION).is_set(),
             "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use \
              service.kubernetes.io/topology-mode instead",
         ),

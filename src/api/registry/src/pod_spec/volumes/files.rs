@@ -130,12 +130,9 @@ pub(super) fn validate_projected<'a>(
 
 /// Validates the `expirationSeconds` of a projected token, or of a CSI driver's token request.
 pub(crate) fn validate_token_lifetime(errors: &mut Errors, seconds: Field<'_, i64>) {
-    if seconds
-        .opt()
-        .is_some_and(|seconds| seconds < TOKEN_SECONDS_MIN)
-    {
-        errors.invalid(seconds, "may not specify a duration less than 10 minutes");
-    } else if seconds.get() > TOKEN_SECONDS_MAX {
+    let why = "may not specify a duration less than 10 minutes";
+    errors.check_minimum(seconds, TOKEN_SECONDS_MIN, why);
+    if seconds.get() > TOKEN_SECONDS_MAX {
         errors.invalid(
             seconds,
             "may not specify a duration larger than 2^32 seconds",

@@ -118,9 +118,7 @@ pub(crate) fn validate_fibre_channel(errors: &mut Errors, source: Field<'_, FCVo
         _ => {}
     }
     if !targets.is_empty() {
-        if !source.lun().is_set() {
-            errors.required(source.lun(), "lun is required if targetWWNs is specified");
-        }
+        errors.check_set(source.lun(), "lun is required if targetWWNs is specified");
         errors.check_between(source.lun(), 0..=255);
     }
 }
@@ -175,9 +173,7 @@ pub(crate) fn validate_rbd(errors: &mut Errors, source: Field<'_, RBDVolumeSourc
 }
 
 pub(crate) fn validate_cephfs(errors: &mut Errors, source: Field<'_, CephFSVolumeSource>) {
-    if source.monitors().is_empty() {
-        errors.required(source.monitors(), "");
-    }
+    errors.check_has_items(source.monitors(), "");
 }
 
 pub(crate) fn validate_cinder(errors: &mut Errors, source: Field<'_, CinderVolumeSource>) {

@@ -1,6 +1,5 @@
 //! Validates the spec of a ResourceClaim, also within a ResourceClaimTemplate.
 
-use kontiki_api::field::Error;
 use kontiki_api::names;
 use kontiki_json::Value;
 use kontiki_model::core_v1::Namespace;
@@ -38,11 +37,11 @@ pub(in crate::resource) fn validate_spec(
             !request.first_available().is_empty(),
         ) {
             (false, false) => errors.required(request, why),
-            (true, true) => errors.push(Error::invalid(
-                &request.error_path(),
+            (true, true) => errors.invalid_showing(
+                request,
                 Value::Null,
                 format!("{why}, but multiple fields are set"),
-            )),
+            ),
             (true, false) => {
                 validate_request(errors, request.exactly());
                 validate_admin_access(
@@ -98,14 +97,11 @@ pub(super) fn validate_admin_access(
         return;
     }
     let namespace = cx.objects.get("", "namespaces", "", cx.namespace);
-    if namespace.is_none_or(|n| {
-        Namespace::of(&n)
-            .metadata()
-            .labels()
-            .entry(ADMIN_ACCESS_LABEL)
-            .get()
-            != "true"
-    }) {
+    let is_allowed = namespace.is_some_and(|namespace| {
+        let labels = Namespace::of(&namespace).metadata().labels();
+        labels.entry(ADMIN_ACCESS_LABEL).get() == "true"
+    });
+    if !is_allowed {
         let why = format!(
             "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
         );

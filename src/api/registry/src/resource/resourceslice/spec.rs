@@ -1,6 +1,5 @@
 //! Validates the spec of a ResourceSlice.
 
-use kontiki_api::field::Error;
 use kontiki_api::{Quantity, names};
 use kontiki_json::Value;
 use kontiki_model::resource_v1::{
@@ -18,7 +17,6 @@ use crate::resource::validation::{
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::labels::invalid_in_map;
 
 const DEVICES_MAX: usize = 128;
 /// The maximum number of devices in a slice with taints or counters.
@@ -108,11 +106,11 @@ fn validate_node_selection(errors: &mut Errors, parent: Field<'_, ResourceSliceS
     match count {
         0 => errors.required(parent, why),
         1 => {}
-        _ => errors.push(Error::invalid(
-            &parent.error_path(),
+        _ => errors.invalid_showing(
+            parent,
             Value::Null,
             format!("{why}, but multiple fields are set"),
-        )),
+        ),
     }
 }
 
@@ -127,7 +125,7 @@ fn validate_counters(
         0 => errors.required(counters, ""),
         n if n > ITEMS_MAX => errors.too_many(counters, n, ITEMS_MAX),
         _ => counters.keys().for_each(|name| {
-            invalid_in_map(errors, counters, name, names::dns1123_label_errors(name));
+            errors.invalid_each_showing(counters, name, names::dns1123_label_errors(name));
         }),
     }
 }
@@ -138,7 +136,7 @@ fn validate_device(errors: &mut Errors, device: Field<'_, Device>) {
     if count > ITEMS_MAX {
         let why =
             format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}");
-        return errors.push(Error::invalid(&device.error_path(), count, why));
+        return errors.invalid_showing(device, count, why);
     }
     for (name, attribute) in device.attributes().iter() {
         validate_attribute_name(errors, name, device.attributes());
@@ -263,7 +261,7 @@ fn validate_range(
     };
     let mut check = |is_valid: bool, at: Field<'_, Quantity>, value: Quantity, why: String| {
         if !is_valid {
-            errors.invalid_showing(at, &value.to_string(), why);
+            errors.invalid_showing(at, value.to_string(), why);
         }
     };
     let too_large = |what: &str| format!("{what} is larger than capacity value: {capacity}");
