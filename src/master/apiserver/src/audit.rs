@@ -18,11 +18,11 @@ use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_base::{Clock, Metrics, Tasks};
 use kontiki_json::{Value, json};
 use parking_lot::Mutex;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
 use crate::kinds::kind::Kind;
+use crate::metrics::SingleLabel;
 use crate::storage::cache::Entry;
 use event::{AuditEvent, AuditPayload, AuditedOutcome};
 pub(crate) use event::{ObjectReference, RequestMetadata, source_ips, user_agent};
@@ -57,21 +57,11 @@ pub(crate) struct Auditor {
     clock: Arc<dyn Clock>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct AuditErrorLabels {
-    plugin: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LevelLabels {
-    level: &'static str,
-}
-
 #[derive(Clone)]
 struct AuditMetrics {
     events: Counter,
-    errors: Family<AuditErrorLabels, Counter>,
-    levels: Family<LevelLabels, Counter>,
+    errors: Family<SingleLabel, Counter>,
+    levels: Family<SingleLabel, Counter>,
 }
 
 impl AuditMetrics {
@@ -96,7 +86,7 @@ impl AuditMetrics {
     }
 
     fn count_dropped_events(&self, plugin: &'static str, count: u64) {
-        let errors = self.errors.get_or_create(&AuditErrorLabels { plugin });
+        let errors = self.errors.get_or_create(&[("plugin", plugin)]);
         errors.inc_by(count);
     }
 }
@@ -140,7 +130,7 @@ impl Auditor {
             AuditLevel::RequestResponse => "RequestResponse",
         };
         let levels = &self.metrics.levels;
-        levels.get_or_create(&LevelLabels { level }).inc();
+        levels.get_or_create(&[("level", level)]).inc();
         if decision.level == AuditLevel::None {
             return None;
         }

@@ -39,6 +39,7 @@ const FIELD_MANAGER: &str = "kube-apiserver";
 const FLOW_CONTROL_MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
 /// The field manager of the status of the ServiceCIDR.
 const SERVICE_CIDR_MANAGER: &str = "kubernetes-service-cidr-controller";
+const NETWORKING: &str = "networking.k8s.io";
 const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
 
 /// An object to be created.
@@ -116,7 +117,7 @@ pub(crate) async fn ensure_essential_objects(
     let cidrs: Vec<Value> = config.service_cidr.into_iter().map(|r| json!(r)).collect();
     let cidr = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}});
     let mut prerequisites = vec![BootstrapObject {
-        group: "networking.k8s.io",
+        group: NETWORKING,
         plural: "servicecidrs",
         namespace: "",
         object: cidr,
@@ -240,10 +241,7 @@ fn priority_classes() -> impl Iterator<Item = BootstrapObject> {
 
 /// Appends the range of a second IP family to the default ServiceCIDR.
 async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Result<(), ApiError> {
-    let kind = engine
-        .kinds()
-        .kind_in_storage_version("networking.k8s.io", "servicecidrs")
-        .expect("the resource is in the catalogue");
+    let kind = engine.kinds().built_in_kind(NETWORKING, "servicecidrs");
     let Some(mut object) = kind.cache.get("", "kubernetes").map(|e| e.decode()) else {
         return Ok(());
     };
@@ -260,14 +258,8 @@ async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Resul
         name: "kubernetes",
     };
     let user = UserInfo::api_server();
-    match Box::pin(engine.update(
-        target,
-        WritablePart::Object,
-        object,
-        &server_request_context(&user, FIELD_MANAGER),
-    ))
-    .await
-    {
+    let call = server_request_context(&user, FIELD_MANAGER);
+    match Box::pin(engine.update(target, WritablePart::Object, object, &call)).await {
         // It has changed since it was read. The next call tries again.
         Err(e) if e.reason() == Reason::Conflict => Ok(()),
         other => other.map(drop),
@@ -276,10 +268,7 @@ async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Resul
 
 /// Sets the condition `Ready` of the default ServiceCIDR.
 async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
-    let kind = engine
-        .kinds()
-        .kind_in_storage_version("networking.k8s.io", "servicecidrs")
-        .expect("the resource is in the catalogue");
+    let kind = engine.kinds().built_in_kind(NETWORKING, "servicecidrs");
     let has_conditions = |e: &Entry| ServiceCIDR::of(&e.decode()).status().conditions().is_set();
     if kind
         .cache
@@ -319,25 +308,19 @@ async fn ensure_all(engine: &Engine, all: Vec<BootstrapObject>) -> Result<(), Ap
 /// The endpoints of the Service `kubernetes`: this master only. The leader reconciles them later.
 async fn ensure_kubernetes_endpoints(engine: &Engine, address: SocketAddr) -> Result<(), ApiError> {
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
-    let objects = [
-        (
-            "",
-            "endpoints",
-            json!({"metadata": {"name": "kubernetes", "labels": labels}, "subsets": masters::endpoint_subsets(&[address])}),
-        ),
-        (
-            "discovery.k8s.io",
-            "endpointslices",
-            masters::kubernetes_endpoint_slice(&[address]),
-        ),
-    ];
-    let bootstrap_objects = objects.map(|(group, plural, object)| BootstrapObject {
-        group,
-        plural,
+    let endpoints = BootstrapObject {
+        group: "",
+        plural: "endpoints",
         namespace: "default",
-        object,
-    });
-    ensure_all(engine, bootstrap_objects.into()).await
+        object: json!({"metadata": {"name": "kubernetes", "labels": labels}, "subsets": masters::endpoint_subsets(&[address])}),
+    };
+    let slice = BootstrapObject {
+        group: "discovery.k8s.io",
+        plural: "endpointslices",
+        namespace: "default",
+        object: masters::kubernetes_endpoint_slice(&[address]),
+    };
+    ensure_all(engine, vec![endpoints, slice]).await
 }
 
 fn server_request_context<'a>(user: &'a UserInfo, manager: &str) -> RequestContext<'a> {
@@ -391,10 +374,7 @@ async fn ensure(engine: &Engine, desired: BootstrapObject) -> Result<(), ApiErro
         namespace,
         mut object,
     } = desired;
-    let kind = engine
-        .kinds()
-        .kind_in_storage_version(group, plural)
-        .expect("the resource is in the catalogue");
+    let kind = engine.kinds().built_in_kind(group, plural);
     object["apiVersion"] = kind.resource.api_version().into();
     object["kind"] = kind.resource.kind.into();
     kind.set_defaults(&mut object);

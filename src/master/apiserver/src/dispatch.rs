@@ -581,12 +581,8 @@ impl AuthorizedOperation<'_> {
                 authenticator: self.authenticator,
             };
             let (user, mut object) = (self.context.user, object);
-            self.engine.set_metadata_of_unstored_object(
-                self.kind,
-                namespace,
-                &mut object,
-                &self.context,
-            )?;
+            let now = kontiki_api::object::time_text(self.engine.now());
+            Engine::prepare_metadata(self.kind, namespace, &mut object, &self.context, &now)?;
             let admitted = self
                 .engine
                 .admit_review(self.target(), object, &self.context);

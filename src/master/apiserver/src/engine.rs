@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_api::{ApiError, object};
+use kontiki_api::{ApiError, Resource, object};
 use kontiki_base::Clock;
 use kontiki_json::Value;
 use kontiki_raft::{Store, StoreError};
@@ -242,6 +242,13 @@ pub(crate) struct TargetObject<'a> {
     pub(crate) name: &'a str,
 }
 
+impl TargetObject<'_> {
+    /// The object in the cache, as it is stored.
+    fn cached_entry(self) -> Option<Arc<Entry>> {
+        self.kind.cache.get(self.namespace, self.name)
+    }
+}
+
 /// The outcome of a write.
 pub(crate) struct WriteResult {
     /// The object as it is stored or, in a dry run, would be.
@@ -286,10 +293,7 @@ impl Engine {
         let webhooks = Arc::new(WebhookConfigurations::default());
         let policies = Arc::new(AdmissionPolicies::default());
         let kinds = ServedKinds::new(&rbac, &webhooks, &policies);
-        let cache = |group, plural| {
-            let kind = kinds.kind_in_storage_version(group, plural);
-            kind.expect("the resource is built in").cache.clone()
-        };
+        let cache = |group, plural| kinds.built_in_kind(group, plural).cache.clone();
         let converter = Converter::new(
             webhook_client.clone(),
             cache("", "services"),
@@ -389,12 +393,7 @@ impl Engine {
         &self,
         target: TargetObject<'_>,
     ) -> Result<Arc<Entry>, ApiError> {
-        if target
-            .kind
-            .cache
-            .get(target.namespace, target.name)
-            .is_none()
-        {
+        if target.cached_entry().is_none() {
             self.wait_for_read_index().await?;
         }
         self.get_cached(target).await
@@ -402,7 +401,7 @@ impl Engine {
 
     /// The object in the cache, in the version of the request.
     async fn get_cached(&self, target: TargetObject<'_>) -> Result<Arc<Entry>, ApiError> {
-        let entry = target.kind.cache.get(target.namespace, target.name);
+        let entry = target.cached_entry();
         let entry = entry.ok_or_else(|| self.missing_object_error(target))?;
         self.converter.convert_one(target.kind, entry).await
     }
@@ -497,10 +496,7 @@ impl ObjectReader for Engine {
         node: &str,
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
     ) -> bool {
-        let pods = self
-            .kinds
-            .kind_in_storage_version("", "pods")
-            .expect("pods are served");
+        let pods = self.kinds.built_in_kind("", "pods");
         pods.cache.on_node(node).iter().any(|e| {
             predicate(&PodReferences {
                 namespace: &e.namespace,
@@ -521,6 +517,11 @@ impl ObjectReader for Engine {
     fn for_each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
         self.for_each_in_namespace(group, plural, "", visit);
     }
+}
+
+/// The error for a write that is based on an earlier revision of its object.
+fn object_modified(resource: &Resource, name: &str) -> ApiError {
+    ApiError::conflict(resource, name, OBJECT_MODIFIED_MESSAGE)
 }
 
 /// The resourceVersion of an object; 0 if it has none.

@@ -50,14 +50,21 @@ pub(crate) struct InProcessApi {
 impl InProcessApi {
     pub(crate) fn new(
         dispatcher: Arc<Dispatcher>,
-        fence: Option<u64>,
         observation: Arc<ObserverRegistration>,
     ) -> InProcessApi {
         InProcessApi {
             dispatcher,
             user: UserInfo::api_server(),
-            fence,
+            fence: None,
             _observer_registration: observation,
+        }
+    }
+
+    /// The API for the scheduler and the controllers of the leader that has written this fence.
+    pub(crate) fn with_fence(&self, fence: u64) -> InProcessApi {
+        InProcessApi {
+            fence: Some(fence),
+            ..self.clone()
         }
     }
 

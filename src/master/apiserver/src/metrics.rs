@@ -35,10 +35,8 @@ pub(crate) use pod_security::{PodSecurityDecision, PodSecurityMetrics, PodSecuri
 use requests::RequestMetrics;
 pub(crate) use requests::RequestObservation;
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct KindLabels {
-    request_kind: &'static str,
-}
+/// The name and the value of a metric's only label.
+pub(crate) type SingleLabel<V = &'static str> = [(&'static str, V); 1];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct VersionLabels {
@@ -54,20 +52,10 @@ struct ResourceLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct StoredLabels {
-    resource: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct TransactionLabels {
     operation: &'static str,
     group: &'static str,
     resource: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ResultLabels {
-    result: &'static str,
 }
 
 /// The constructor for the histograms of a metric family.
@@ -104,7 +92,7 @@ pub(crate) struct ServerMetrics {
     certificates: AtomicHistogram,
     transactions: Family<TransactionLabels, AtomicHistogram, HistogramConstructor>,
     objects: Family<ResourceLabels, Gauge>,
-    stored_objects: Family<StoredLabels, Gauge>,
+    stored_objects: Family<SingleLabel<String>, Gauge>,
     pub(crate) webhooks: AdmissionMetrics,
     pub(crate) registry: Metrics,
 }
@@ -112,22 +100,21 @@ pub(crate) struct ServerMetrics {
 impl ServerMetrics {
     pub(crate) fn new(registry: &Metrics, build: version::BuildInfo) -> ServerMetrics {
         version::register_build_info(registry, build);
-        let authentications: Family<ResultLabels, Gauge> = registry.register(
+        let authentications: Family<SingleLabel, Gauge> = registry.register(
             "authentication_attempts",
             "Authenticated requests by result",
             Family::default(),
         );
-        let authorizations: Family<ResultLabels, Counter> = registry.register(
+        let authorizations: Family<SingleLabel, Counter> = registry.register(
             "authorization_attempts",
             "Authorized requests by result",
             Family::default(),
         );
-        let in_flight: Family<KindLabels, Gauge> = registry.register(
+        let in_flight: Family<SingleLabel, Gauge> = registry.register(
             "apiserver_current_inflight_requests",
             "Requests being served",
             Family::default(),
         );
-        let labels = |result| ResultLabels { result };
         ServerMetrics {
             requests: RequestMetrics::new(registry),
             long_running: registry.register(
@@ -136,7 +123,7 @@ impl ServerMetrics {
                 Family::default(),
             ),
             in_flight: ["readOnly", "mutating"]
-                .map(|request_kind| in_flight.get_or_create_owned(&KindLabels { request_kind })),
+                .map(|kind| in_flight.get_or_create_owned(&[("request_kind", kind)])),
             watches: registry.register(
                 "apiserver_registered_watchers",
                 "Watches being served",
@@ -153,9 +140,9 @@ impl ServerMetrics {
                 histogram_family(&WATCH_EVENT_SIZE_BUCKETS),
             ),
             authentications: ["failure", "success"]
-                .map(|r| authentications.get_or_create_owned(&labels(r))),
+                .map(|r| authentications.get_or_create_owned(&[("result", r)])),
             authorizations: ["no-opinion", "allowed"]
-                .map(|r| authorizations.get_or_create_owned(&labels(r))),
+                .map(|r| authorizations.get_or_create_owned(&[("result", r)])),
             certificates: registry.register(
                 "apiserver_client_certificate_expiration_seconds",
                 "Time until the client certificate of a request expires",
@@ -247,8 +234,7 @@ impl ServerMetrics {
                 resource: r.plural,
             };
             self.objects.get_or_create(&labels).set(count);
-            let resource = r.group_resource();
-            let labels = StoredLabels { resource };
+            let labels = [("resource", r.group_resource())];
             self.stored_objects.get_or_create(&labels).set(count);
         }
     }

@@ -93,9 +93,8 @@ pub struct RunningApiServer {
     pub in_process: Arc<dyn Api>,
     dispatcher: Arc<Dispatcher>,
     health: Arc<Health>,
-    tunnels: Tunnels,
     tasks: Tasks,
-    observer_registration: Arc<ObserverRegistration>,
+    unfenced_api: InProcessApi,
 }
 
 impl RunningApiServer {
@@ -113,13 +112,7 @@ impl RunningApiServer {
     pub async fn acquire_fence(&self, leader: &Leader) -> Result<Arc<dyn Api>, CallError> {
         let fence = self.dispatcher.engine.acquire_fence(leader).await;
         let fence = fence.map_err(call_error)?;
-        let (dispatcher, observation) =
-            (self.dispatcher.clone(), self.observer_registration.clone());
-        Ok(Arc::new(InProcessApi::new(
-            dispatcher,
-            Some(fence),
-            observation,
-        )))
+        Ok(Arc::new(self.unfenced_api.with_fence(fence)))
     }
 
     /// Signs a token for a service account. It is valid for as long as the Secret contains it.
@@ -139,20 +132,10 @@ impl RunningApiServer {
     /// The nodes that have stopped answering this master for a few seconds, as after a power cut.
     /// There are none while many fall silent together.
     pub fn silent_nodes(&self) -> BTreeSet<String> {
-        let leases = self
-            .dispatcher
-            .engine
-            .kinds()
-            .get("coordination.k8s.io", "v1", "leases");
-        self.tunnels.silent_nodes(|node| {
-            Some(
-                leases
-                    .as_ref()?
-                    .cache
-                    .get("kube-node-lease", node)?
-                    .revision,
-            )
-        })
+        let kinds = self.dispatcher.engine.kinds();
+        let leases = kinds.built_in_kind("coordination.k8s.io", "leases");
+        let lease_revision = |node: &str| Some(leases.cache.get("kube-node-lease", node)?.revision);
+        self.dispatcher.streams.tunnels.silent_nodes(lease_revision)
     }
 
     /// Reports at `/readyz` why scheduler and controllers do not run on this leader. `None` if they
@@ -199,7 +182,6 @@ impl ApiServer {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         // The connections that nodes have opened to this master.
         let tunnels = Tunnels::default();
-        let own_tunnels = tunnels.clone();
         let dialer = Arc::new(PodDialer {
             tunnels: tunnels.clone(),
             tunnels_only: config.never_dials_tunnelled_nodes,
@@ -323,7 +305,7 @@ impl ApiServer {
         });
         let health = Arc::new(Health::default());
 
-        let in_process = InProcessApi::new(dispatcher.clone(), None, observation.clone());
+        let unfenced_api = InProcessApi::new(dispatcher.clone(), observation);
         let router = Arc::new(Router {
             authenticator,
             revocations: config.revocations.clone(),
@@ -341,7 +323,7 @@ impl ApiServer {
             client_certificates,
             oidc_clients,
             explain: config.explain,
-            in_process: in_process.clone(),
+            in_process: unfenced_api.clone(),
             flow_control: flow_control.clone(),
             tasks: tasks.clone(),
             started_at: clock.now(),
@@ -358,7 +340,7 @@ impl ApiServer {
             );
         }
 
-        let in_process: Arc<dyn Api> = Arc::new(in_process);
+        let in_process: Arc<dyn Api> = Arc::new(unfenced_api.clone());
         flowcontrol::start(
             &flow_control,
             &in_process,
@@ -390,9 +372,8 @@ impl ApiServer {
             in_process,
             dispatcher,
             health,
-            tunnels: own_tunnels,
             tasks: tasks.clone(),
-            observer_registration: observation,
+            unfenced_api,
         })
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod cache_feed;
 pub mod encryption;
 pub(crate) mod keys;
 pub mod masters;
+pub mod records;
 pub mod service_account_keys;
 pub mod store_error;
 pub(crate) mod stored;

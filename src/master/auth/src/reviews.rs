@@ -99,24 +99,15 @@ impl Reviewer<'_> {
             }
             _ => {
                 subject_access_review::validate(resource, namespace, &review)?;
-                self.access_review_status(resource, user, &review).await
+                // An access review is for the requesting user, or for the user that it names.
+                let subject = match resource.plural {
+                    "selfsubjectaccessreviews" => user.clone(),
+                    _ => parse_user(&review["spec"], "user"),
+                };
+                subject_access_review::status(&review, &subject, self.authorizer, self.objects)
+                    .await
             }
         };
         Ok(review)
-    }
-
-    /// The status of an access review, for the requesting user or for the user that the review
-    /// names.
-    async fn access_review_status(
-        &self,
-        resource: &Resource,
-        user: &UserInfo,
-        review: &Value,
-    ) -> Value {
-        let subject = match resource.plural {
-            "selfsubjectaccessreviews" => user.clone(),
-            _ => parse_user(&review["spec"], "user"),
-        };
-        subject_access_review::status(review, &subject, self.authorizer, self.objects).await
     }
 }

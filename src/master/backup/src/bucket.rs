@@ -218,17 +218,13 @@ impl BucketUpload {
                 .await;
             return put.map(drop).map_err(|source| self.error(source));
         }
-        let finished = match self.upload_part(last).await {
-            Ok(()) => match self.multipart.as_mut() {
-                Some(parts) => parts
-                    .complete()
-                    .await
-                    .map(drop)
-                    .map_err(|source| self.error(source)),
-                None => Ok(()),
-            },
-            Err(error) => Err(error),
-        };
+        let mut finished = self.upload_part(last).await;
+        if finished.is_ok()
+            && let Some(parts) = &mut self.multipart
+        {
+            let completed = parts.complete().await;
+            finished = completed.map(drop).map_err(|source| self.error(source));
+        }
         if finished.is_err() {
             self.abort().await;
         }

@@ -1,6 +1,5 @@
 //! Writes snapshots atomically to a local directory, and lists them.
 
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -38,17 +37,12 @@ pub(crate) struct FileUpload {
 impl FileUpload {
     /// Begins a file in this directory, which is created if it does not exist.
     pub(crate) async fn in_directory(directory: &Path, name: &str) -> Result<FileUpload, Error> {
-        let path = directory.to_owned();
-        tokio::task::spawn_blocking(move || {
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(path)
-        })
-        .await
-        .map_err(std::io::Error::other)
-        .flatten()
-        .map_err(file_error("make", directory))?;
+        tokio::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)
+            .await
+            .map_err(file_error("make", directory))?;
         remove_stale_partial_files(directory).await;
         FileUpload::at_path(&directory.join(name)).await
     }
@@ -63,14 +57,13 @@ impl FileUpload {
             ".{name}.{:08x}{PARTIAL_SUFFIX}",
             rand::random::<u32>()
         ));
-        let file = tokio::fs::OpenOptions::from({
-            let mut options = std::fs::OpenOptions::new();
-            options.write(true).create_new(true).mode(0o600);
-            options
-        })
-        .open(&staged)
-        .await
-        .map_err(file_error("write", &staged))?;
+        let file = tokio::fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&staged)
+            .await
+            .map_err(file_error("write", &staged))?;
         Ok(FileUpload {
             file,
             temporary_path: staged,

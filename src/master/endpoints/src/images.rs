@@ -13,12 +13,13 @@ use bytes::Bytes;
 use futures::stream;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
+use kontiki_apiserver::storage::records::NotifyingObserver;
 use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_pushedimages::release::{self, ReleaseFiles};
 use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
-use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
+use kontiki_raft::{Op, Range, Store, Txn};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -44,22 +45,9 @@ pub struct PushedImages {
     store: Arc<dyn Store>,
     member_id: u64,
     blobs: BlobDir,
-    changed: Arc<ChangeObserver>,
+    changed: Arc<Notify>,
     /// The user of each download. The stream of the response owns the name.
     downloads: Mutex<Vec<Weak<str>>>,
-}
-
-#[derive(Default)]
-struct ChangeObserver(Notify);
-
-impl Observer for ChangeObserver {
-    fn replace_state(&self, _: Vec<StatePart<'_>>, _: Revision) {
-        self.0.notify_one();
-    }
-
-    fn apply_changes(&self, _: &[Arc<StoreChange>]) {
-        self.0.notify_one();
-    }
 }
 
 impl PushedImages {
@@ -80,14 +68,15 @@ impl PushedImages {
     /// The store has stopped.
     pub fn start_sync(self: Arc<Self>, peers: ImageClient, tasks: &Tasks) -> Result<(), ApiError> {
         let names = Range::prefix(NAMES_PREFIX.as_bytes());
-        let registration = self.store.observe(names, self.changed.clone());
+        let observer = Arc::new(NotifyingObserver(self.changed.clone()));
+        let registration = self.store.observe(names, observer);
         let registration = registration.map_err(|e| store_api_error(&e))?;
         tasks.spawn_until_cancelled("pushed images", async move {
             let _registration = registration;
             let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, SYNC_INTERVAL);
             let mut delay = SYNC_INTERVAL;
             loop {
-                let _timed_out = tokio::time::timeout(delay, self.changed.0.notified()).await;
+                let _timed_out = tokio::time::timeout(delay, self.changed.notified()).await;
                 delay = match self.sync(&peers).await {
                     Ok(true) => {
                         backoff.reset();
@@ -331,7 +320,7 @@ impl PushedImages {
             let (chunk, chunks) = spawn_blocking(|| (chunks.next(), chunks)).await.ok()?;
             let chunk = chunk?.map(Bytes::from).map_err(|error| {
                 tracing::warn!(%error, "cannot read the blob of a pushed image");
-                changed.0.notify_one();
+                changed.notify_one();
                 error.into()
             });
             Some((chunk, (chunks, changed, download)))

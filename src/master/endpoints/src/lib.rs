@@ -175,16 +175,12 @@ impl CustomEndpoints for KontikiHttpEndpoints {
                     )),
                 }
             }
-            (_, ["servers"] | ["members"] | ["members", _] | ["snapshot"]) => Err(ApiError::new(
-                Reason::MethodNotAllowed,
-                "the server does not allow this method on the requested resource",
-            )),
+            (_, ["servers"] | ["members"] | ["members", _] | ["snapshot"]) => {
+                Err(method_not_allowed())
+            }
             _ => match &self.others {
                 Some(others) => others.handle(call).await,
-                None => Err(ApiError::new(
-                    Reason::NotFound,
-                    format!("there is no endpoint {:?}", call.path),
-                )),
+                None => Err(unknown_endpoint(&call)),
             },
         }
     }
@@ -203,19 +199,14 @@ impl KontikiHttpEndpoints {
         {
             features.push(Feature::EncryptedSecrets);
         }
-        if let Some(keys) = &self.service_account_keys
-            && keys
-                .key_statuses()
-                .await?
-                .iter()
-                .any(|key| key.signs_from.is_some())
-        {
-            features.push(Feature::ServiceAccountKeys);
-        }
-        if let Some(keys) = &self.service_account_keys
-            && keys.has_rsa_key()
-        {
-            features.push(Feature::RsaServiceAccountKeys);
+        if let Some(keys) = &self.service_account_keys {
+            let statuses = keys.key_statuses().await?;
+            if statuses.iter().any(|key| key.signs_from.is_some()) {
+                features.push(Feature::ServiceAccountKeys);
+            }
+            if keys.has_rsa_key() {
+                features.push(Feature::RsaServiceAccountKeys);
+            }
         }
         Ok(features)
     }
@@ -303,6 +294,16 @@ fn to_json(member: &MemberStatus) -> Value {
         "lastContactMs": member.last_contact.map(|d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)),
         "healthy": member_problem(member).is_none(),
     })
+}
+
+fn method_not_allowed() -> ApiError {
+    let why = "the server does not allow this method on the requested resource";
+    ApiError::new(Reason::MethodNotAllowed, why)
+}
+
+fn unknown_endpoint(call: &EndpointRequest) -> ApiError {
+    let why = format!("there is no endpoint {:?}", call.path);
+    ApiError::new(Reason::NotFound, why)
 }
 
 fn api_error(e: &ClusterError) -> ApiError {

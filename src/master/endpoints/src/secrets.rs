@@ -1,12 +1,14 @@
 //! The HTTP endpoints for the encryption of Secrets: report its status, rotate the key, and delete
 //! a Secret that cannot be decrypted. Also those of the recovery file.
 
-use kontiki_api::{ApiError, Reason};
+use kontiki_api::ApiError;
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::encryption::EncryptedStore;
 use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_raft::MemberStatus;
+
+use crate::{method_not_allowed, unknown_endpoint};
 
 /// Answers `GET secrets`, `POST secrets/rotate-key`, `DELETE secrets/NAMESPACE/NAME`,
 /// `GET recovery-file`, and `POST recovery-file`, which replaces its key.
@@ -61,14 +63,8 @@ pub(crate) async fn answer(
             Ok(EndpointResponse::json(&json!({"content": content})))
         }
         (_, ["secrets" | "recovery-file"] | ["secrets", "rotate-key"] | ["secrets", _, _]) => {
-            Err(ApiError::new(
-                Reason::MethodNotAllowed,
-                "the server does not allow this method on the requested resource",
-            ))
+            Err(method_not_allowed())
         }
-        _ => Err(ApiError::new(
-            Reason::NotFound,
-            format!("there is no endpoint {:?}", call.path),
-        )),
+        _ => Err(unknown_endpoint(call)),
     }
 }

@@ -1,10 +1,12 @@
 //! The HTTP endpoints that list and rotate the keys which sign service account tokens.
 
+use kontiki_api::ApiError;
 use kontiki_api::object::time_text;
-use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_json::{Value, json};
+
+use crate::{method_not_allowed, unknown_endpoint};
 
 /// Answers `GET service-accounts`, `POST service-accounts/rotate-key`,
 /// `POST service-accounts/retire-keys` and `POST service-accounts/import-key` with the keys, oldest
@@ -43,16 +45,8 @@ pub(crate) async fn answer(
             | "service-accounts"
             | "service-accounts/rotate-key"
             | "service-accounts/import-key",
-        ) => {
-            return Err(ApiError::new(
-                Reason::MethodNotAllowed,
-                "the server does not allow this method on the requested resource",
-            ));
-        }
-        _ => {
-            let why = format!("there is no endpoint {:?}", call.path);
-            return Err(ApiError::new(Reason::NotFound, why));
-        }
+        ) => return Err(method_not_allowed()),
+        _ => return Err(unknown_endpoint(call)),
     }
     let keys = keys.key_statuses().await?.into_iter().map(|key| {
         json!({

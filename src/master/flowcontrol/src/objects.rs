@@ -24,16 +24,9 @@ pub struct FlowSchema {
     /// The name of its priority level.
     pub level_name: Arc<str>,
     pub(crate) precedence: i64,
-    distinguisher: Distinguisher,
+    /// The attribute that divides its requests into flows.
+    distinguisher: Option<FlowDistinguisherMethodType>,
     rules: Vec<FlowSchemaRule>,
-}
-
-/// The attribute that divides the requests of a FlowSchema into flows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Distinguisher {
-    None,
-    User,
-    Namespace,
 }
 
 impl FlowSchema {
@@ -45,11 +38,7 @@ impl FlowSchema {
             uid: uid(object).to_owned(),
             level_name: spec.priority_level_configuration().name().get().into(),
             precedence: spec.matching_precedence().opt().unwrap_or(i64::MAX),
-            distinguisher: match spec.distinguisher_method().type_().variant() {
-                Some(FlowDistinguisherMethodType::ByUser) => Distinguisher::User,
-                Some(FlowDistinguisherMethodType::ByNamespace) => Distinguisher::Namespace,
-                _ => Distinguisher::None,
-            },
+            distinguisher: spec.distinguisher_method().type_().variant(),
             rules: spec.rules().iter().map(FlowSchemaRule::new).collect(),
         }
     }
@@ -62,9 +51,9 @@ impl FlowSchema {
     /// Returns the request's flow distinguisher.
     pub fn flow_distinguisher<'a>(&self, request: &RequestAttributes<'a>) -> &'a str {
         match self.distinguisher {
-            Distinguisher::None => "",
-            Distinguisher::User => &request.user.name,
-            Distinguisher::Namespace => request.namespace(),
+            None => "",
+            Some(FlowDistinguisherMethodType::ByUser) => &request.user.name,
+            Some(FlowDistinguisherMethodType::ByNamespace) => request.namespace(),
         }
     }
 }

@@ -63,10 +63,8 @@ impl AdmissionConfiguration {
     /// The text is no such document, or configures a plugin that has no configuration.
     pub fn parse(text: &str) -> Result<AdmissionConfiguration, AdmissionConfigurationError> {
         let refuse = |why: String| Err(AdmissionConfigurationError(why));
-        let document: AdmissionDocument = match yaml::decode(text) {
-            Ok(document) => document,
-            Err(e) => return refuse(e.to_string()),
-        };
+        let document: AdmissionDocument =
+            yaml::decode(text).map_err(|e| AdmissionConfigurationError(e.to_string()))?;
         if document.kind != "AdmissionConfiguration"
             || document.api_version != "apiserver.config.k8s.io/v1"
         {

@@ -18,6 +18,7 @@ use super::policy::{
     AdmissionPolicies, Invocation, PolicyConfigurationError, RequestView, matching_invocations,
 };
 use super::reinvocation::MutatorKind;
+use super::webhook::request_gvk;
 use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 /// The plugin, with the policies of the cluster.
@@ -88,10 +89,7 @@ async fn apply(
                 ));
             }
         };
-        let mut view = RequestView::new(&invocation, request, cx);
-        view.review
-            .call_conversion_webhook_if_needed(cx.version_converter)
-            .await?;
+        let view = RequestView::new(&invocation, request, cx).await?;
         // `run_cpu_bound` keeps a slow expression from blocking other requests.
         let is_match = run_cpu_bound(|| matches_conditions(&view, &invocation, request, cx));
         drop(view);
@@ -109,10 +107,7 @@ async fn apply(
         }
         let mut has_changed = false;
         for index in 0..policy.expressions().mutation_count() {
-            let mut view = RequestView::new(&invocation, request, cx);
-            view.review
-                .call_conversion_webhook_if_needed(cx.version_converter)
-                .await?;
+            let view = RequestView::new(&invocation, request, cx).await?;
             let mutated = run_cpu_bound(|| mutate(&view, &invocation, index, request, cx));
             drop(view);
             match mutated {
@@ -187,12 +182,8 @@ fn mutate(
                     configuration[key] = value.clone();
                 }
             }
-            let merged = cx.version_converter.merge_into_request_object(
-                object,
-                &configuration,
-                resource,
-                subresource,
-            );
+            let (kinds, kind) = (cx.version_converter, request_gvk(resource, subresource));
+            let merged = kinds.merge_configuration(object, &configuration, resource, kind);
             merged.map_err(|why| MutationError::Failed(format!("error applying patch: {why}")))?
         }
         PolicyPatch::Json(operations) => {

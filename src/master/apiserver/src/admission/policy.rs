@@ -13,6 +13,7 @@ mod params;
 
 use std::sync::Arc;
 
+use kontiki_api::ApiError;
 use kontiki_json::Value;
 use kontiki_registry::PolicyVariables;
 
@@ -32,17 +33,21 @@ pub(super) struct RequestView<'a> {
 
 impl<'a> RequestView<'a> {
     /// The request with the objects in the version that the policy has matched.
-    pub(super) fn new(
+    ///
+    /// # Errors
+    /// A conversion webhook has failed.
+    pub(super) async fn new(
         invocation: &Invocation,
         request: &'a AdmissionRequest<'_>,
         cx: &AdmissionContext<'_>,
-    ) -> RequestView<'a> {
-        let review = ReviewRequest::new(request, invocation.resource, cx.version_converter);
-        RequestView {
+    ) -> Result<RequestView<'a>, ApiError> {
+        let namespace = namespace(request, cx);
+        let review = ReviewRequest::new(request, invocation.resource, cx.version_converter).await?;
+        Ok(RequestView {
             cel_request: review.to_cel_request(),
             review,
-            namespace: namespace(request, cx),
-        }
+            namespace,
+        })
     }
 
     /// Runs a closure with the CEL variables of this invocation.

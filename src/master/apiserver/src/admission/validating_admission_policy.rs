@@ -52,10 +52,7 @@ impl AdmissionPlugin for ValidatingAdmissionPolicy {
         let mut views: Views<'_> = Vec::new();
         for invocation in found.iter().flatten() {
             if view_of(&views, invocation.resource).is_none() {
-                let mut view = RequestView::new(invocation, request, cx);
-                view.review
-                    .call_conversion_webhook_if_needed(cx.version_converter)
-                    .await?;
+                let view = RequestView::new(invocation, request, cx).await?;
                 views.push((invocation.resource, view));
             }
         }
@@ -113,11 +110,8 @@ fn evaluate_policies(
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));
             }
             if binding.audits && !violation.ignores_validation_actions {
-                let annotation = (
-                    FAILURE_ANNOTATION.to_owned(),
-                    failure_annotation(&invocation, &violation),
-                );
-                cx.effects.audit_annotations.push(annotation);
+                let failure = failure_annotation(&invocation, &violation);
+                cx.effects.add_audit_annotation(FAILURE_ANNOTATION, failure);
             }
             if binding.denies || violation.ignores_validation_actions {
                 refusal.get_or_insert_with(|| {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::{AdmissionPhase, AdmissionRequest};
+use super::AdmissionRequest;
 use crate::storage::cache::{CacheFollower, Entry};
 
 mod call;
@@ -35,6 +35,7 @@ pub(super) use call::WebhookCall;
 use compiled::Webhook;
 pub(super) use criteria::{MatchCriteria, matches_object_labels, parse_selector};
 pub(crate) use kind_versions::KindVersions;
+pub(super) use kind_versions::request_gvk;
 pub(super) use matching::{
     authorization_check_for_request, matched_resource, run_authorization_check,
 };
@@ -50,9 +51,9 @@ pub(crate) struct WebhookConfigurations {
     pub(super) validating: WebhookList,
 }
 
-/// The webhooks of one kind of configuration.
-#[derive(Default)]
-pub(super) struct WebhookList(RwLock<Webhooks>);
+/// The webhooks of one kind of configuration. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct WebhookList(Arc<RwLock<Webhooks>>);
 
 #[derive(Default)]
 struct Webhooks {
@@ -98,57 +99,37 @@ impl WebhookConfigurations {
     /// Returns the callback with which the resource's watch cache updates the webhooks, or `None`
     /// if the resource holds no webhook configurations.
     pub(crate) fn cache_follower(
-        self: &Arc<Self>,
+        &self,
         group: &str,
         plural: &str,
     ) -> Option<Box<dyn CacheFollower>> {
-        let phase = match (group, plural) {
-            (ADMISSION_REGISTRATION_GROUP, "mutatingwebhookconfigurations") => {
-                AdmissionPhase::Mutating
-            }
-            (ADMISSION_REGISTRATION_GROUP, "validatingwebhookconfigurations") => {
-                AdmissionPhase::Validating
-            }
+        let list = match (group, plural) {
+            (ADMISSION_REGISTRATION_GROUP, "mutatingwebhookconfigurations") => &self.mutating,
+            (ADMISSION_REGISTRATION_GROUP, "validatingwebhookconfigurations") => &self.validating,
             _ => return None,
         };
-        Some(Box::new(ConfigurationFollower {
-            configurations: self.clone(),
-            phase,
-        }))
+        Some(Box::new(list.clone()))
     }
 
     /// Whether a webhook may be called for writes of this resource.
     pub(crate) fn has_rule_for(&self, resource: &kontiki_api::Resource) -> bool {
+        let has_rule = |webhook: &Arc<Webhook>| webhook.criteria.has_rule_for(resource);
         [&self.mutating, &self.validating]
             .iter()
-            .any(|list| list.0.read().all.iter().any(|w| w.has_rule_for(resource)))
+            .any(|list| list.0.read().all.iter().any(has_rule))
     }
 }
 
-struct ConfigurationFollower {
-    configurations: Arc<WebhookConfigurations>,
-    phase: AdmissionPhase,
-}
-
-impl ConfigurationFollower {
-    fn list(&self) -> &WebhookList {
-        match self.phase {
-            AdmissionPhase::Mutating => &self.configurations.mutating,
-            AdmissionPhase::Validating => &self.configurations.validating,
-        }
-    }
-}
-
-impl CacheFollower for ConfigurationFollower {
+impl CacheFollower for WebhookList {
     fn on_reload(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut webhooks = Webhooks::default();
         entries.for_each(|entry| webhooks.set(&entry.name, Some(entry)));
         webhooks.rebuild_call_order();
-        *self.list().0.write() = webhooks;
+        *self.0.write() = webhooks;
     }
 
     fn on_change(&self, name: &str, new: Option<&Entry>) {
-        let mut webhooks = self.list().0.write();
+        let mut webhooks = self.0.write();
         webhooks.set(name, new);
         webhooks.rebuild_call_order();
     }

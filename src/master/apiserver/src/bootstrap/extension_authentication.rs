@@ -40,8 +40,7 @@ pub(super) fn config_map(config: &ApiServerConfig) -> BootstrapObject {
 
 /// Adds missing keys and CAs, and removes retired CAs. Those that an administrator has added stay.
 pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<(), ApiError> {
-    let kind = engine.kinds().kind_in_storage_version("", "configmaps");
-    let kind = kind.expect("the resource is in the catalogue");
+    let kind = engine.kinds().built_in_kind("", "configmaps");
     let Some(entry) = kind.cache.get(NAMESPACE, NAME) else {
         return Ok(());
     };

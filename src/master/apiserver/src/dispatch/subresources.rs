@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use kontiki_api::{ApiError, catalogue, object};
+use kontiki_api::{ApiError, object};
 use kontiki_auth::serviceaccount::token_request;
 use kontiki_json::{Value, json};
 use kontiki_schema::ExpectedKind;
@@ -63,7 +63,7 @@ impl AuthorizedOperation<'_> {
             ("eviction", _) => {
                 let bytes = self.read_body(body).await?;
                 let eviction = match self.decode(&bytes, EVICTION, EVICTION) {
-                    Err(_) if contains(&bytes, EVICTION_V1BETA1) => {
+                    Err(_) if memchr::memmem::find(&bytes, EVICTION_V1BETA1).is_some() => {
                         let version = "v1beta1";
                         let beta = ExpectedKind {
                             version,
@@ -125,9 +125,8 @@ impl AuthorizedOperation<'_> {
 
     /// Binds a pod to a node.
     pub(super) async fn bind(&self, pod: &str, binding: &Value) -> Result<Reply, ApiError> {
-        let pods = self.engine.kinds().for_resource(catalogue::known::pods());
         let target = TargetObject {
-            kind: &pods.expect("pods are served"),
+            kind: &self.engine.kinds().built_in_kind("", "pods"),
             namespace: &self.path.namespace,
             name: pod,
         };
@@ -165,10 +164,6 @@ impl AuthorizedOperation<'_> {
         self.context.warn(Vec::from_iter(issued.warning));
         Ok(Reply::Value(StatusCode::CREATED, issued.request))
     }
-}
-
-fn contains(text: &[u8], part: &[u8]) -> bool {
-    text.windows(part.len()).any(|w| w == part)
 }
 
 fn success_status_reply() -> Reply {

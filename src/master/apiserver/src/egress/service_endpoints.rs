@@ -141,8 +141,8 @@ fn ready_endpoint(
         let why = format!("no service port {port} found for service {name:?}");
         return Err(ApiError::new(Reason::ServiceUnavailable, why));
     }
-    let mut ready =
-        ready_endpoints(objects, (namespace, name), service_port.name().get()).unwrap_or_default();
+    let port_name = service_port.present().map_or(port, |p| p.name().get());
+    let mut ready = ready_endpoints(objects, (namespace, name), port_name).unwrap_or_default();
     ready.shuffle(&mut rand::rng());
     let found = ready
         .into_iter()
@@ -231,6 +231,18 @@ mod tests {
             found("other"),
             Err("no endpoints available for service \"s\"".into())
         );
+    }
+
+    #[test]
+    fn an_unknown_port_name_does_not_reach_the_unnamed_port() {
+        let labels = json!({"kubernetes.io/service-name": "s"});
+        let metadata = json!({"name": "s", "namespace": "a", "labels": labels});
+        let endpoints = json!([{"addresses": ["10.0.0.2"]}]);
+        let slice = json!({"metadata": metadata, "ports": [{"port": 80}], "endpoints": endpoints});
+        let objects = FakeObjectReader(vec![("discovery.k8s.io", "endpointslices", slice)]);
+        let service = json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}});
+        assert!(find(&objects, &service, "80").is_ok());
+        assert!(find(&objects, &service, "other").is_err());
     }
 
     #[test]

@@ -32,7 +32,7 @@ mod locate;
 mod log_socket;
 
 pub(crate) use dial::PodDialer;
-pub(crate) use locate::{kubelet_address, locate_upstream};
+pub(crate) use locate::{kubelet_upstream, locate_upstream};
 
 /// Forwards requests to kubelets, pods and services.
 pub(crate) struct StreamProxy {
@@ -193,7 +193,7 @@ const HOP_BY_HOP: [&str; 6] = [
 ];
 
 /// The headers of a forwarded request, without hop-by-hop headers and credentials.
-pub(crate) fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
+fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
     let mut out = headers.clone();
     for h in HOP_BY_HOP {
         out.remove(h);
@@ -211,6 +211,23 @@ pub(crate) fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap
     out
 }
 
+/// The request to send to another server, and the client's end of a connection upgrade.
+pub(crate) fn forwarded_request(
+    mut req: Request<Incoming>,
+) -> (Request<BoxBody<bytes::Bytes, BodyError>>, Option<OnUpgrade>) {
+    let is_upgrade = req.headers().contains_key(UPGRADE);
+    let upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut req));
+    let (mut head, body) = req.into_parts();
+    head.version = http::Version::default();
+    head.headers = forwarded_headers(&head.headers, is_upgrade);
+    let body = if is_upgrade {
+        Empty::new().map_err(|never| match never {}).boxed()
+    } else {
+        body.map_err(|e| Box::new(e) as BodyError).boxed()
+    };
+    (Request::from_parts(head, body), upgrade)
+}
+
 #[expect(
     clippy::needless_pass_by_value,
     reason = "`map_err` passes the error by value"
@@ -222,35 +239,21 @@ fn forwarding_error(e: hyper::Error) -> ApiError {
 async fn forward(
     proxy: &StreamProxy,
     upstream: StreamUpstream,
-    mut req: Request<Incoming>,
+    req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
-    let upgrade = req.headers().contains_key(UPGRADE);
     let mut sender = proxy.connect(&upstream).await?;
-    let client = upgrade.then(|| hyper::upgrade::on(&mut req));
-    let (head, body) = req.into_parts();
+    let (mut out, client) = forwarded_request(req);
+    let extensions = std::mem::take(out.extensions_mut());
     let target = upstream
         .path
         .parse::<PathAndQuery>()
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
-    let body = if upgrade {
-        Empty::new().map_err(|never| match never {}).boxed()
-    } else {
-        body.map_err(|e| Box::new(e) as BodyError).boxed()
-    };
-    let mut out = Request::new(body);
-    *out.method_mut() = head.method;
     *out.uri_mut() = Uri::from(target);
-    *out.headers_mut() = forwarded_headers(&head.headers, upgrade);
     if let Ok(host) = HeaderValue::from_str(&upstream.authority()) {
         out.headers_mut().insert(HOST, host);
     }
-    let upstream_response = sender.send_request(out).await.map_err(forwarding_error)?;
-    Ok(relay_response(
-        &proxy.tasks,
-        client,
-        head.extensions,
-        upstream_response,
-    ))
+    let response = sender.send_request(out).await.map_err(forwarding_error)?;
+    Ok(relay_response(&proxy.tasks, client, extensions, response))
 }
 
 /// Converts the response of another server for the client. After an upgrade the bytes are copied in

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{Request, Response, StatusCode, Uri, Version};
+use http::{Request, Response, Uri, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
@@ -18,6 +18,7 @@ use kontiki_base::Tasks;
 use kontiki_model::admissionregistration_v1::WebhookClientConfig;
 use kontiki_model::{Field, List};
 use parking_lot::Mutex;
+use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -60,7 +61,7 @@ pub(crate) struct WebhookEndpoint {
     /// The CA as PEM; empty for the CAs that the system trusts.
     ca_bundle: Vec<u8>,
     /// The TLS configuration, built for the first connection.
-    tls: OnceLock<Result<Tls, String>>,
+    tls: OnceLock<Result<Arc<ClientConfig>, String>>,
     idle_connections: Mutex<Vec<IdleConnection>>,
     call_permits: Semaphore,
 }
@@ -78,15 +79,6 @@ enum WebhookAddress {
     },
     /// The `clientConfig` has neither a valid URL nor a Service.
     Invalid(String),
-}
-
-#[derive(Clone)]
-struct Tls(TlsConnector);
-
-impl std::fmt::Debug for Tls {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tls")
-    }
 }
 
 #[derive(Debug)]
@@ -128,13 +120,6 @@ pub(crate) enum ReviewVersion {
     V1Beta1,
 }
 
-/// A complete HTTP response.
-struct BufferedResponse {
-    status: StatusCode,
-    is_text: bool,
-    body: Bytes,
-}
-
 impl ReviewVersion {
     /// Returns the first supported version in a webhook's list of review versions.
     pub(crate) fn first_supported(versions: Field<'_, List<str>>) -> Option<ReviewVersion> {
@@ -173,30 +158,8 @@ impl WebhookEndpoint {
                 let authority = format!("{name}.{namespace}.svc:{port}");
                 (address, authority, service.path().get().to_owned())
             }
-            (_, url) => match url.parse::<Uri>() {
-                Ok(uri) if uri.host().is_some() => {
-                    let address = WebhookAddress::Url {
-                        host: uri
-                            .host()
-                            .unwrap_or_default()
-                            .trim_matches(['[', ']'])
-                            .to_owned(),
-                        port: uri.port_u16().unwrap_or(HTTPS_PORT),
-                    };
-                    let authority = uri.authority().map_or("", |a| a.as_str()).to_owned();
-                    (address, authority, uri.path().to_owned())
-                }
-                Ok(_) => (
-                    WebhookAddress::Invalid("the URL has no host".into()),
-                    url.into(),
-                    String::new(),
-                ),
-                Err(e) => (
-                    WebhookAddress::Invalid(e.to_string()),
-                    url.into(),
-                    String::new(),
-                ),
-            },
+            (_, url) => parse_url(url)
+                .unwrap_or_else(|why| (WebhookAddress::Invalid(why), url.into(), String::new())),
         };
         let ca_bundle = BASE64_STANDARD.decode(config.ca_bundle().get());
         let ca_bundle = ca_bundle.ok().filter(|b| !b.trim_ascii().is_empty());
@@ -240,9 +203,11 @@ impl WebhookEndpoint {
                 self.authority
             ))
         })?;
-        match error_text::status_error(response.status, response.is_text, &response.body) {
+        let content_type = response.headers().get(CONTENT_TYPE);
+        let is_text = content_type.is_none_or(|t| t.as_bytes().starts_with(b"text/"));
+        match error_text::status_error(response.status(), is_text, response.body()) {
             Some(why) => Err(PostError::Failed(why)),
-            None => Ok(response.body),
+            None => Ok(response.into_body()),
         }
     }
 
@@ -251,10 +216,10 @@ impl WebhookEndpoint {
         &self,
         client: &WebhookClient,
         objects: &dyn ObjectReader,
-        tls: &Tls,
+        tls: &Arc<ClientConfig>,
         target: &str,
         post: &WebhookPost,
-    ) -> Result<BufferedResponse, String> {
+    ) -> Result<Response<Bytes>, String> {
         let _permit = self
             .call_permits
             .acquire()
@@ -288,10 +253,8 @@ impl WebhookEndpoint {
         connection: WebhookConnection,
         response: Response<Incoming>,
         post: &WebhookPost,
-    ) -> Result<BufferedResponse, String> {
+    ) -> Result<Response<Bytes>, String> {
         let (head, body) = response.into_parts();
-        let content_type = head.headers.get(CONTENT_TYPE);
-        let is_text = content_type.is_none_or(|t| t.as_bytes().starts_with(b"text/"));
         let body = Limited::new(body, post.response_bytes_max).collect().await;
         let body = body.map_err(|e| {
             if e.is::<LengthLimitError>() {
@@ -308,11 +271,7 @@ impl WebhookEndpoint {
             let since = Instant::now();
             idle.push(IdleConnection { connection, since });
         }
-        Ok(BufferedResponse {
-            status: head.status,
-            is_text,
-            body: body.to_bytes(),
-        })
+        Ok(Response::from_parts(head, body.to_bytes()))
     }
 
     /// The idle connection that was used last, as it is the most likely to be open.
@@ -322,7 +281,7 @@ impl WebhookEndpoint {
         idle.pop().map(|c| c.connection)
     }
 
-    fn tls(&self) -> Result<Tls, String> {
+    fn tls(&self) -> Result<Arc<ClientConfig>, String> {
         let new = || {
             let is_local =
                 matches!(&self.address, WebhookAddress::Url { host, .. } if is_loopback(host));
@@ -338,7 +297,7 @@ impl WebhookEndpoint {
                 let why = kontiki_base::error_chain(&e);
                 format!("could not get REST client: unable to load root certificates: {why}")
             })?;
-            Ok(Tls(TlsConnector::from(Arc::new(config))))
+            Ok(Arc::new(config))
         };
         self.tls.get_or_init(new).clone()
     }
@@ -347,7 +306,7 @@ impl WebhookEndpoint {
         &self,
         client: &WebhookClient,
         objects: &dyn ObjectReader,
-        tls: &Tls,
+        tls: &Arc<ClientConfig>,
     ) -> Result<WebhookConnection, String> {
         let (stream, server_name): (Box<dyn EndpointStream>, _) = match &self.address {
             WebhookAddress::Url { host, port } => {
@@ -372,8 +331,8 @@ impl WebhookEndpoint {
             WebhookAddress::Invalid(why) => return Err(format!("Unparsable URL: {why}")),
         };
         let server_name = ServerName::try_from(server_name).map_err(|e| e.to_string())?;
-        let stream = tls.0.connect(server_name, stream).await;
-        let stream = stream.map_err(|e| error_text::tls_error(&e))?;
+        let stream = TlsConnector::from(tls.clone()).connect(server_name, stream);
+        let stream = stream.await.map_err(|e| error_text::tls_error(&e))?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         let (io, failed) = (TokioIo::new(stream), |e| error_text::exchange_error(&e));
         Ok(if is_http2 {
@@ -388,6 +347,17 @@ impl WebhookEndpoint {
             WebhookConnection::Http1(sender)
         })
     }
+}
+
+/// The address, the authority and the path of a URL.
+fn parse_url(url: &str) -> Result<(WebhookAddress, String, String), String> {
+    let uri = url.parse::<Uri>().map_err(|e| e.to_string())?;
+    let authority = uri.authority().ok_or("the URL has no host")?;
+    let address = WebhookAddress::Url {
+        host: authority.host().trim_matches(['[', ']']).to_owned(),
+        port: authority.port_u16().unwrap_or(HTTPS_PORT),
+    };
+    Ok((address, authority.to_string(), uri.path().to_owned()))
 }
 
 fn is_loopback(host: &str) -> bool {

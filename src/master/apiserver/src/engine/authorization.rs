@@ -3,7 +3,6 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::catalogue::known;
 use kontiki_api::user::UserInfo;
 use kontiki_auth::ConsistentReader;
 use kontiki_auth::authorizer::{Attributes, Authorizer, Decision, forbidden};
@@ -45,9 +44,8 @@ impl SecretPatcher for Engine {
             field_manager: "kube-apiserver".into(),
             ..WriteOptions::default()
         };
-        let kind = self.kinds.for_resource(known::secrets());
         let target = TargetObject {
-            kind: &kind.expect("secrets are served"),
+            kind: &self.kinds.built_in_kind("", "secrets"),
             namespace,
             name,
         };

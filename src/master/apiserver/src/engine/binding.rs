@@ -6,7 +6,7 @@ use kontiki_json::{Value, json};
 use kontiki_model::Report;
 use kontiki_model::core_v1::{Binding, Pod, PodConditionType};
 
-use super::{Engine, RequestContext, TargetObject, metadata};
+use super::{Engine, RequestContext, TargetObject, metadata, object_modified};
 
 impl Engine {
     /// Binds a pod to the node that the `Binding` names.
@@ -24,12 +24,11 @@ impl Engine {
             let why = "the namespace of the provided object does not match the namespace sent on the request";
             return Err(ApiError::bad_request(why));
         }
-        let admitted = self.admit_subresource(pod, "binding", binding, call).await;
-        let admitted = admitted?;
-        let (sent, target) = (
-            Binding::of(&admitted).metadata(),
-            Binding::of(&admitted).target(),
-        );
+        let admitted = self
+            .admit_subresource(pod, "binding", binding, call)
+            .await?;
+        let sent = Binding::of(&admitted).metadata();
+        let target = Binding::of(&admitted).target();
         let mut errors = Vec::new();
         if !matches!(target.kind().get(), "" | "Node") {
             errors.not_supported(target.kind(), &["Node", "<empty>"]);
@@ -119,10 +118,9 @@ impl Engine {
             }
             let mut new = modified?;
             metadata::get_mut(&mut new).remove("resourceVersion");
-            let (object_key, revision) = ((target.namespace, target.name), entry.revision);
             if call.options.dry_run
                 || self
-                    .put_if_revision_matches(target.kind, object_key, &new, revision, call)
+                    .put_if_revision_matches(target, &new, entry.revision, call)
                     .await?
                     .is_some()
             {
@@ -130,10 +128,6 @@ impl Engine {
             }
             self.wait_for_read_index().await?;
         }
-        Err(ApiError::conflict(
-            target.kind.resource,
-            target.name,
-            super::OBJECT_MODIFIED_MESSAGE,
-        ))
+        Err(object_modified(target.kind.resource, target.name))
     }
 }

@@ -8,11 +8,11 @@ use kontiki_json::Value;
 
 use super::write::{MUST_NOT_EXIST, WriteOutcome};
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
-    WriteResult, metadata, parse_resource_version, validate_without_blocking_others,
+    CONFLICT_RETRIES_MAX, Engine, RequestContext, TargetObject, WriteResult, metadata,
+    object_modified, parse_resource_version, validate_without_blocking_others,
 };
 use crate::admission::{AdmissionOperation, AdmissionRequest};
-use crate::engine::managed_fields;
+use crate::engine::managed_fields::{self, ManagedWrite};
 use crate::kinds::kind::Kind;
 use crate::storage::cache::Entry;
 
@@ -23,7 +23,7 @@ impl Engine {
     /// Creates an object, which the caller has decoded, checked and defaulted.
     pub(crate) async fn create(
         &self,
-        kind: &Kind,
+        kind: &Arc<Kind>,
         namespace: &str,
         mut new: Value,
         call: &RequestContext<'_>,
@@ -61,27 +61,11 @@ impl Engine {
             .await
     }
 
-    /// Sets the metadata of an object that is returned but not stored, such as a review.
+    /// Sets the metadata of a new object, which may be one that is not stored, such as a review.
     ///
     /// # Errors
     /// The object names another namespace.
-    pub(crate) fn set_metadata_of_unstored_object(
-        &self,
-        kind: &Kind,
-        namespace: &str,
-        object: &mut Value,
-        call: &RequestContext<'_>,
-    ) -> Result<(), ApiError> {
-        Self::prepare_metadata(
-            kind,
-            namespace,
-            object,
-            call,
-            &object::time_text(self.now()),
-        )
-    }
-
-    fn prepare_metadata(
+    pub(crate) fn prepare_metadata(
         kind: &Kind,
         namespace: &str,
         object: &mut Value,
@@ -91,7 +75,12 @@ impl Engine {
         ensure_request_namespace(object, kind, namespace)?;
         metadata::remove_system_fields(object);
         metadata::remove_duplicate_owners(object, call);
-        managed_fields::on_create(kind, object, &call.options.field_manager, now);
+        let write = ManagedWrite {
+            manager: &call.options.field_manager,
+            subresource: "",
+            time: now,
+        };
+        managed_fields::on_write(kind, None, object, write, &[]);
         Ok(())
     }
 
@@ -99,7 +88,7 @@ impl Engine {
     /// fails.
     async fn store_with_retries(
         &self,
-        kind: &Kind,
+        kind: &Arc<Kind>,
         namespace: &str,
         object: &Value,
         call: &RequestContext<'_>,
@@ -129,19 +118,14 @@ impl Engine {
                 Err(e) => return Err(e),
             }
         }
-        let name = object::name(object);
-        Err(ApiError::conflict(
-            kind.resource,
-            name,
-            OBJECT_MODIFIED_MESSAGE,
-        ))
+        Err(object_modified(kind.resource, object::name(object)))
     }
 
     /// Admits, validates and stores the object once. Returns `None` if a precondition of the
     /// transaction failed.
     async fn try_store(
         &self,
-        kind: &Kind,
+        kind: &Arc<Kind>,
         namespace: &str,
         new: Value,
         call: &RequestContext<'_>,
@@ -214,19 +198,13 @@ impl Engine {
                 created: true,
             }));
         }
-        let extra_txn_parts = admitted.merge(validated);
-        let object_key = (namespace, name.as_str());
-        match self
-            .put(
-                kind,
-                object_key,
-                &new,
-                MUST_NOT_EXIST,
-                extra_txn_parts,
-                call,
-            )
-            .await?
-        {
+        let target = TargetObject {
+            kind,
+            namespace,
+            name: &name,
+        };
+        let extras = admitted.merge(validated);
+        match self.put(target, &new, MUST_NOT_EXIST, extras, call).await? {
             WriteOutcome::Written(object) => Ok(Some(WriteResult {
                 object,
                 created: true,

@@ -8,11 +8,11 @@ use kontiki_json::{Value, json};
 use kontiki_registry::GarbageCollectionPolicy;
 
 use super::list::ResourceVersionMatch;
-use super::update::{encode_with_resource_version, without_resource_version};
+use super::update::{encode_with_resource_version, is_ready_for_removal, without_resource_version};
 use super::write::ExtraTxnParts;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, List, ListOptions, OBJECT_MODIFIED_MESSAGE, RequestContext,
-    TargetObject, metadata,
+    CONFLICT_RETRIES_MAX, Engine, List, ListOptions, RequestContext, TargetObject, metadata,
+    object_modified,
 };
 use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::engine::options::{DeleteOptions, Propagation};
@@ -74,11 +74,7 @@ impl Engine {
             }
             self.wait_for_read_index().await?;
         }
-        Err(ApiError::conflict(
-            resource,
-            target.name,
-            OBJECT_MODIFIED_MESSAGE,
-        ))
+        Err(object_modified(resource, target.name))
     }
 
     /// Deletes an object at this revision; `None` if it has changed meanwhile.
@@ -110,7 +106,6 @@ impl Engine {
             };
         }
         let now = self.now();
-        let object_key = (&*entry.namespace, &*entry.name);
         let is_dry_run = options.dry_run || call.options.dry_run;
         let still_deleting = |object| {
             Some(DeleteResult {
@@ -125,14 +120,7 @@ impl Engine {
                 encode_with_resource_version(new, entry.revision),
             )),
             DeletePlan::SetDeletionTimestamp(new) => Ok(self
-                .put(
-                    kind,
-                    object_key,
-                    &new,
-                    entry.revision,
-                    ExtraTxnParts::default(),
-                    call,
-                )
+                .put(target, &new, entry.revision, ExtraTxnParts::default(), call)
                 .await?
                 .into_written()
                 .and_then(still_deleting)),
@@ -142,17 +130,14 @@ impl Engine {
                     if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
                         let marked = self
-                            .put_if_revision_matches(kind, object_key, &new, revision, call)
+                            .put_if_revision_matches(target, &new, revision, call)
                             .await?;
                         let Some(marked_at) = marked else {
                             return Ok(None);
                         };
                         revision = marked_at;
                     }
-                    if !self
-                        .remove_if_unchanged(kind, object_key, revision, call)
-                        .await?
-                    {
+                    if !self.remove_if_unchanged(target, revision, call).await? {
                         return Ok(None);
                     }
                 }
@@ -220,11 +205,7 @@ impl Engine {
                 current => entry = current?,
             }
         }
-        Err(ApiError::conflict(
-            kind.resource,
-            &entry.name,
-            OBJECT_MODIFIED_MESSAGE,
-        ))
+        Err(object_modified(kind.resource, &entry.name))
     }
 }
 
@@ -301,16 +282,7 @@ fn plan_delete(
     let mut new = without_resource_version(old);
     // Only Namespaces have `spec.finalizers`.
     if kind.options.has_spec_finalizers {
-        return super::namespaces::plan_deletion(new, options, now).map_or(
-            DeletePlan::Unchanged,
-            |(new, is_removable)| {
-                if is_removable {
-                    DeletePlan::Remove(new)
-                } else {
-                    DeletePlan::SetDeletionTimestamp(new)
-                }
-            },
-        );
+        return plan_namespace_deletion(new, now);
     }
     let deleting = object::get(old, &["metadata", "deletionTimestamp"]).is_some();
     if let (Some(finalizer), false) = (kind.options.deletion_finalizer, deleting) {
@@ -354,6 +326,22 @@ fn plan_delete(
         };
     }
     DeletePlan::Remove(new)
+}
+
+/// A deleted namespace is `Terminating` until its content and finalizers are gone.
+fn plan_namespace_deletion(mut value: Value, now: jiff::Timestamp) -> DeletePlan {
+    let before = value.clone();
+    let meta = metadata::get_mut(&mut value);
+    meta.entry("deletionTimestamp")
+        .or_insert_with(|| object::time_text(now).into());
+    object::map_mut(&mut value, &["status"]).insert("phase".into(), "Terminating".into());
+    if is_ready_for_removal(&value) {
+        DeletePlan::Remove(value)
+    } else if value == before {
+        DeletePlan::Unchanged
+    } else {
+        DeletePlan::SetDeletionTimestamp(value)
+    }
 }
 
 /// Marks a CustomResourceDefinition as deleted and adds the finalizer that deletes its objects.

@@ -134,9 +134,8 @@ impl Engine {
         if !options.dry_run {
             let mut marked = without_resource_version(&entry.decode());
             set_disruption_target_condition(&mut marked, &object::time_text(self.now()));
-            let object_key = (target.namespace, target.name);
             let Some(revision) = self
-                .put_if_revision_matches(target.kind, object_key, &marked, entry.revision, call)
+                .put_if_revision_matches(target, &marked, entry.revision, call)
                 .await?
             else {
                 return Ok(false);
@@ -174,10 +173,7 @@ impl Engine {
         if pod.status().phase().is(PodPhase::Pending) {
             return Ok(EvictionGrounds::PodState);
         }
-        let budgets = self
-            .kinds
-            .kind_in_storage_version("policy", "poddisruptionbudgets")
-            .expect("they are served");
+        let budgets = self.kinds.built_in_kind("policy", "poddisruptionbudgets");
         let snapshot = budgets
             .cache
             .snapshot(&CacheFilter::namespaced(pod_target.namespace));

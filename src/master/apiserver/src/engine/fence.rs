@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason, view};
-use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
+use kontiki_raft::{Precondition, Revision, TxnOutcome};
 use serde::Serialize;
 
 use super::{Engine, store_api_error};
-use crate::storage::keys;
+use crate::storage::{keys, records};
 
 /// How often the fence is written again after a conflict with another master.
 const TRIES_MAX: usize = 8;
@@ -52,17 +52,10 @@ impl Engine {
                 );
                 return Err(ApiError::new(Reason::Conflict, why));
             }
-            let preconditions = vec![Precondition::ModRevision {
-                key: key.clone(),
-                revision: stored.map_or(Revision(0), |kv| kv.mod_revision),
-            }];
+            let revision = stored.map_or(Revision::ZERO, |kv| kv.mod_revision);
             let value = serde_json::to_vec(leader).map_err(ApiError::internal)?;
-            let ops = vec![Op::Put {
-                key: key.clone(),
-                value: value.into(),
-                ttl: None,
-            }];
-            let outcome = self.store.txn(Txn { preconditions, ops }).await;
+            let txn = records::put_if_unchanged(key.clone(), revision, value.into());
+            let outcome = self.store.txn(txn).await;
             match outcome.map_err(|e| store_api_error(&e))? {
                 TxnOutcome::Committed { revision } => return Ok(revision.0),
                 TxnOutcome::PreconditionFailed { .. } => {}

@@ -12,6 +12,7 @@ use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::{Engine, read, store_api_error};
+use crate::engine::options::refuse_if_invalid;
 use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
 use crate::storage::cache::{CacheFilter, Entry, ResourceScope};
@@ -51,11 +52,35 @@ pub(crate) struct List {
     pub(crate) remaining_item_count: Option<u64>,
 }
 
+impl List {
+    /// A whole list, or its last page.
+    fn complete(entries: Vec<Arc<Entry>>, revision: u64) -> List {
+        List {
+            entries,
+            revision,
+            continue_token: String::new(),
+            remaining_item_count: None,
+        }
+    }
+
+    /// A page of the list of a namespace, with the token that continues after its last entry.
+    fn page(entries: Vec<Arc<Entry>>, revision: u64, namespace: &str, rest: Option<u64>) -> List {
+        let start = relative_key(entries.last().expect("the page is full"), namespace);
+        let token_revision = i64::try_from(revision).unwrap_or(INCONSISTENT_REVISION);
+        List {
+            entries,
+            revision,
+            continue_token: ContinueToken::encode(&start, token_revision, rest),
+            remaining_item_count: rest,
+        }
+    }
+}
+
 impl ListOptions {
     /// Parses the options of a list.
     pub(crate) fn from_query(query: &RequestQuery, kind: &Kind) -> Result<ListOptions, ApiError> {
-        let limit = parse_integer(query, "limit")?;
-        parse_integer(query, "timeoutSeconds")?;
+        let limit = query.integer("limit")?.unwrap_or(0);
+        query.integer("timeoutSeconds")?;
         let (labels, fields) = parse_selectors(query, kind)?;
         let mut errors = Vec::new();
         let (revision, matching) = (
@@ -65,7 +90,6 @@ impl ListOptions {
         let token = query.get("continue");
         let path = Path::new("resourceVersionMatch");
         let parsed = match matching {
-            "" => ResourceVersionMatch::Unset,
             "Exact" => ResourceVersionMatch::Exact,
             "NotOlderThan" => ResourceVersionMatch::NotOlderThan,
             _ => ResourceVersionMatch::Unset,
@@ -102,9 +126,7 @@ impl ListOptions {
                 "sendInitialEvents is forbidden for list",
             ));
         }
-        if !errors.is_empty() {
-            return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
-        }
+        refuse_if_invalid("ListOptions", &errors)?;
         if !token.is_empty() && !revision.is_empty() && revision != "0" {
             return Err(ApiError::bad_request(
                 "specifying resource version is not allowed when using continue",
@@ -118,16 +140,6 @@ impl ListOptions {
             revision: parse_revision(revision)?,
             resource_version_match: parsed,
         })
-    }
-}
-
-/// Parses an option that is a number; 0 if it is absent.
-pub(super) fn parse_integer(query: &RequestQuery, name: &str) -> Result<i64, ApiError> {
-    match query.get(name) {
-        "" => Ok(0),
-        n => n.parse().map_err(|_| {
-            ApiError::bad_request(format!("strconv.ParseInt: parsing {n:?}: invalid syntax"))
-        }),
     }
 }
 
@@ -258,39 +270,26 @@ impl Engine {
         );
         if let Some(mut entries) = self.component_statuses(kind).await {
             entries.retain(|entry| filter.matches(entry));
-            return Ok(List {
-                entries,
-                revision: self.store.applied_revision().0,
-                continue_token: String::new(),
-                remaining_item_count: None,
-            });
+            return Ok(List::complete(entries, self.store.applied_revision().0));
         }
         if !options.continue_token.is_empty() {
             return self.continue_list(kind, namespace, &filter, options).await;
         }
         let exact = options.resource_version_match == ResourceVersionMatch::Exact
             || (options.resource_version_match == ResourceVersionMatch::Unset && options.limit > 0);
-        match options.revision {
-            Some(r) if r > 0 && exact => {
-                self.wait_for_revision(r).await?;
-                let page_start = PageStart {
-                    kind,
-                    namespace,
-                    start: String::new(),
-                    remaining: None,
-                };
-                let page = self
-                    .read_page_from_store(&page_start, &filter, options.limit, Some(r))
-                    .await;
-                return page.map_err(ApiError::from);
-            }
-            Some(r) => self.wait_for_revision(r).await?,
-            None => {}
+        let current_revision = self.wait_for_revision(options.revision).await?;
+        if exact && options.revision.is_some_and(|r| r > 0) {
+            let page_start = PageStart {
+                kind,
+                namespace,
+                start: String::new(),
+                remaining: None,
+            };
+            let page = self
+                .read_page_from_store(&page_start, &filter, options.limit, options.revision)
+                .await;
+            return page.map_err(ApiError::from);
         }
-        let current_revision = match options.revision {
-            None => self.wait_for_read_index().await?,
-            Some(_) => self.store.applied_revision().0,
-        };
         // Upstream's watch cache ignores the limit for revision 0.
         let is_limited = options.limit > 0 && options.revision != Some(0);
         let limit = if is_limited {
@@ -300,27 +299,11 @@ impl Engine {
         };
         let (entries, rest, revision) = self.read_from_cache(kind, &filter, limit).await?;
         let revision = revision.max(current_revision);
-        let Some(last) = entries.last().filter(|_| rest > 0) else {
-            return Ok(List {
-                entries,
-                revision,
-                continue_token: String::new(),
-                remaining_item_count: None,
-            });
-        };
-        let start = relative_key(last, namespace);
+        if rest == 0 || entries.is_empty() {
+            return Ok(List::complete(entries, revision));
+        }
         let remaining = (!filter.has_selectors()).then_some(rest as u64);
-        let token = ContinueToken::encode(
-            &start,
-            i64::try_from(revision).unwrap_or(INCONSISTENT_REVISION),
-            remaining,
-        );
-        Ok(List {
-            entries,
-            revision,
-            continue_token: token,
-            remaining_item_count: remaining,
-        })
+        Ok(List::page(entries, revision, namespace, remaining))
     }
 
     /// Continues a list after the key in its `continue` token.
@@ -338,19 +321,13 @@ impl Engine {
             start: token.start.clone(),
             remaining: token.remaining,
         };
-        let Ok(revision) = u64::try_from(token.revision) else {
-            self.wait_for_read_index().await?;
-            let page = self
-                .read_page_from_store(&page_start, filter, options.limit, None)
-                .await;
-            return page.map_err(ApiError::from);
-        };
+        let revision = u64::try_from(token.revision).ok();
         self.wait_for_revision(revision).await?;
         let page = self
-            .read_page_from_store(&page_start, filter, options.limit, Some(revision))
+            .read_page_from_store(&page_start, filter, options.limit, revision)
             .await;
         page.map_err(|e| match e {
-            PageError::Store(StoreError::Compacted { .. }) => {
+            PageError::Store(StoreError::Compacted { .. }) if revision.is_some() => {
                 let mut e = ApiError::expired(
                     "The provided continue parameter is too old to display a consistent list result. You can start a new \
                      list without the continue parameter, or use the continue token in this response to retrieve the \
@@ -358,7 +335,6 @@ impl Engine {
                      objects that were created, modified, or deleted between the time the first chunk was returned and \
                      now may show up in the list.",
                 );
-                let token = ContinueToken { revision: INCONSISTENT_REVISION, ..token };
                 e.0.continue_token = ContinueToken::encode(token.start.trim_end_matches('\0'), INCONSISTENT_REVISION, None);
                 e
             }
@@ -401,7 +377,7 @@ impl Engine {
         limit: usize,
         revision: Option<u64>,
     ) -> Result<List, PageError> {
-        let prefix = page_start.prefix();
+        let (kind, prefix) = (page_start.kind, page_start.prefix());
         let mut range = Range::prefix(prefix.clone());
         if !page_start.start.is_empty() {
             range.start = range
@@ -423,12 +399,7 @@ impl Engine {
             // after the chunk, or the cost of a list would grow with the square of its pages.
             let needs_count = reads_one_page && page_start.remaining.is_none();
             let early_end = (limit > 0 && !needs_count)
-                .then(|| {
-                    page_start
-                        .kind
-                        .cache
-                        .nth_key(&range, chunk.saturating_mul(2))
-                })
+                .then(|| kind.cache.nth_key(&range, chunk.saturating_mul(2)))
                 .flatten();
             let end = early_end.clone().or_else(|| range.end.clone());
             let page = self.store.range(
@@ -442,15 +413,9 @@ impl Engine {
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
                 let (_, object_key) = keys::split(&kv.key)?;
-                page_start
-                    .kind
-                    .cache
-                    .cached_or_decoded_entry(object_key, kv)
+                kind.cache.cached_or_decoded_entry(object_key, kv)
             });
-            let converted = self
-                .converter
-                .convert(page_start.kind, stored.collect())
-                .await?;
+            let converted = self.converter.convert(kind, stored.collect()).await?;
             let total = converted.len();
             for (i, entry) in converted.into_iter().enumerate() {
                 if filter.matches(&entry) {
@@ -458,39 +423,18 @@ impl Engine {
                 }
                 let more = page.more || early_end.is_some() || i + 1 < total;
                 if limit > 0 && entries.len() == limit && more {
-                    let last = entries.last().expect("the page is full");
-                    let token_revision = match revision {
-                        Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT_REVISION),
-                        None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT_REVISION),
-                    };
                     let counted = page_start
                         .remaining
                         .map(|count| count.saturating_sub(limit as u64));
                     let remaining = reads_one_page.then_some(counted.unwrap_or(page.remaining));
-                    let token = ContinueToken::encode(
-                        &relative_key(last, page_start.namespace),
-                        token_revision,
-                        remaining,
-                    );
-                    return Ok(List {
-                        entries,
-                        revision: page.revision.0,
-                        continue_token: token,
-                        remaining_item_count: remaining,
-                    });
+                    let namespace = page_start.namespace;
+                    return Ok(List::page(entries, page.revision.0, namespace, remaining));
                 }
             }
             match (page.kvs.last().filter(|_| page.more), early_end) {
                 (Some(last), _) => range = range.after(&last.key),
                 (None, Some(end)) => range.start = end,
-                (None, None) => {
-                    return Ok(List {
-                        entries,
-                        revision: page.revision.0,
-                        continue_token: String::new(),
-                        remaining_item_count: None,
-                    });
-                }
+                (None, None) => return Ok(List::complete(entries, page.revision.0)),
             }
             // A selector that matches few objects scans the whole resource, which must not delay
             // other requests.
@@ -500,22 +444,13 @@ impl Engine {
 }
 
 /// An error in reading a page.
+#[derive(Debug, thiserror::Error)]
 enum PageError {
-    Store(StoreError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// The objects cannot be converted.
-    Conversion(ApiError),
-}
-
-impl From<StoreError> for PageError {
-    fn from(e: StoreError) -> PageError {
-        PageError::Store(e)
-    }
-}
-
-impl From<ApiError> for PageError {
-    fn from(e: ApiError) -> PageError {
-        PageError::Conversion(e)
-    }
+    #[error(transparent)]
+    Conversion(#[from] ApiError),
 }
 
 impl From<PageError> for ApiError {

@@ -44,16 +44,6 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Option<FieldSet> {
     Some(FieldSet::from_paths(&fields))
 }
 
-/// Sets the managed fields of a new object.
-pub(crate) fn on_create(kind: &Kind, value: &mut Value, manager: &str, now: &str) {
-    let write = ManagedWrite {
-        manager,
-        subresource: "",
-        time: now,
-    };
-    on_write(kind, None, value, write, &[]);
-}
-
 /// The changes of a write in the other versions that managers have used. If the conversion webhook
 /// fails there are none, so that the write proceeds, as in upstream.
 pub(super) async fn changes_in_other_versions(

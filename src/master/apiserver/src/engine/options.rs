@@ -3,7 +3,7 @@
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, object};
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 
 use crate::engine::request::RequestQuery;
 
@@ -96,20 +96,13 @@ impl WriteOptions {
                 FieldValidation::Strict
             }
         };
-        if query.has("force") && verb != WriteVerb::Apply && verb.options_kind() == "PatchOptions" {
+        if query.has("force") && verb == WriteVerb::Patch {
             errors.push(Error::forbidden(
                 &Path::new("force"),
                 "may not be specified for non-apply patch",
             ));
         }
-        if !errors.is_empty() {
-            return Err(ApiError::invalid(
-                "meta.k8s.io",
-                verb.options_kind(),
-                "",
-                &errors,
-            ));
-        }
+        refuse_if_invalid(verb.options_kind(), &errors)?;
         let field_manager = if given_manager.is_empty() {
             field_manager_from_user_agent(user_agent)
         } else {
@@ -123,6 +116,14 @@ impl WriteOptions {
             skips_webhooks: false,
         })
     }
+}
+
+/// Refuses options of this kind, such as `ListOptions`, if they have errors.
+pub(super) fn refuse_if_invalid(options_kind: &str, errors: &[Error]) -> Result<(), ApiError> {
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::invalid("meta.k8s.io", options_kind, "", errors))
 }
 
 /// The part of the User-Agent before the first slash.
@@ -168,38 +169,15 @@ pub(crate) struct DeleteOptions {
 impl DeleteOptions {
     /// Options from the query, used where there is no body.
     pub(crate) fn from_query(query: &RequestQuery) -> Result<DeleteOptions, ApiError> {
-        let mut fields = kontiki_json::Map::new();
-        let grace = query.get("gracePeriodSeconds");
-        if !grace.is_empty() {
-            let n: i64 = grace.parse().map_err(|_| {
-                ApiError::bad_request(format!(
-                    "strconv.ParseInt: parsing {grace:?}: invalid syntax"
-                ))
-            })?;
-            fields.insert("gracePeriodSeconds".into(), n.into());
-        }
-        if query.has("orphanDependents") {
-            fields.insert(
-                "orphanDependents".into(),
-                query.flag("orphanDependents").into(),
-            );
-        }
-        if query.has("propagationPolicy") {
-            fields.insert(
-                "propagationPolicy".into(),
-                query.get("propagationPolicy").into(),
-            );
-        }
-        let dry: Vec<&str> = query.all("dryRun").collect();
-        if !dry.is_empty() {
-            fields.insert("dryRun".into(), Value::from(dry));
-        }
-        let preconditions = ["uid", "resourceVersion"]
-            .into_iter()
-            .filter(|k| !query.get(k).is_empty());
-        let preconditions = preconditions.map(|k| (k, query.get(k))).collect();
-        fields.insert("preconditions".into(), preconditions);
-        DeleteOptions::from_value(&Value::Object(fields))
+        let grace_seconds = query.integer("gracePeriodSeconds")?;
+        let non_empty = |name: &str| query.first(name).filter(|value| !value.is_empty());
+        DeleteOptions::from_value(&json!({
+            "gracePeriodSeconds": grace_seconds,
+            "orphanDependents": query.has("orphanDependents").then(|| query.flag("orphanDependents")),
+            "propagationPolicy": query.first("propagationPolicy"),
+            "dryRun": Vec::from_iter(query.all("dryRun")),
+            "preconditions": {"uid": non_empty("uid"), "resourceVersion": non_empty("resourceVersion")},
+        }))
     }
 
     /// Options from a body.
@@ -230,14 +208,7 @@ impl DeleteOptions {
             .iter()
             .filter_map(Value::as_str);
         let dry_run = check_dry_run(dry, &mut errors);
-        if !errors.is_empty() {
-            return Err(ApiError::invalid(
-                "meta.k8s.io",
-                "DeleteOptions",
-                "",
-                &errors,
-            ));
-        }
+        refuse_if_invalid("DeleteOptions", &errors)?;
         let text = |k: &str| {
             object::get(value, &["preconditions", k])
                 .and_then(Value::as_str)
@@ -291,7 +262,7 @@ mod tests {
                 .code(),
             400
         );
-        let both = kontiki_json::json!({"propagationPolicy": "Orphan", "orphanDependents": true});
+        let both = json!({"propagationPolicy": "Orphan", "orphanDependents": true});
         assert_eq!(
             DeleteOptions::from_value(&both).expect_err("both").code(),
             422

@@ -28,21 +28,22 @@ impl Engine {
             let status = statuses.into_iter().find(|s| &*s.name == target.name);
             return status.ok_or_else(|| self.missing_object_error(target));
         }
-        match revision {
-            None => drop(self.wait_for_read_index().await?),
-            Some(r) => self.wait_for_revision(r).await?,
-        }
+        self.wait_for_revision(revision).await?;
         self.get_cached(target).await
     }
 
-    /// Waits until this master has applied the revision.
-    pub(crate) async fn wait_for_revision(&self, revision: u64) -> Result<(), ApiError> {
+    /// Waits until this master has applied the revision or, with `None`, all committed writes.
+    /// Returns a revision up to which the caches are complete.
+    pub(super) async fn wait_for_revision(&self, revision: Option<u64>) -> Result<u64, ApiError> {
+        let Some(revision) = revision else {
+            return self.wait_for_read_index().await;
+        };
         let deadline = tokio::time::Instant::now() + FUTURE_REVISION_WAIT_MAX;
         let mut poll = FUTURE_REVISION_POLL_MIN;
         loop {
             let current = self.store.applied_revision();
             if current >= Revision(revision) {
-                return Ok(());
+                return Ok(current.0);
             }
             if tokio::time::Instant::now() >= deadline {
                 return Err(resource_version_too_large(revision, current.0));

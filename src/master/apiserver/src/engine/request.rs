@@ -64,22 +64,14 @@ impl ResourcePath {
             resource = watched;
             name = segments.next()?;
         }
-        let mut subresource = if name.is_some() {
-            segments.next()?
-        } else {
-            None
-        };
+        let mut subresource = segments.next()?;
         if let (true, Some(namespace)) = (resource == "namespaces", &name) {
             out.has_namespace_segment = true;
             if let Some(inner) = subresource.take_if(|s| !NAMESPACE_SUBRESOURCES.contains(&&**s)) {
                 out.namespace = namespace.clone();
                 resource = inner;
                 name = segments.next()?;
-                subresource = if name.is_some() {
-                    segments.next()?
-                } else {
-                    None
-                };
+                subresource = segments.next()?;
             }
         }
         out.resource = resource;
@@ -267,12 +259,25 @@ impl RequestQuery {
         &self.0
     }
 
+    /// The first value of a parameter.
+    pub(crate) fn first(&self, name: &str) -> Option<&str> {
+        let found = self.0.iter().find(|(k, _)| k == name);
+        found.map(|(_, v)| v.as_str())
+    }
+
     /// The first value of a parameter, or an empty one.
     pub(crate) fn get(&self, name: &str) -> &str {
-        self.0
-            .iter()
-            .find(|(k, _)| k == name)
-            .map_or("", |(_, v)| v)
+        self.first(name).unwrap_or_default()
+    }
+
+    /// A parameter that is a number; `None` if it is absent or empty.
+    pub(crate) fn integer(&self, name: &str) -> Result<Option<i64>, ApiError> {
+        match self.get(name) {
+            "" => Ok(None),
+            n => n.parse().map(Some).map_err(|_| {
+                ApiError::bad_request(format!("strconv.ParseInt: parsing {n:?}: invalid syntax"))
+            }),
+        }
     }
 
     /// All values of a parameter.
@@ -290,10 +295,8 @@ impl RequestQuery {
 
     /// A boolean parameter: as upstream converts it, everything but `false` and `0` is true.
     pub(crate) fn flag(&self, name: &str) -> bool {
-        self.0
-            .iter()
-            .find(|(k, _)| k == name)
-            .is_some_and(|(_, v)| !matches!(v.to_lowercase().as_str(), "false" | "0"))
+        self.first(name)
+            .is_some_and(|v| !matches!(v.to_lowercase().as_str(), "false" | "0"))
     }
 }
 

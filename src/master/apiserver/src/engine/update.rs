@@ -14,8 +14,8 @@ use kontiki_model::core_v1::Namespace;
 use super::versions::ManagerVersions;
 use super::write::ExtraTxnParts;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
-    WritablePart, WriteResult, create, metadata, parse_resource_version,
+    CONFLICT_RETRIES_MAX, Engine, RequestContext, TargetObject, WritablePart, WriteResult, create,
+    metadata, object_modified, parse_resource_version,
 };
 use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::engine::managed_fields;
@@ -110,15 +110,14 @@ impl Engine {
                 is_retried = true;
                 continue;
             }
-            let (key, revision) = ((target.namespace, target.name), entry.revision);
-            let (kind, dry_run) = (target.kind, call.options.dry_run);
+            let (revision, dry_run) = (entry.revision, call.options.dry_run);
             let put = |new: Value, extras| async move {
-                let written = self.put(kind, key, &new, revision, extras, call).await?;
+                let written = self.put(target, &new, revision, extras, call).await?;
                 Ok::<_, ApiError>(written.into_written())
             };
             let written = match plan? {
                 UpdatePlan::Unchanged(new) => {
-                    if dry_run || !self.needs_storage_migration(kind, key, &new).await? {
+                    if dry_run || !self.needs_storage_migration(target, &new).await? {
                         Some(entry.bytes())
                     } else {
                         put(new, ExtraTxnParts::default()).await?
@@ -129,7 +128,7 @@ impl Engine {
                 }
                 UpdatePlan::Put(new, extras) => put(new, extras).await?,
                 UpdatePlan::Remove(new) => {
-                    let is_removed = self.remove_if_unchanged(kind, key, revision, call).await?;
+                    let is_removed = self.remove_if_unchanged(target, revision, call).await?;
                     is_removed.then(|| encode_with_resource_version(new, revision))
                 }
             };
@@ -143,11 +142,7 @@ impl Engine {
             // next attempt.
             self.wait_for_read_index().await?;
         }
-        Err(ApiError::conflict(
-            target.kind.resource,
-            target.name,
-            OBJECT_MODIFIED_MESSAGE,
-        ))
+        Err(object_modified(target.kind.resource, target.name))
     }
 
     async fn plan_update(
@@ -351,9 +346,5 @@ fn check_revision(new: &Value, old: &Value, target: TargetObject<'_>) -> Result<
     if sent_revision == parse_resource_version(old)? {
         return Ok(());
     }
-    Err(ApiError::conflict(
-        target.kind.resource,
-        target.name,
-        OBJECT_MODIFIED_MESSAGE,
-    ))
+    Err(object_modified(target.kind.resource, target.name))
 }

@@ -11,7 +11,8 @@ use kontiki_api::{ApiError, Reason, field_selector, labels};
 use kontiki_raft::Store;
 
 use super::Engine;
-use super::list::{parse_integer, parse_revision, parse_selectors};
+use super::list::{parse_revision, parse_selectors};
+use crate::engine::options::refuse_if_invalid;
 use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
 use crate::storage::cache::{CacheFilter, ResourceScope, Subscription, WatchStart, WatcherEvent};
@@ -44,8 +45,8 @@ pub(crate) struct WatchOptions {
 impl WatchOptions {
     /// Parses the options of a watch.
     pub(crate) fn from_query(query: &RequestQuery, kind: &Kind) -> Result<WatchOptions, ApiError> {
-        parse_integer(query, "limit")?;
-        let timeout_seconds = u64::try_from(parse_integer(query, "timeoutSeconds")?);
+        query.integer("limit")?;
+        let timeout_seconds = u64::try_from(query.integer("timeoutSeconds")?.unwrap_or(0));
         let mut errors = Vec::new();
         let mut matching = query.get("resourceVersionMatch");
         let path = Path::new("resourceVersionMatch");
@@ -79,9 +80,7 @@ impl WatchOptions {
             let detail = "resourceVersionMatch is forbidden when continue is provided";
             errors.push(Error::forbidden(&path, detail));
         }
-        if !errors.is_empty() {
-            return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
-        }
+        refuse_if_invalid("ListOptions", &errors)?;
         let (labels, fields) = parse_selectors(query, kind)?;
         let timeout = timeout_seconds
             .ok()
@@ -157,13 +156,7 @@ impl Engine {
             // conversion.
             filter = filter.namespace_and_name_only();
         }
-        let current_revision = match options.revision {
-            None => self.wait_for_read_index().await?,
-            Some(r) => {
-                self.wait_for_revision(r).await?;
-                self.store.applied_revision().0
-            }
-        };
+        let current_revision = self.wait_for_revision(options.revision).await?;
         let start = match (options.revision, options.initial_events) {
             (_, Some(true)) | (None | Some(0), None) => WatchStart::InitialState,
             (None | Some(0), Some(false)) => WatchStart::After(current_revision),

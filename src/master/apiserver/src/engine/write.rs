@@ -20,7 +20,7 @@ use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
 use tokio::sync::OwnedMutexGuard;
 
 use super::fence::{fence_conflict, fence_unchanged};
-use super::{Engine, OBJECT_BYTES_MAX, RequestContext, store_api_error};
+use super::{Engine, OBJECT_BYTES_MAX, RequestContext, TargetObject, store_api_error};
 use crate::kinds::kind::Kind;
 use crate::storage::keys;
 use crate::storage::stored;
@@ -41,9 +41,6 @@ pub const STORE_EVENT_SOURCE: &str = "kontiki-store";
 
 /// The expected revision of an object that is being created.
 pub(super) const MUST_NOT_EXIST: u64 = 0;
-
-/// Namespace and name.
-pub(super) type ObjectName<'a> = (&'a str, &'a str);
 
 /// The outcome of a write.
 pub(super) enum WriteOutcome<T> {
@@ -89,29 +86,23 @@ impl Engine {
     /// the other preconditions hold.
     pub(super) async fn put(
         &self,
-        kind: &Kind,
-        object_key: ObjectName<'_>,
+        target: TargetObject<'_>,
         value: &Value,
         expected_revision: u64,
         extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<Bytes>, ApiError> {
+        let kind = target.kind;
         let bytes = self.encode(kind, value).await?;
+        let value = Some((value, bytes.clone()));
         let written = self
-            .write(
-                kind,
-                object_key,
-                Some((value, bytes.clone())),
-                expected_revision,
-                extras,
-                call,
-            )
+            .write(target, value, expected_revision, extras, call)
             .await?;
         Ok(match written {
             WriteOutcome::Written(revision) => {
-                let entry = kind.cache.get(object_key.0, object_key.1);
+                let entry = target.cached_entry();
                 let entry = entry.filter(|e| e.revision == revision).unwrap_or_else(|| {
-                    let object_key = keys::namespaced_name(object_key.0, object_key.1);
+                    let object_key = keys::namespaced_name(target.namespace, target.name);
                     let written = kind.cache.decode_entry(&object_key, &bytes, revision);
                     Arc::new(written.expect("it was just encoded"))
                 });
@@ -127,22 +118,15 @@ impl Engine {
     /// revision.
     pub(super) async fn put_if_revision_matches(
         &self,
-        kind: &Kind,
-        object_key: ObjectName<'_>,
+        target: TargetObject<'_>,
         value: &Value,
         expected_revision: u64,
         call: &RequestContext<'_>,
     ) -> Result<Option<u64>, ApiError> {
-        let bytes = self.encode(kind, value).await?;
+        let value = Some((value, self.encode(target.kind, value).await?));
+        let extras = ExtraTxnParts::default();
         let written = self
-            .write(
-                kind,
-                object_key,
-                Some((value, bytes)),
-                expected_revision,
-                ExtraTxnParts::default(),
-                call,
-            )
+            .write(target, value, expected_revision, extras, call)
             .await?;
         Ok(written.into_written())
     }
@@ -163,14 +147,14 @@ impl Engine {
     /// storage version. It is then written anyway, which is how objects are migrated.
     pub(super) async fn needs_storage_migration(
         &self,
-        kind: &Kind,
-        object_key: ObjectName<'_>,
+        target: TargetObject<'_>,
         value: &Value,
     ) -> Result<bool, ApiError> {
+        let kind = target.kind;
         let Some(converter) = &kind.crd_converter else {
             return Ok(false);
         };
-        let entry = kind.cache.get(object_key.0, object_key.1);
+        let entry = target.cached_entry();
         // The *form* of a cached object is its API version and the revision of the CRD whose
         // defaults and pruning it has.
         let form = converter.form_id(kind.storage_resource.version);
@@ -186,47 +170,34 @@ impl Engine {
     /// deleted.
     pub(super) async fn remove_if_unchanged(
         &self,
-        kind: &Kind,
-        object_key: ObjectName<'_>,
+        target: TargetObject<'_>,
         expected_revision: u64,
         call: &RequestContext<'_>,
     ) -> Result<bool, ApiError> {
+        let extras = ExtraTxnParts::default();
         let written = self
-            .write(
-                kind,
-                object_key,
-                None,
-                expected_revision,
-                ExtraTxnParts::default(),
-                call,
-            )
+            .write(target, None, expected_revision, extras, call)
             .await?;
         Ok(written.into_written().is_some())
     }
 
     async fn write(
         &self,
-        kind: &Kind,
-        object_key: ObjectName<'_>,
+        target: TargetObject<'_>,
         // The object and its encoding; `None` deletes it.
         value: Option<(&Value, Bytes)>,
         expected_revision: u64,
         extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<u64>, ApiError> {
+        let kind = target.kind;
         if let Some((object, bytes)) = &value
             && let Some(reason) = self.store.growth_refusal()
-            && !is_allowed_in_full_store(
-                kind,
-                object_key,
-                (object, bytes.len()),
-                call,
-                &self.store.metrics(),
-            )
+            && !is_allowed_in_full_store(target, (object, bytes.len()), call, &self.store.metrics())
         {
             return Err(insufficient_storage(&reason));
         }
-        let key = keys::object(kind.cache.prefix(), object_key.0, object_key.1);
+        let key = keys::object(kind.cache.prefix(), target.namespace, target.name);
         // The index of the failed precondition identifies the cause.
         let mut preconditions = vec![Precondition::ModRevision {
             key: key.clone(),
@@ -242,16 +213,12 @@ impl Engine {
         let mut txn = Txn { preconditions, ops };
         let new = value.as_ref().map(|(v, _)| *v);
         if kind.strategy.has_unique_allocations()
-            && !self.update_claims(kind, object_key, new, expected_revision, &mut txn)?
+            && !self.update_claims(target, new, expected_revision, &mut txn)?
         {
             return Ok(WriteOutcome::Conflict);
         }
-        txn.ops.extend(creation_marker_ops(
-            kind,
-            object_key,
-            new,
-            expected_revision,
-        ));
+        txn.ops
+            .extend(creation_marker_ops(target, new, expected_revision));
         let operation = match (&value, expected_revision) {
             (None, _) => "delete",
             (Some(_), MUST_NOT_EXIST) => "create",
@@ -282,19 +249,14 @@ impl Engine {
     /// the transaction. Returns false if the object no longer has `expected_revision`.
     fn update_claims(
         &self,
-        kind: &Kind,
-        object_key: ObjectName<'_>,
+        target: TargetObject<'_>,
         new: Option<&Value>,
         expected_revision: u64,
         txn: &mut Txn,
     ) -> Result<bool, ApiError> {
-        let claims = |v: &Value| {
-            kind.strategy
-                .allocation_keys(v)
-                .into_iter()
-                .collect::<BTreeSet<_>>()
-        };
-        let old_claims = match kind.cache.get(object_key.0, object_key.1) {
+        let kind = target.kind;
+        let claims = |v: &Value| BTreeSet::from_iter(kind.strategy.allocation_keys(v));
+        let old_claims = match target.cached_entry() {
             _ if expected_revision == MUST_NOT_EXIST => BTreeSet::new(),
             Some(e) if e.revision == expected_revision => claims(&e.decode()),
             _ => return Ok(false),
@@ -305,7 +267,7 @@ impl Engine {
             shared_prefix.map(|(group, plural)| keys::resource_prefix(group, plural));
         let prefix = shared_prefix.as_deref().unwrap_or(kind.cache.prefix());
         let claim_key = |claim: &String| keys::claim(prefix, claim);
-        let holder = Bytes::from(keys::namespaced_name(object_key.0, object_key.1));
+        let holder = Bytes::from(keys::namespaced_name(target.namespace, target.name));
         for key in old_claims.difference(&new_claims).map(claim_key) {
             // A Service and an IPAddress object can have the same address, so the claim may be held
             // by the other one.
@@ -345,21 +307,21 @@ impl Engine {
 /// The operations on the marker keys for new objects in a namespace. The keys are deleted with the
 /// namespace.
 fn creation_marker_ops(
-    kind: &Kind,
-    (namespace, name): ObjectName<'_>,
+    target: TargetObject<'_>,
     new: Option<&Value>,
     expected_revision: u64,
 ) -> Vec<Op> {
+    let kind = target.kind;
     let resource = (kind.storage_resource.group, kind.storage_resource.plural);
     if expected_revision == MUST_NOT_EXIST && RESOURCES_WITH_CREATION_MARKER.contains(&resource) {
-        let key = keys::creation_marker(resource, namespace);
+        let key = keys::creation_marker(resource, target.namespace);
         let (value, ttl) = (Bytes::new(), None);
         return vec![Op::Put { key, value, ttl }];
     }
     if new.is_none() && resource == ("", "namespaces") {
         let keys = RESOURCES_WITH_CREATION_MARKER
             .iter()
-            .map(|marked_resource| keys::creation_marker(*marked_resource, name));
+            .map(|marked_resource| keys::creation_marker(*marked_resource, target.name));
         return keys.map(|key| Op::Delete { key }).collect();
     }
     Vec::new()
@@ -367,19 +329,19 @@ fn creation_marker_ops(
 
 /// Whether the cluster needs a write to keep running, or to get room again.
 fn is_allowed_in_full_store(
-    kind: &Kind,
-    (namespace, name): ObjectName<'_>,
+    target: TargetObject<'_>,
     (object, bytes): (&Value, usize),
     call: &RequestContext<'_>,
     store: &StoreMetrics,
 ) -> bool {
+    let kind = target.kind;
     let is_admin = call.user.is_in_group(MASTERS) || call.user.is_in_group(CLUSTER_ADMINS);
     // Small writes add up, so beyond an eighth more than the quota only the cluster itself makes
     // them.
     let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes
         || is_admin
         || call.user.is_in_group("system:nodes");
-    if let Some(old) = kind.cache.get(namespace, name) {
+    if let Some(old) = target.cached_entry() {
         let old = old.decode();
         let is_deleting =
             |object: &Value| !text(object, &["metadata", "deletionTimestamp"]).is_empty();

@@ -114,12 +114,8 @@ impl ServedKinds {
 
     /// The served CustomResourceDefinitions whose names end with `name_suffix`.
     pub(crate) fn crds_with_name_suffix(&self, name_suffix: &str) -> Vec<Value> {
-        let definitions =
-            self.kind_in_storage_version("apiextensions.k8s.io", "customresourcedefinitions");
-        let definitions = definitions
-            .expect("CustomResourceDefinitions are built in")
-            .cache
-            .snapshot(&CacheFilter::default());
+        let definitions = self.built_in_kind("apiextensions.k8s.io", "customresourcedefinitions");
+        let definitions = definitions.cache.snapshot(&CacheFilter::default());
         let served = definitions.entries.iter();
         let served =
             served.filter(|e| e.name.ends_with(name_suffix) && self.custom_kinds.serves(&e.name));
@@ -150,6 +146,12 @@ impl ServedKinds {
         self.find(plural, |k| {
             k.resource.group == group && k.is_storage_version()
         })
+    }
+
+    /// Like [`ServedKinds::kind_in_storage_version`], for a resource that is built in.
+    pub(crate) fn built_in_kind(&self, group: &str, plural: &str) -> Arc<Kind> {
+        let kind = self.kind_in_storage_version(group, plural);
+        kind.expect("the resource is in the catalogue")
     }
 
     /// The served resource for an entry of the catalogue.

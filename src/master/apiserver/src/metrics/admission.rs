@@ -25,7 +25,7 @@ const CODE_MAX: u16 = 600;
 struct StepLabels {
     r#type: &'static str,
     operation: &'static str,
-    rejected: &'static str,
+    rejected: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -91,10 +91,6 @@ pub(crate) struct WebhookObservation<'a> {
     pub(crate) duration: Duration,
 }
 
-fn bool_label(b: bool) -> &'static str {
-    if b { "true" } else { "false" }
-}
-
 impl AdmissionMetrics {
     pub(crate) fn new(registry: &Metrics) -> AdmissionMetrics {
         AdmissionMetrics {
@@ -134,18 +130,16 @@ impl AdmissionMetrics {
 
     /// Records a call.
     pub(crate) fn observe(&self, observation: &WebhookObservation<'_>) {
-        let (name, kind) = (
-            observation.name.to_owned(),
-            match observation.phase {
-                AdmissionPhase::Mutating => "admit",
-                AdmissionPhase::Validating => "validating",
-            },
-        );
+        let name = observation.name.to_owned();
+        let kind = match observation.phase {
+            AdmissionPhase::Mutating => "admit",
+            AdmissionPhase::Validating => "validating",
+        };
         let (operation, code) = (observation.operation, observation.code.min(CODE_MAX));
         let step = StepLabels {
             r#type: kind,
             operation,
-            rejected: bool_label(observation.is_rejected),
+            rejected: observation.is_rejected,
         };
         let webhook = WebhookLabels { name, step };
         self.durations
@@ -228,7 +222,7 @@ impl StepTimer<'_> {
         StepLabels {
             r#type: self.phase,
             operation: self.operation,
-            rejected: bool_label(is_rejected),
+            rejected: is_rejected,
         }
     }
 

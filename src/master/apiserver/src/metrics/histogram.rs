@@ -117,9 +117,10 @@ pub(super) static WATCH_EVENT_SIZE_BUCKETS: Buckets = Buckets::integers(&[
 ]);
 
 /// A histogram. Clones share the same counts.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct AtomicHistogram(Arc<Counts>);
 
+#[derive(Debug)]
 struct Counts {
     buckets: &'static Buckets,
     /// The count of each bucket; the last one is for values above all bounds.
@@ -139,28 +140,16 @@ impl AtomicHistogram {
 
     /// Records a duration.
     pub(crate) fn observe(&self, duration: Duration) {
-        self.record(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
+        self.observe_integer(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Records a whole number of the metric's unit.
+    /// Records a whole number in the unit of the bounds.
     pub(crate) fn observe_integer(&self, value: u64) {
-        self.record(value);
-    }
-
-    fn record(&self, value: u64) {
         let bounds = self.0.buckets.bounds;
         let bucket = bounds.iter().position(|b| value <= *b);
         let bucket = bucket.unwrap_or(bounds.len());
         self.0.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.0.sum.fetch_add(value, Ordering::Relaxed);
-    }
-}
-
-impl fmt::Debug for AtomicHistogram {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AtomicHistogram")
-            .field("buckets", &self.0.buckets)
-            .finish_non_exhaustive()
     }
 }
 

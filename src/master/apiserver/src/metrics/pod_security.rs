@@ -28,7 +28,7 @@ struct EvaluationLabels {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ErrorLabels {
-    fatal: &'static str,
+    fatal: bool,
     #[prometheus(flatten)]
     request: PodSecurityRequest,
 }
@@ -94,21 +94,9 @@ impl PodSecurityMetrics {
         self.exemptions.get_or_create(request).inc();
     }
 
-    /// Counts an error that rejects the request.
-    pub(crate) fn record_fatal_error(&self, request: PodSecurityRequest) {
-        let labels = ErrorLabels {
-            fatal: "true",
-            request,
-        };
-        self.errors.get_or_create(&labels).inc();
-    }
-
-    /// Counts an error after which the pod is still evaluated.
-    pub(crate) fn record_nonfatal_error(&self, request: PodSecurityRequest) {
-        let labels = ErrorLabels {
-            fatal: "false",
-            request,
-        };
+    /// Counts an error. A fatal one rejects the request; after others the pod is still evaluated.
+    pub(crate) fn record_error(&self, request: PodSecurityRequest, fatal: bool) {
+        let labels = ErrorLabels { fatal, request };
         self.errors.get_or_create(&labels).inc();
     }
 }

@@ -7,12 +7,11 @@ use std::net::IpAddr;
 use http::Method;
 use jiff::Timestamp;
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{get, text};
+use kontiki_api::object::{list, text};
 use kontiki_api::user::UserInfo;
 use kontiki_auth::authenticator::ClientCertificate;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
 
-use kontiki_json::Value;
 use kontiki_pki::rotation::Validity;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -102,11 +101,8 @@ fn is_last_certificate_of_node(
         .and_then(|node| objects.get("coordination.k8s.io", "leases", NODE_LEASE_NAMESPACE, node));
     let renewed = lease.as_ref().and_then(|lease| {
         // Unlike `renewTime`, these times come from the clock that has checked the certificate.
-        let managers = get(lease, &["metadata", "managedFields"]).and_then(Value::as_array);
-        let times = managers
-            .into_iter()
-            .flatten()
-            .map(|manager| text(manager, &["time"]));
+        let managers = list(lease, &["metadata", "managedFields"]);
+        let times = managers.iter().map(|manager| text(manager, &["time"]));
         times
             .filter_map(|time| time.parse::<Timestamp>().ok())
             .max()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::Subresource;
-use kontiki_json::{Map, Value, json};
+use kontiki_json::{Value, json};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
@@ -202,25 +202,15 @@ fn resource_list(group: &str, version: &str, kinds: &[&Arc<Kind>]) -> Value {
     let mut out = Vec::new();
     for kind in kinds {
         let r = kind.resource;
-        let mut entry = Map::new();
-        entry.insert("name".into(), r.plural.into());
-        entry.insert("singularName".into(), r.singular.into());
-        entry.insert("namespaced".into(), r.namespaced.into());
-        entry.insert("kind".into(), r.kind.into());
-        entry.insert("verbs".into(), discovery_verbs(&r.verbs, "").into());
-        if !kind.options.short_names.is_empty() {
-            entry.insert("shortNames".into(), kind.options.short_names.into());
-        }
-        if !kind.options.categories.is_empty() {
-            entry.insert("categories".into(), kind.options.categories.into());
-        }
+        let mut entry = json!({
+            "name": r.plural, "singularName": r.singular, "namespaced": r.namespaced,
+            "kind": r.kind, "verbs": discovery_verbs(&r.verbs, ""),
+        });
+        add_short_names_and_categories(&mut entry, kind);
         if kind.is_stored() && r.has_verb("watch") {
-            entry.insert(
-                "storageVersionHash".into(),
-                storage_version_hash(kind).into(),
-            );
+            entry["storageVersionHash"] = storage_version_hash(kind).into();
         }
-        out.push(Value::Object(entry));
+        out.push(entry);
         out.extend(r.subresources.iter().map(|s| subresource_entry(r, s)));
     }
     let mut list = json!({"kind": "APIResourceList", "groupVersion": group_version(group, version), "resources": out});
@@ -232,22 +222,27 @@ fn resource_list(group: &str, version: &str, kinds: &[&Arc<Kind>]) -> Value {
 }
 
 fn subresource_entry(resource: &Resource, s: &Subresource) -> Value {
-    let mut entry = Map::new();
-    entry.insert(
-        "name".into(),
-        format!("{}/{}", resource.plural, s.name).into(),
-    );
-    entry.insert("singularName".into(), "".into());
-    entry.insert("namespaced".into(), resource.namespaced.into());
-    entry.insert("kind".into(), s.kind.into());
-    entry.insert("verbs".into(), discovery_verbs(&s.verbs, s.name).into());
+    let mut entry = json!({
+        "name": format!("{}/{}", resource.plural, s.name), "singularName": "",
+        "namespaced": resource.namespaced, "kind": s.kind,
+        "verbs": discovery_verbs(&s.verbs, s.name),
+    });
     if !s.version.is_empty() && (s.group, s.version) != (resource.group, resource.version) {
         if !s.group.is_empty() {
-            entry.insert("group".into(), s.group.into());
+            entry["group"] = s.group.into();
         }
-        entry.insert("version".into(), s.version.into());
+        entry["version"] = s.version.into();
     }
-    Value::Object(entry)
+    entry
+}
+
+fn add_short_names_and_categories(entry: &mut Value, kind: &Kind) {
+    if !kind.options.short_names.is_empty() {
+        entry["shortNames"] = kind.options.short_names.into();
+    }
+    if !kind.options.categories.is_empty() {
+        entry["categories"] = kind.options.categories.into();
+    }
 }
 
 fn aggregated_group(
@@ -291,12 +286,7 @@ fn aggregated_resource(kind: &Kind) -> Value {
         "singularResource": resource.singular,
         "verbs": discovery_verbs(&resource.verbs, ""),
     });
-    if !kind.options.short_names.is_empty() {
-        out["shortNames"] = kind.options.short_names.into();
-    }
-    if !kind.options.categories.is_empty() {
-        out["categories"] = kind.options.categories.into();
-    }
+    add_short_names_and_categories(&mut out, kind);
     if !resource.subresources.is_empty() {
         let subresources: Vec<Value> = resource
             .subresources

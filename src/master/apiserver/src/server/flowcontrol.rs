@@ -210,14 +210,12 @@ impl FlowControl {
             flow_request.seats,
             request.clone(),
         );
-        let arrival = match arrival {
-            Ok(arrival) => arrival,
-            Err(rejection) => {
-                self.metrics
-                    .record_rejection(&request.flow.schema, rejection.reason);
-                return Err(rejection);
-            }
+        let reject = |rejection: RequestRejection| {
+            self.metrics
+                .record_rejection(&request.flow.schema, rejection.reason);
+            rejection
         };
+        let arrival = arrival.map_err(reject)?;
         // From here on, dropping the future (when the client disconnects) removes the request from
         // its queue.
         let guard = TicketGuard {
@@ -235,9 +233,7 @@ impl FlowControl {
                     .lock()
                     .time_out(now, &guard.ticket, &mut wake);
                 if let Some(rejection) = rejection {
-                    self.metrics
-                        .record_rejection(&request.flow.schema, rejection.reason);
-                    return Err(rejection);
+                    return Err(reject(rejection));
                 }
             }
             waiting.has_started();

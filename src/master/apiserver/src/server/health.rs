@@ -255,7 +255,7 @@ pub(crate) async fn serve(
         );
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
-    let (mut lines, mut failed) = (String::new(), Vec::new());
+    let (mut lines, mut has_failed) = (String::new(), false);
     for &check in &all_checks {
         if excluded.contains(&check) {
             lines.push_str(&format!("[+]{check} excluded: ok\n"));
@@ -266,31 +266,24 @@ pub(crate) async fn serve(
             Err(e) => {
                 tracing::debug!(endpoint, check, error = e, "health check failed");
                 lines.push_str(&format!("[-]{check} failed: reason withheld\n"));
-                failed.push(check);
+                has_failed = true;
             }
         }
     }
-    let unknown: Vec<&&str> = excluded
-        .iter()
-        .filter(|e| !all_checks.contains(e))
-        .collect();
-    if !unknown.is_empty() {
-        let names: Vec<String> = unknown.iter().map(|u| format!("{u:?}")).collect();
+    let unknown = excluded.iter().filter(|e| !all_checks.contains(e));
+    let names: Vec<String> = unknown.map(|u| format!("{u:?}")).collect();
+    if !names.is_empty() {
         lines.push_str(&format!(
             "warn: some health checks cannot be excluded: no matches for {}\n",
             names.join(",")
         ));
     }
-    Some(if failed.is_empty() {
-        if query.has("verbose") {
-            respond::text(StatusCode::OK, format!("{lines}{endpoint} check passed\n"))
-        } else {
-            respond::text(StatusCode::OK, "ok")
-        }
+    Some(if has_failed {
+        let text = format!("{lines}{endpoint} check failed\n");
+        respond::text(StatusCode::INTERNAL_SERVER_ERROR, text)
+    } else if query.has("verbose") {
+        respond::text(StatusCode::OK, format!("{lines}{endpoint} check passed\n"))
     } else {
-        respond::text(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("{lines}{endpoint} check failed\n"),
-        )
+        respond::text(StatusCode::OK, "ok")
     })
 }

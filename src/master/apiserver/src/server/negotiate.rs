@@ -1,6 +1,7 @@
 //! Content negotiation: chooses a response's media type and transformation (such as a Table) from
 //! the `Accept` header. No I/O.
 
+use http::header::{ACCEPT, AsHeaderName, HeaderMap};
 use kontiki_api::{ApiError, Reason};
 
 use crate::engine::request::RequestQuery;
@@ -175,6 +176,24 @@ pub(crate) fn negotiate(
         return Ok(accepted);
     }
     Err(not_acceptable())
+}
+
+/// Chooses the format of a response that has no transforms, such as a `Status`.
+///
+/// # Errors
+/// As [`negotiate`].
+pub(crate) fn negotiate_format(headers: &HeaderMap) -> Result<AcceptedMediaType, ApiError> {
+    let accept = header_text(headers, ACCEPT).unwrap_or_default();
+    let offered = OfferedRepresentations {
+        has_tables: false,
+        has_protobuf: true,
+    };
+    negotiate(accept, &RequestQuery::default(), offered)
+}
+
+/// The first value of a header, if it is text.
+pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok()
 }
 
 fn not_acceptable() -> ApiError {

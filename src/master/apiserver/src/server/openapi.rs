@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::header::{
-    CACHE_CONTROL, ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, LAST_MODIFIED, VARY,
+    ACCEPT_RANGES, CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, LAST_MODIFIED, VARY,
 };
 use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::Resource;
@@ -22,6 +22,7 @@ use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
 use crate::kinds::served_kinds::ServedKinds;
 use crate::server::body::Body;
+use crate::server::negotiate::header_text;
 use crate::server::respond;
 
 /// The media types of version 2 as protobuf. The first is a misspelling that clients still use.
@@ -189,10 +190,7 @@ impl OpenApi {
 
     /// `/openapi/v2`.
     pub(crate) fn v2(&self, kinds: &ServedKinds, headers: &HeaderMap) -> Response<Body> {
-        let accept = headers
-            .get(http::header::ACCEPT)
-            .and_then(|a| a.to_str().ok())
-            .unwrap_or_default();
+        let accept = header_text(headers, http::header::ACCEPT).unwrap_or_default();
         let mut response = if PROTOBUF_V2.iter().any(|p| accept.contains(p)) {
             let document =
                 OpenApi::v2_document(&self.v2_protobuf, kinds, |api, extension_documents| {
@@ -205,12 +203,7 @@ impl OpenApi {
             });
             self.document_response(&document, "application/json", headers)
         };
-        response
-            .headers_mut()
-            .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        response
-            .headers_mut()
-            .append(VARY, HeaderValue::from_static("Accept"));
+        add_vary_headers(&mut response);
         response
     }
 
@@ -264,14 +257,11 @@ impl OpenApi {
         headers: &HeaderMap,
     ) -> Response<Body> {
         let Some(document) = self.v3_document(kinds, name) else {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NOT_FOUND;
-            return response;
+            return respond::empty(StatusCode::NOT_FOUND);
         };
         let hash = query.get("hash");
         if !hash.is_empty() && hash != document.etag {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+            let mut response = respond::empty(StatusCode::MOVED_PERMANENTLY);
             if let Ok(v) =
                 HeaderValue::from_str(&format!("/openapi/v3/{name}?hash={}", document.etag))
             {
@@ -281,20 +271,13 @@ impl OpenApi {
         }
         let mut response = self.document_response(&document, "application/json", headers);
         if !hash.is_empty() {
-            response
-                .headers_mut()
-                .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
+            respond::set_header(&mut response, CACHE_CONTROL, "public, immutable");
             let expires = self.started_at + jiff::SignedDuration::from_hours(24 * 365);
             response
                 .headers_mut()
                 .insert(http::header::EXPIRES, http_date(expires.into()));
         }
-        response
-            .headers_mut()
-            .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        response
-            .headers_mut()
-            .append(VARY, HeaderValue::from_static("Accept"));
+        add_vary_headers(&mut response);
         response
     }
 
@@ -305,14 +288,10 @@ impl OpenApi {
         headers: &HeaderMap,
     ) -> Response<Body> {
         let etag = format!("\"{}\"", document.etag);
-        let is_cached_by_client = headers
-            .get(IF_NONE_MATCH)
-            .and_then(|v| v.to_str().ok())
-            .is_some_and(|v| v.contains(&etag));
+        let is_cached_by_client =
+            header_text(headers, IF_NONE_MATCH).is_some_and(|v| v.contains(&etag));
         let mut response = if is_cached_by_client {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-            response
+            respond::empty(StatusCode::NOT_MODIFIED)
         } else {
             respond::with_content_type(StatusCode::OK, content_type, document.bytes.clone())
         };
@@ -324,12 +303,15 @@ impl OpenApi {
     }
 
     fn add_last_modified_headers(&self, response: &mut Response<Body>) {
-        response.headers_mut().insert(
-            HeaderName::from_static("accept-ranges"),
-            HeaderValue::from_static("bytes"),
-        );
+        respond::set_header(response, ACCEPT_RANGES, "bytes");
         response
             .headers_mut()
             .insert(LAST_MODIFIED, http_date(self.started_at.into()));
     }
+}
+
+fn add_vary_headers(response: &mut Response<Body>) {
+    let headers = response.headers_mut();
+    headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
+    headers.append(VARY, HeaderValue::from_static("Accept"));
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, VARY, WARNING,
+    CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, VARY, WARNING,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
@@ -15,13 +16,10 @@ use kontiki_json::{Value, json};
 use kontiki_schema::protobuf::{self, ProtobufError};
 
 use crate::engine::List;
-use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
 use crate::server::body::{Body, ListBody};
-use crate::server::negotiate::{
-    AcceptedMediaType, MediaFormat, OfferedRepresentations, Transform, negotiate,
-};
+use crate::server::negotiate::{AcceptedMediaType, MediaFormat, Transform, negotiate_format};
 use crate::server::table;
 use crate::storage::cache::Entry;
 
@@ -44,6 +42,19 @@ pub(crate) struct ResponseFormat {
     pub(crate) now: jiff::Timestamp,
 }
 
+/// Sets a header of a response.
+pub(crate) fn set_header(response: &mut Response<Body>, name: HeaderName, value: &'static str) {
+    let value = HeaderValue::from_static(value);
+    response.headers_mut().insert(name, value);
+}
+
+/// A response without a body.
+pub(crate) fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
+}
+
 /// A response with a body of this type.
 pub(crate) fn with_content_type(
     status: StatusCode,
@@ -52,8 +63,7 @@ pub(crate) fn with_content_type(
 ) -> Response<Body> {
     let mut r = Response::new(body.into());
     *r.status_mut() = status;
-    r.headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    set_header(&mut r, CONTENT_TYPE, content_type);
     r
 }
 
@@ -64,13 +74,15 @@ pub(crate) fn json_value(status: StatusCode, value: &Value) -> Response<Body> {
     with_content_type(status, "application/json", text)
 }
 
+/// A JSON response with the value, or with the error.
+pub(crate) fn json_or_error(result: Result<Value, ApiError>) -> Response<Body> {
+    result.map_or_else(|e| api_error(&e), |v| json_value(StatusCode::OK, &v))
+}
+
 /// Plain text.
 pub(crate) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     let mut r = with_content_type(status, "text/plain; charset=utf-8", Body::from(text.into()));
-    r.headers_mut().insert(
-        HeaderName::from_static("x-content-type-options"),
-        HeaderValue::from_static("nosniff"),
-    );
+    set_header(&mut r, X_CONTENT_TYPE_OPTIONS, "nosniff");
     r
 }
 
@@ -88,17 +100,7 @@ pub(crate) fn api_error(e: &ApiError) -> Response<Body> {
 /// the fallback.
 pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Body> {
     let code = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let accept = request.get(ACCEPT).and_then(|a| a.to_str().ok());
-    let offered = OfferedRepresentations {
-        has_tables: false,
-        has_protobuf: true,
-    };
-    let accepted = negotiate(
-        accept.unwrap_or_default(),
-        &RequestQuery::default(),
-        offered,
-    );
-    let format = accepted.map_or(MediaFormat::Json, |a| a.format);
+    let format = negotiate_format(request).map_or(MediaFormat::Json, |a| a.format);
     let status = e.0.to_value();
     let body = (format != MediaFormat::Json).then(|| encode(&status, format));
     let mut r = match body {
@@ -180,12 +182,8 @@ fn compress_if_large(mut response: Response<Body>, format: &ResponseFormat) -> R
         _ => false,
     };
     if compressed {
-        response
-            .headers_mut()
-            .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-        response
-            .headers_mut()
-            .insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+        set_header(&mut response, CONTENT_ENCODING, "gzip");
+        set_header(&mut response, VARY, "Accept-Encoding");
     }
     response
 }
@@ -235,10 +233,7 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
             list.entries,
             kind.custom_resource().is_some(),
         )));
-        let mut response = Response::new(body);
-        response
-            .headers_mut()
-            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let response = with_content_type(StatusCode::OK, "application/json", body);
         return compress_if_large(response, format);
     }
     let converted = || {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body::Body as _;
@@ -41,6 +42,7 @@ use crate::server::custom_endpoints::{CustomEndpoints, ENDPOINTS_PATH};
 use crate::server::discovery::{Discovery, DiscoveryCache};
 use crate::server::flowcontrol::{FlowControl, FlowControlRequest, estimated_seats};
 use crate::server::health::Health;
+use crate::server::negotiate::header_text;
 use crate::server::openapi::OpenApi;
 use crate::server::respond::{self, ResponseFormat, TerminatedByServer};
 use crate::server::watch_encoder::{WatchEncoder, error_event};
@@ -376,14 +378,10 @@ impl Router {
         }
         let verb = authorizer::non_resource_verb(req.method());
         let attributes = match path {
+            // A selector does not narrow the permission that impersonation needs.
             Some(path) => Attributes {
-                verb: path.verb(req.method(), query),
-                group: &path.group,
-                namespace: path.authorization_namespace(),
-                resource: &path.resource,
-                subresource: &path.subresource,
-                name: &path.name,
-                ..Attributes::default()
+                field_selector: "",
+                ..path.attributes(path.verb(req.method(), query), query, None)
             },
             None => Attributes {
                 verb: &verb,
@@ -424,19 +422,11 @@ impl Router {
         }
         if let Some(explain) = self.explain.filter(|_| path == authorizer::WHY_PATH) {
             return with_deadline(async {
-                let explained = async {
-                    flow_request.wait_for_seats().await?;
-                    explain(
-                        Arc::new(self.in_process.as_user(user.clone())),
-                        query.pairs().to_vec(),
-                    )
-                    .await
-                };
-                let explained = explained.await;
-                explained.map_or_else(
-                    |e| respond::api_error(&e),
-                    |v| respond::json_value(StatusCode::OK, &v),
-                )
+                if let Err(e) = flow_request.wait_for_seats().await {
+                    return respond::api_error(&e);
+                }
+                let api = Arc::new(self.in_process.as_user(user.clone()));
+                respond::json_or_error(explain(api, query.pairs().to_vec()).await)
             })
             .await;
         }
@@ -493,10 +483,7 @@ impl Router {
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
         let (head, mut body) = req.into_parts();
-        let header = |name| {
-            let value = head.headers.get(name);
-            value.and_then(|v| v.to_str().ok()).unwrap_or_default()
-        };
+        let header = |name: HeaderName| header_text(&head.headers, name).unwrap_or_default();
         let request = ResourceRequest {
             user,
             method: &head.method,
@@ -580,10 +567,7 @@ fn add_wait_time(response: &mut Response<Body>, time: Duration) {
 /// The response to a denied request.
 fn forbidden(e: &ApiError, request: &HeaderMap) -> Response<Body> {
     let mut response = respond::negotiated_error(e, request);
-    response.headers_mut().insert(
-        HeaderName::from_static("x-content-type-options"),
-        HeaderValue::from_static("nosniff"),
-    );
+    respond::set_header(&mut response, X_CONTENT_TYPE_OPTIONS, "nosniff");
     response
 }
 

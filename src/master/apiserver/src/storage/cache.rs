@@ -96,6 +96,7 @@ pub(crate) struct Cache {
     inner: RwLock<CacheContents>,
 }
 
+#[derive(Default)]
 struct CacheContents {
     /// Whether the cache has been loaded before.
     loaded: bool,
@@ -119,24 +120,11 @@ struct CacheContents {
 
 impl Cache {
     pub(crate) fn new(prefix: String, strategy: SharedStrategy) -> Cache {
-        let inner = CacheContents {
-            loaded: false,
-            entries: BTreeMap::new(),
-            by_node: NodeIndex::default(),
-            revision: 0,
-            recent_events: VecDeque::new(),
-            recent_event_bytes: 0,
-            history_starts_after: 0,
-            last_dropped_by_node: HashMap::new(),
-            unknown_until: 0,
-            is_history_full: false,
-            watchers: Watchers::default(),
-        };
         Cache {
             prefix,
             entry_format: RwLock::new(EntryFormat::new(strategy, None)),
             follower: None,
-            inner: RwLock::new(inner),
+            inner: RwLock::default(),
         }
     }
 
@@ -268,14 +256,9 @@ impl Cache {
             .map(Arc::new);
         let event = match &change.value {
             Some(stored) => {
-                let kind = if old.is_some() {
-                    EventKind::Modified
-                } else {
-                    EventKind::Added
-                };
                 let format = self.entry_format.read();
                 let format = (&*format, format.form_of_stored());
-                CacheEvent::for_write(kind, object_key, stored, revision, old, format).ok()?
+                CacheEvent::for_write(object_key, stored, revision, old, format).ok()?
             }
             None => CacheEvent::for_deletion(old?, revision),
         };
@@ -351,14 +334,9 @@ impl Cache {
         let old = self.inner.read().entries.get(object_key).cloned();
         let event = match &change.value {
             Some(stored) => {
-                let kind = if old.is_some() {
-                    EventKind::Modified
-                } else {
-                    EventKind::Added
-                };
                 let format = self.entry_format.read();
                 let format = (&*format, format.form);
-                match CacheEvent::for_write(kind, object_key, stored, revision, old, format) {
+                match CacheEvent::for_write(object_key, stored, revision, old, format) {
                     Ok(e) => e,
                     Err(e) => {
                         tracing::error!(prefix = self.prefix, place = object_key, error = %e, "an object in the store cannot be read");
@@ -435,12 +413,6 @@ impl Cache {
             entries: inner.matching_entries(filter),
             revision: inner.revision,
         }
-    }
-
-    /// The number of objects.
-    #[cfg(test)]
-    fn len(&self) -> usize {
-        self.inner.read().entries.len()
     }
 
     /// The number of watchers.
@@ -551,21 +523,16 @@ impl CacheContents {
             found.sort_by_cached_key(|e| keys::namespaced_name(&e.namespace, &e.name));
             return found;
         }
-        if filter.namespace().is_empty() {
-            return self
-                .entries
-                .values()
-                .filter(|e| matches(e))
-                .cloned()
-                .collect();
-        }
-        let prefix = format!("{}/", filter.namespace());
+        let prefix = keys::namespaced_name(filter.namespace(), "");
+        let in_namespace = self.entries_with_key_prefix(&prefix);
+        in_namespace.filter(|e| matches(e)).cloned().collect()
+    }
+
+    fn entries_with_key_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Entry>> {
         self.entries
-            .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
-            .take_while(|(object_key, _)| object_key.starts_with(&prefix))
-            .filter(|(_, e)| matches(e))
-            .map(|(_, e)| e.clone())
-            .collect()
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+            .take_while(move |(object_key, _)| object_key.starts_with(prefix))
+            .map(|(_, entry)| entry)
     }
 
     fn push_event(&mut self, event: Arc<CacheEvent>) {

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use crate::storage::keys;
 use crate::storage::masters::Members;
 use keyring::{CurrentKeys, Keyring};
-use observer::{DecryptingObserver, NotifyingObserver};
+use observer::DecryptingObserver;
 pub use offline::{ObjectDecoder, StoredObjectName, UnreadableKeys};
 pub use status::{EncryptionStatus, KeyStatus};
 
@@ -218,19 +218,11 @@ impl Keyring {
         Arc::new(change)
     }
 
-    fn decrypt_outcome(&self, outcome: TxnOutcome) -> TxnOutcome {
-        match outcome {
-            TxnOutcome::PreconditionFailed {
-                index,
-                current,
-                revision,
-            } => TxnOutcome::PreconditionFailed {
-                index,
-                current: current.map(|kv| self.decrypt_kv(kv)),
-                revision,
-            },
-            committed @ TxnOutcome::Committed { .. } => committed,
+    fn decrypt_outcome(&self, mut outcome: TxnOutcome) -> TxnOutcome {
+        if let TxnOutcome::PreconditionFailed { current, .. } = &mut outcome {
+            *current = current.take().map(|kv| self.decrypt_kv(kv));
         }
+        outcome
     }
 }
 

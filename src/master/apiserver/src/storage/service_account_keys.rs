@@ -20,13 +20,14 @@ use kontiki_auth::serviceaccount::{
 use kontiki_base::{Backoff, Clock, Tasks};
 use kontiki_pki::WrappingKey;
 use kontiki_raft::{
-    Observer, ObserverRegistration, Op, Precondition, Range, Revision, StatePart, Store,
-    StoreChange, StoreError, Txn, TxnOutcome,
+    Observer, ObserverRegistration, Range, Revision, StatePart, Store, StoreChange, StoreError,
+    TxnOutcome,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::storage::keys;
 use crate::storage::masters::Members;
+use crate::storage::records;
 use crate::storage::store_error::store_api_error;
 
 /// The version of [`KeysRecord`].
@@ -152,10 +153,8 @@ impl ServiceAccountKeys {
         if registered.is_some_and(|kv| kv.value == READS_RSA_KEYS) {
             return Ok(());
         }
-        let (value, ttl) = (Bytes::from_static(READS_RSA_KEYS), None);
-        let ops = vec![Op::Put { key, value, ttl }];
-        let preconditions = Vec::new();
-        self.store.txn(Txn { preconditions, ops }).await.map(drop)
+        let txn = records::put(key, Bytes::from_static(READS_RSA_KEYS));
+        self.store.txn(txn).await.map(drop)
     }
 
     /// The keys whose tokens are valid, oldest first.
@@ -273,13 +272,8 @@ impl ServiceAccountKeys {
             };
             change(&mut record)?;
             let value = serde_json::to_vec(&record).map_err(ApiError::internal)?;
-            let preconditions = vec![Precondition::ModRevision {
-                key: key.clone(),
-                revision,
-            }];
-            let (value, ttl) = (value.into(), None);
-            let ops = vec![Op::Put { key, value, ttl }];
-            let outcome = self.store.txn(Txn { preconditions, ops }).await;
+            let txn = records::put_if_unchanged(key, revision, value.into());
+            let outcome = self.store.txn(txn).await;
             if let TxnOutcome::Committed { .. } = outcome.map_err(unavailable)? {
                 return Ok(());
             }

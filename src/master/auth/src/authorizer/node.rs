@@ -19,7 +19,7 @@ use super::rbac::{PolicyRule, bootstrap_policy};
 use super::{Attributes, gateway_references};
 
 /// The group of nodes.
-const NODES_GROUP: &str = "system:nodes";
+pub(crate) const NODES_GROUP: &str = "system:nodes";
 /// The prefix of the user names of nodes.
 pub const NODE_USER_PREFIX: &str = "system:node:";
 /// The namespace of the leases of nodes.
@@ -131,16 +131,10 @@ fn authorize_related_object(
             p.namespace == namespace && p.referenced_names(plural).any(|n| n == name)
         })
     };
-    let object = || {
-        objects.get(
-            attributes.group,
-            attributes.resource,
-            attributes.namespace,
-            attributes.name,
-        )
-    };
+    let (resource, namespace, name) = (attributes.resource, attributes.namespace, attributes.name);
+    let object = || objects.get(attributes.group, resource, namespace, name);
 
-    let is_related = match attributes.resource {
+    let is_related = match resource {
         "persistentvolumes" => object().is_some_and(|v| {
             let claim = PersistentVolume::of(&v).spec().claim_ref();
             is_used(
@@ -155,29 +149,19 @@ fn authorize_related_object(
         "resourceslices" => {
             object().is_some_and(|s| ResourceSlice::of(&s).spec().node_name().get() == node)
         }
-        "pods" => objects.any_pod_on_node(node, &mut |p| {
-            (p.namespace, p.name) == (attributes.namespace, attributes.name)
-        }),
+        "pods" => {
+            objects.any_pod_on_node(node, &mut |p| (p.namespace, p.name) == (namespace, name))
+        }
         "secrets" => {
-            is_used(attributes.resource, attributes.namespace, attributes.name)
-                || is_volume_secret(node, attributes.namespace, attributes.name, objects)
-                || gateway_references::references_secret(
-                    node,
-                    attributes.namespace,
-                    attributes.name,
-                    objects,
-                )
+            is_used(resource, namespace, name)
+                || is_volume_secret(node, namespace, name, objects)
+                || gateway_references::references_secret(node, namespace, name, objects)
         }
         "configmaps" => {
-            is_used(attributes.resource, attributes.namespace, attributes.name)
-                || gateway_references::references_config_map(
-                    node,
-                    attributes.namespace,
-                    attributes.name,
-                    objects,
-                )
+            is_used(resource, namespace, name)
+                || gateway_references::references_config_map(node, namespace, name, objects)
         }
-        plural => is_used(plural, attributes.namespace, attributes.name),
+        _ => is_used(resource, namespace, name),
     };
     is_related
         .then_some(())

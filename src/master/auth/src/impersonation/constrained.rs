@@ -11,12 +11,9 @@ use kontiki_api::well_known::NODE_NAME_USER_EXTRA;
 
 use super::{AUTHENTICATION_API_GROUP, with_default_groups};
 use crate::ConsistentReader;
-use crate::authorizer::node::NODE_USER_PREFIX;
+use crate::authorizer::node::{NODE_USER_PREFIX, NODES_GROUP};
 use crate::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use crate::serviceaccount;
-
-/// The group that impersonated nodes have.
-const NODES_GROUP: &str = "system:nodes";
 
 /// The impersonated user, decided from this master's cache. `None` if only unconstrained
 /// impersonation can allow it.

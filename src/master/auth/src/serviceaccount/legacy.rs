@@ -84,11 +84,7 @@ pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> O
     let find =
         |plural, name| find_unless_deleted_before(objects, plural, namespace, name, Timestamp::MAX);
     let secret = find("secrets", claim(SECRET_NAME_CLAIM))?;
-    let is_valid = has_token(&secret, token)
-        && metadata(&secret)
-            .labels()
-            .entry(LEGACY_TOKEN_INVALID_SINCE_LABEL)
-            .is_empty();
+    let is_valid = has_token(&secret, token) && !is_labeled_invalid(&secret);
     let (name, uid) = (claim(ACCOUNT_NAME_CLAIM), claim(ACCOUNT_UID_CLAIM));
     if !is_valid || object::uid(&find("serviceaccounts", name)?) != uid {
         return None;
@@ -99,20 +95,15 @@ pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> O
 
 /// Whether the Secret has the token, and a label that makes it invalid.
 pub(super) fn is_invalidated(token: &str, claims: &Value, objects: &dyn ObjectReader) -> bool {
-    let claim = |key: &str| object::text(claims, &[key]);
-    let secret = objects.get(
-        "",
-        "secrets",
-        claim(NAMESPACE_CLAIM),
-        claim(SECRET_NAME_CLAIM),
-    );
-    secret.is_some_and(|s| {
-        has_token(&s, token)
-            && !metadata(&s)
-                .labels()
-                .entry(LEGACY_TOKEN_INVALID_SINCE_LABEL)
-                .is_empty()
-    })
+    let namespace = object::text(claims, &[NAMESPACE_CLAIM]);
+    let name = object::text(claims, &[SECRET_NAME_CLAIM]);
+    let secret = objects.get("", "secrets", namespace, name);
+    secret.is_some_and(|s| has_token(&s, token) && is_labeled_invalid(&s))
+}
+
+fn is_labeled_invalid(secret: &Value) -> bool {
+    let labels = metadata(secret).labels();
+    !labels.entry(LEGACY_TOKEN_INVALID_SINCE_LABEL).is_empty()
 }
 
 fn has_token(secret: &Value, token: &str) -> bool {

@@ -33,15 +33,6 @@ pub struct IssuedToken {
     pub warning: Option<String>,
 }
 
-/// The object that a token is bound to.
-struct BoundObject {
-    kind: String,
-    name: String,
-    uid: String,
-    /// The node that a Pod is bound to; otherwise empty.
-    node_name: String,
-}
-
 /// Sets the defaults of a decoded `TokenRequest`.
 pub fn set_defaults(request: &mut Value) {
     TokenRequest::of_mut(request)
@@ -72,12 +63,14 @@ impl ServiceAccountTokens {
         let issued_at = now.as_second();
         let expires_at = issued_at + expiration_seconds;
         let mut private = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": object::uid(account)}});
-        if let Some(bound) = bound_object(request, account, &*self.objects)? {
-            private[bound.kind.to_lowercase()] = json!({"name": bound.name, "uid": bound.uid});
-            if !bound.node_name.is_empty() {
-                let node = self.objects.get("", "nodes", "", &bound.node_name);
+        if let Some((kind, bound)) = bound_object(request, account, &*self.objects)? {
+            private[kind.to_lowercase()] =
+                json!({"name": object::name(&bound), "uid": object::uid(&bound)});
+            let node_name = Pod::of(&bound).spec().node_name().get();
+            if !node_name.is_empty() {
+                let node = self.objects.get("", "nodes", "", node_name);
                 let node = node.unwrap_or_default();
-                private["node"] = json!({"name": bound.node_name, "uid": object::uid(&node)});
+                private["node"] = json!({"name": node_name, "uid": object::uid(&node)});
             }
         }
         // Many clients read the token of their pod only once. As with upstream's
@@ -175,33 +168,25 @@ fn expiration_seconds(request: &Value) -> Result<i64, ApiError> {
     ))
 }
 
-/// The object of `boundObjectRef`.
-fn bound_object(
-    request: &Value,
+/// The kind and the object of `boundObjectRef`.
+fn bound_object<'a>(
+    request: &'a Value,
     account: &Value,
     objects: &dyn ObjectReader,
-) -> Result<Option<BoundObject>, ApiError> {
+) -> Result<Option<(&'a str, Value)>, ApiError> {
     let namespace = object::namespace(account);
-    let Some(reference) = TokenRequest::of(request)
-        .spec()
-        .bound_object_ref()
-        .present()
-    else {
+    let reference = TokenRequest::of(request).spec().bound_object_ref();
+    if !reference.is_set() {
         return Ok(None);
-    };
-    let [kind, name, uid, api_version] = [
-        reference.kind(),
-        reference.name(),
-        reference.uid(),
-        reference.api_version(),
-    ]
-    .map(|field| field.get().to_owned());
-    let (plural, namespace) = match kind.as_str() {
+    }
+    let [kind, name, uid] = [reference.kind(), reference.name(), reference.uid()].map(|f| f.get());
+    let (plural, namespace) = match kind {
         "Pod" => ("pods", namespace),
         "Secret" => ("secrets", namespace),
         "Node" => ("nodes", ""),
         _ => {
-            let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+            let api_version = reference.api_version().get();
+            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             return Err(ApiError::bad_request(format!(
                 "cannot bind token to object of type {group}/{version}, Kind={kind}"
             )));
@@ -209,8 +194,8 @@ fn bound_object(
     };
     let resource = catalogue::by_name("", "v1", plural).expect("it is a core resource");
     let bound = objects
-        .get("", plural, namespace, &name)
-        .ok_or_else(|| ApiError::not_found(resource, &name))?;
+        .get("", plural, namespace, name)
+        .ok_or_else(|| ApiError::not_found(resource, name))?;
     let pod_account = Pod::of(&bound).spec().service_account_name().get();
     if kind == "Pod" && pod_account != object::name(account) {
         return Err(ApiError::bad_request(format!(
@@ -222,12 +207,7 @@ fn bound_object(
         let why = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         );
-        return Err(conflict(("", &kind), &name, &why));
+        return Err(conflict(("", kind), name, &why));
     }
-    Ok(Some(BoundObject {
-        kind,
-        name,
-        uid: object::uid(&bound).to_owned(),
-        node_name: Pod::of(&bound).spec().node_name().get().to_owned(),
-    }))
+    Ok(Some((kind, bound)))
 }

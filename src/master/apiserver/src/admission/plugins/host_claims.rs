@@ -37,17 +37,11 @@ impl AdmissionPlugin for HostClaims {
     ) -> Result<(), ApiError> {
         let old = request.old_object;
         let object = request.object_mut();
-        match old.and_then(|old| hosts_added(old, object, &time_text(cx.now))) {
-            Some(added) => {
-                metadata_mut(object)
-                    .annotations()
-                    .insert(HOSTS_ADDED_ANNOTATION, added);
-            }
-            None => drop(
-                metadata_mut(object)
-                    .annotations()
-                    .remove_key(HOSTS_ADDED_ANNOTATION),
-            ),
+        let added = old.and_then(|old| hosts_added(old, object, &time_text(cx.now)));
+        let mut metadata = metadata_mut(object);
+        match added {
+            Some(added) => metadata.annotations().insert(HOSTS_ADDED_ANNOTATION, added),
+            None => drop(metadata.annotations().remove_key(HOSTS_ADDED_ANNOTATION)),
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use kontiki_model::metadata;
 use kontiki_model::resource_v1::ResourceSlice;
 use kontiki_model::storage_v1::CSIDriver;
 
+use super::service_account::is_mirror_pod;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
@@ -201,11 +202,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node:?} can only create pods with {requirement}"
         ))
     };
-    if !metadata(pod)
-        .annotations()
-        .entry(MIRROR_POD_ANNOTATION)
-        .is_set()
-    {
+    if !is_mirror_pod(pod) {
         return forbid(format!(
             "pod does not have {MIRROR_POD_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));
@@ -269,21 +266,13 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
     };
     let (sent, stored) = request.objects::<Node>();
     let owners = sent.metadata().owner_references();
-    for (is_same, field_name) in [
-        (
-            sent.spec().taints().equals(stored.spec().taints()),
-            "taints",
-        ),
-        (
-            owners.equals(stored.metadata().owner_references()),
-            "ownerReferences",
-        ),
-    ] {
-        if !is_same {
-            return forbid(format!(
-                "node {node:?} is not allowed to modify {field_name}"
-            ));
-        }
+    if !sent.spec().taints().equals(stored.spec().taints()) {
+        return forbid(format!("node {node:?} is not allowed to modify taints"));
+    }
+    if !owners.equals(stored.metadata().owner_references()) {
+        return forbid(format!(
+            "node {node:?} is not allowed to modify ownerReferences"
+        ));
     }
     match labels::forbidden_changes(new, old).join(", ") {
         labels if labels.is_empty() => Ok(()),

@@ -170,7 +170,7 @@ impl PodSecurity {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let Some(namespace) = cx.namespaces.namespace(request.namespace) else {
-            self.metrics.record_fatal_error(metric_labels(request));
+            self.metrics.record_error(metric_labels(request), true);
             let name = request.namespace;
             return Err(ApiError::internal(format!(
                 "failed to lookup namespace {name:?}"
@@ -284,7 +284,7 @@ impl PodSecurity {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
         };
-        self.metrics.record_nonfatal_error(metric_labels(request));
+        self.metrics.record_error(metric_labels(request), false);
         annotate(cx, "error", format!("Failed to parse policy: {messages}"));
     }
 

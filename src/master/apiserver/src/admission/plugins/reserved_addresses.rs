@@ -37,6 +37,11 @@ fn ports(service: &Value) -> BTreeSet<(&str, u16)> {
     .collect()
 }
 
+fn is_load_balancer(service: &Value) -> bool {
+    let service_type = Service::of(service).spec().type_();
+    service_type.is(ServiceType::LoadBalancer)
+}
+
 fn external_ips(service: &Value) -> BTreeSet<&str> {
     Service::of(service).spec().external_ips().texts().collect()
 }
@@ -96,10 +101,7 @@ impl AdmissionPlugin for ReservedAddresses {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let load_balancer_ports = |service: &Value| -> BTreeSet<u16> {
-            let is_load_balancer = Service::of(service)
-                .spec()
-                .type_()
-                .is(ServiceType::LoadBalancer);
+            let is_load_balancer = is_load_balancer(service);
             let all = ports(service).into_iter().map(|(_, port)| port);
             let node_ports = self.node_ports.0..=self.node_ports.1;
             all.filter(|port| {
@@ -163,20 +165,19 @@ impl AdmissionPlugin for ReservedAddresses {
         }
         // The nodes serve a new port at the present addresses before a controller sees it.
         let ingress = Service::of(old).status().load_balancer().ingress();
-        if added_ports.is_empty()
-            || ingress.is_empty()
-            || !Service::of(new)
-                .spec()
-                .type_()
-                .is(ServiceType::LoadBalancer)
-        {
+        if added_ports.is_empty() || ingress.is_empty() || !is_load_balancer(new) {
             return Ok(());
         }
         let (addresses, used_ports) = node_addresses_and_ports(cx, &NODE_PORTS_ANNOTATIONS);
-        if !ingress
-            .iter()
-            .any(|entry| addresses.contains(entry.ip().get()))
-        {
+        let has_node_address = |service: &Value| {
+            let mut entries = Service::of(service)
+                .status()
+                .load_balancer()
+                .ingress()
+                .iter();
+            entries.any(|entry| addresses.contains(entry.ip().get()))
+        };
+        if !has_node_address(old) {
             return Ok(());
         }
         let missing_grant = |(protocol, port): (&str, u16)| {
@@ -191,10 +192,7 @@ impl AdmissionPlugin for ReservedAddresses {
         };
         let mut in_use = None;
         cx.objects.for_each("", "services", &mut |other| {
-            let entries = Service::of(other).status().load_balancer().ingress();
-            if entries
-                .iter()
-                .any(|entry| addresses.contains(entry.ip().get()))
+            if has_node_address(other)
                 && uid(other) != uid(old)
                 && let Some((_, port)) = ports(other)
                     .iter()

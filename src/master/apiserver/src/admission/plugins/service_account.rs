@@ -95,7 +95,7 @@ impl AdmissionPlugin for ServiceAccount {
 }
 
 /// Whether the pod has the annotation of mirror pods, with any value.
-fn is_mirror_pod(pod: &Value) -> bool {
+pub(super) fn is_mirror_pod(pod: &Value) -> bool {
     metadata(pod)
         .annotations()
         .entry(MIRROR_POD_ANNOTATION)

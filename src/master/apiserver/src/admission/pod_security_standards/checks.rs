@@ -24,6 +24,11 @@ pub(super) struct PodSecurityViolation {
     detail: String,
 }
 
+/// The result of a check that the pod fails.
+fn violation(reason: &'static str, detail: String) -> Option<PodSecurityViolation> {
+    Some(PodSecurityViolation { reason, detail })
+}
+
 /// Returns the violation of a pod.
 type CheckFn = fn(PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation>;
 

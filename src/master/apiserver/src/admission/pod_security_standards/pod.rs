@@ -23,6 +23,14 @@ impl<'a> PodMetadataAndSpec<'a> {
         bad.map(|c| c.name().get()).collect()
     }
 
+    /// Names the containers for which `is_bad` holds; `None` if there are none.
+    pub(super) fn containers_where(
+        self,
+        is_bad: impl FnMut(Field<'a, Container>) -> bool,
+    ) -> Option<String> {
+        noun_with_names("container", self.container_names_where(is_bad))
+    }
+
     /// Names the pod and the containers for whose security context `is_bad` holds; `None` if there
     /// are none. It may read only the fields that the contexts of pods and containers share.
     pub(super) fn violators(
@@ -30,8 +38,7 @@ impl<'a> PodMetadataAndSpec<'a> {
         mut is_bad: impl FnMut(Field<'a, SecurityContext>) -> bool,
     ) -> Option<String> {
         let pod = is_bad(self.spec.security_context().cast()).then(|| "pod".to_owned());
-        let names = self.container_names_where(|c| is_bad(c.security_context()));
-        let containers = (!names.is_empty()).then(|| noun_with_names("container", &names));
+        let containers = self.containers_where(|c| is_bad(c.security_context()));
         let all = Vec::from_iter(pod.into_iter().chain(containers));
         (!all.is_empty()).then(|| all.join(" and "))
     }
@@ -52,13 +59,16 @@ pub(super) fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     items.join(", ")
 }
 
-/// `container "a"` or `containers "a", "b"`.
-pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
-    format!(
-        "{} {}",
-        singular_or_plural(noun, names.len()),
-        quoted(names.iter().copied())
-    )
+/// `container "a"` or `containers "a", "b"`; `None` without names.
+pub(super) fn noun_with_names(noun: &str, names: Vec<&str>) -> Option<String> {
+    let count = names.len();
+    (count > 0).then(|| format!("{} {}", singular_or_plural(noun, count), quoted(names)))
+}
+
+/// `container "a" uses` or `containers "a", "b" use`; `None` without names.
+pub(super) fn subject_with_use(noun: &str, names: Vec<&str>) -> Option<String> {
+    let verb = if names.len() == 1 { "uses" } else { "use" };
+    noun_with_names(noun, names).map(|subject| format!("{subject} {verb}"))
 }
 
 /// Returns the noun in singular or plural for this count.

@@ -154,8 +154,7 @@ impl WebhookCall<'_> {
             return Err(CallError::Failed(why.into()));
         };
         let uid = crate::uid::random();
-        let mut review = ReviewRequest::new(request, self.resource, self.kinds);
-        review.call_conversion_webhook_if_needed(self.kinds).await?;
+        let review = ReviewRequest::new(request, self.resource, self.kinds).await?;
         let post = WebhookPost {
             body: review.encode(&uid, version),
             timeout: webhook.timeout.min(remaining),

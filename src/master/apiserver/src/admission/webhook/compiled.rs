@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::Resource;
 use kontiki_api::object::name;
 use kontiki_json::{Value, json};
 use kontiki_model::Field;
@@ -85,10 +84,5 @@ impl Webhook {
         let configuration = self.id.split('/').next();
         json!({"configuration": configuration, "webhook": self.name, "mutated": is_changed})
             .to_string()
-    }
-
-    /// Whether it may be called for writes of this resource.
-    pub(super) fn has_rule_for(&self, resource: &Resource) -> bool {
-        self.criteria.has_rule_for(resource)
     }
 }

@@ -136,13 +136,9 @@ impl MatchCriteria {
         if (name.is_empty() && !request.is_for("", "namespaces")) || selector.is_everything() {
             return Ok(true);
         }
-        let writes_namespace = request.is_for("", "namespaces")
-            && request.subresource.is_empty()
-            && matches!(
-                request.operation,
-                AdmissionOperation::Create | AdmissionOperation::Update
-            );
-        if let (true, Some(namespace)) = (writes_namespace, &request.object) {
+        if request.is_for("", "namespaces")
+            && let Some(namespace) = request.written_object()
+        {
             return Ok(matches_object_labels(selector, namespace));
         }
         let namespace = namespaces.namespace(name);

@@ -91,37 +91,18 @@ impl dyn KindVersions + '_ {
             self.to_stored(changed, resource, strictness)
         }
     }
-
-    /// Merges a configuration into the object of a request.
-    ///
-    /// # Errors
-    /// It cannot be merged; the message is upstream's.
-    pub(in crate::admission) fn merge_into_request_object(
-        &self,
-        object: &Value,
-        configuration: &Value,
-        resource: &Resource,
-        subresource: &str,
-    ) -> Result<Value, String> {
-        let kind = request_gvk(resource, subresource);
-        self.merge_configuration(object, configuration, resource, kind)
-    }
 }
 
 /// Group, version and kind of the object in a request; subresources can have a kind of their own.
-pub(super) fn request_gvk<'a>(
+pub(in crate::admission) fn request_gvk<'a>(
     resource: &'a Resource,
     subresource: &str,
 ) -> (&'a str, &'a str, &'a str) {
     match resource.subresource(subresource) {
-        Some(s) if s.kind != resource.kind => {
-            let group_version = if s.version.is_empty() {
-                (resource.group, resource.version)
-            } else {
-                (s.group, s.version)
-            };
-            (group_version.0, group_version.1, s.kind)
-        }
+        Some(s) if s.kind != resource.kind => match s.version {
+            "" => (resource.group, resource.version, s.kind),
+            version => (s.group, version, s.kind),
+        },
         _ => (resource.group, resource.version, resource.kind),
     }
 }

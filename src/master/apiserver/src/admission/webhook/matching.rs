@@ -40,12 +40,9 @@ async fn matches_conditions(
     if conditions.is_empty() {
         return Ok(true);
     }
-    let mut review = ReviewRequest::new(request, resource, cx.version_converter);
+    let review = ReviewRequest::new(request, resource, cx.version_converter).await;
     // As in upstream, a failed conversion is an error whatever the `failurePolicy` is.
-    review
-        .call_conversion_webhook_if_needed(cx.version_converter)
-        .await
-        .map_err(ApiError::internal)?;
+    let review = review.map_err(ApiError::internal)?;
     let matches = conditions.matches(&ConditionVariables {
         object: review.object.as_deref(),
         old_object: review.old_object.as_deref(),

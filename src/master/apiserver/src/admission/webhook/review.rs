@@ -50,11 +50,15 @@ struct AdmissionRequestBody<'a> {
 }
 
 impl<'a> ReviewRequest<'a> {
-    pub(in crate::admission) fn new(
+    /// Converts the objects of the request to the version of `resource`, by webhook if needed.
+    ///
+    /// # Errors
+    /// The conversion webhook has failed.
+    pub(in crate::admission) async fn new(
         request: &'a AdmissionRequest<'_>,
         resource: &'a Resource,
         kinds: &dyn KindVersions,
-    ) -> ReviewRequest<'a> {
+    ) -> Result<ReviewRequest<'a>, ApiError> {
         let subresource_has_own_kind = subresource_has_own_kind(resource, request.subresource);
         let served = |stored| {
             if subresource_has_own_kind {
@@ -66,33 +70,23 @@ impl<'a> ReviewRequest<'a> {
         // For an eviction the old object is a Pod, while the new object is an Eviction.
         let old_object = request.old_object;
         let old_object = old_object.filter(|_| request.operation != AdmissionOperation::Create);
-        ReviewRequest {
+        let mut review = ReviewRequest {
             request,
             resource,
             object: request.object.as_ref().map(served),
             old_object: old_object.map(served),
+        };
+        if subresource_has_own_kind {
+            return Ok(review);
         }
-    }
-
-    /// Converts the objects that need a conversion webhook.
-    ///
-    /// # Errors
-    /// The conversion webhook has failed.
-    pub(in crate::admission) async fn call_conversion_webhook_if_needed(
-        &mut self,
-        kinds: &dyn KindVersions,
-    ) -> Result<(), ApiError> {
-        if subresource_has_own_kind(self.resource, self.request.subresource) {
-            return Ok(());
-        }
-        for object in [&mut self.object, &mut self.old_object] {
+        for object in [&mut review.object, &mut review.old_object] {
             if let Some(object) = object
-                && let Some(converted) = kinds.convert_by_webhook(object, self.resource).await?
+                && let Some(converted) = kinds.convert_by_webhook(object, resource).await?
             {
                 *object = Cow::Owned(converted);
             }
         }
-        Ok(())
+        Ok(review)
     }
 
     fn body(&self, uid: &'a str) -> AdmissionRequestBody<'_> {
@@ -217,8 +211,8 @@ mod tests {
     use crate::admission::testing;
     use crate::engine::options::WriteOptions;
 
-    #[test]
-    fn reviews_are_encoded_as_in_upstream() {
+    #[tokio::test]
+    async fn reviews_are_encoded_as_in_upstream() {
         let options = WriteOptions {
             dry_run: true,
             field_manager: "kubectl".into(),
@@ -232,6 +226,7 @@ mod tests {
         let object = json!({"metadata": {"name": "x"}});
         let request = testing::create_request(known::configmaps(), object.clone(), &options, &user);
         let review = ReviewRequest::new(&request, known::configmaps(), &testing::FakeKindVersions);
+        let review = review.await.expect("no conversion webhook is called");
         let body = review.encode("1", ReviewVersion::V1Beta1);
         let (kind, resource) = (
             json!({"group": "", "version": "v1", "kind": "ConfigMap"}),

@@ -19,16 +19,9 @@ pub(super) struct WebhookRule {
     resources: Vec<(String, String)>,
     /// The `resourceNames`; empty matches all objects.
     names: Vec<String>,
-    scope: WebhookRuleScope,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WebhookRuleScope {
-    All,
-    Cluster,
-    Namespaced,
-    /// An unknown scope, which matches nothing.
-    Unknown,
+    /// The scopes of the resources. An unknown `scope` has neither, and matches nothing.
+    matches_cluster_scoped: bool,
+    matches_namespaced: bool,
 }
 
 fn contains_or_wildcard(items: &[String], wanted: &str) -> bool {
@@ -48,12 +41,8 @@ impl WebhookRule {
             versions: rule.api_versions().to_strings(),
             resources: rule.resources().texts().map(split).collect(),
             names: rule.resource_names().to_strings(),
-            scope: match rule.scope().get() {
-                "" | ANY => WebhookRuleScope::All,
-                "Cluster" => WebhookRuleScope::Cluster,
-                "Namespaced" => WebhookRuleScope::Namespaced,
-                _ => WebhookRuleScope::Unknown,
-            },
+            matches_cluster_scoped: matches!(rule.scope().get(), "" | ANY | "Cluster"),
+            matches_namespaced: matches!(rule.scope().get(), "" | ANY | "Namespaced"),
         }
     }
 
@@ -76,11 +65,10 @@ impl WebhookRule {
         resource: &Resource,
         subresource: &str,
     ) -> bool {
-        let is_in_scope = match self.scope {
-            WebhookRuleScope::All => true,
-            WebhookRuleScope::Cluster => !resource.namespaced,
-            WebhookRuleScope::Namespaced => resource.namespaced,
-            WebhookRuleScope::Unknown => false,
+        let is_in_scope = if resource.namespaced {
+            self.matches_namespaced
+        } else {
+            self.matches_cluster_scoped
         };
         let names_resource = |(r, s): &(String, String)| {
             (r == ANY || r == resource.plural) && (s == ANY || s == subresource)

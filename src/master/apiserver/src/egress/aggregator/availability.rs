@@ -70,12 +70,7 @@ fn check_service_and_endpoints(
     objects: &dyn ObjectReader,
     server: &ServerReference,
 ) -> Option<Availability> {
-    let ServerReference {
-        namespace,
-        name,
-        port,
-        ..
-    } = server;
+    let (namespace, name, port) = (&server.namespace, &server.name, server.port);
     let Some(service) = objects.get("", "services", namespace, name) else {
         let message = format!("service/{name} in {namespace:?} is not present");
         return Some(Availability::unavailable("ServiceNotFound", message));
@@ -89,7 +84,7 @@ fn check_service_and_endpoints(
         return None;
     }
     let ports = Service::of(&service).spec().ports();
-    let Some(port) = ports.iter().find(|p| p.port().get() == *port) else {
+    let Some(port) = ports.iter().find(|p| p.port().get() == port) else {
         let message = format!("service/{name} in {namespace:?} is not listening on port {port}");
         return Some(Availability::unavailable("ServicePortError", message));
     };
@@ -248,8 +243,7 @@ impl AvailabilityController {
         let engine = &self.aggregator.engine;
         let kind = engine
             .kinds()
-            .kind_in_storage_version(APIREGISTRATION_GROUP, "apiservices");
-        let kind = kind.expect("the resource is in the catalogue");
+            .built_in_kind(APIREGISTRATION_GROUP, "apiservices");
         let Some(entry) = kind.cache.get("", name) else {
             return Ok(());
         };
@@ -273,16 +267,11 @@ impl AvailabilityController {
         let call = RequestContext::new(&user, options);
         match Box::pin(engine.update(target, WritablePart::Status, object, &call)).await {
             Ok(_) => {
-                let Availability {
-                    status,
-                    reason,
-                    message,
-                } = new;
                 tracing::info!(
                     apiservice = name,
-                    status,
-                    reason,
-                    message,
+                    status = new.status,
+                    reason = new.reason,
+                    message = new.message,
                     "APIService availability changed"
                 );
                 Ok(())
@@ -295,12 +284,7 @@ impl AvailabilityController {
 
 /// The URL for condition messages. It has the stable address of the Service instead of a pod's.
 fn url(objects: &dyn ObjectReader, service: &ApiService, server: &ServerReference) -> String {
-    let ServerReference {
-        namespace,
-        name,
-        port,
-        ..
-    } = server;
+    let (namespace, name, port) = (&server.namespace, &server.name, server.port);
     let object = objects
         .get("", "services", namespace, name)
         .unwrap_or_default();

@@ -1,8 +1,6 @@
 //! The HTTPS client, with a connection pool, for one extension API server (the Service of an
 //! APIService).
 
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -21,9 +19,7 @@ use kontiki_pki::tls;
 use kontiki_pki::tls::ReloadableCertificate;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
 use super::Aggregator;
@@ -141,7 +137,7 @@ struct ConnectorConfig {
 }
 
 impl ConnectorConfig {
-    async fn connect(&self) -> Result<TokioIo<TlsConnection>, String> {
+    async fn connect(&self) -> Result<TokioIo<Box<dyn EndpointStream>>, String> {
         let service = (&*self.server.namespace, &*self.server.name);
         let endpoint = service_endpoints::resolve(&*self.engine, service, self.server.port)?;
         let (host, port) = (&endpoint.host, endpoint.port);
@@ -150,9 +146,8 @@ impl ConnectorConfig {
             let stream = stream.map_err(|e| format!("dial tcp {host}:{port}: {e}"))?;
             let name = ServerName::try_from(dns_name(&self.server)).map_err(|e| e.to_string())?;
             let stream = self.tls.connect(name, stream).await;
-            Ok(TokioIo::new(TlsConnection(
-                stream.map_err(|e| format!("tls: {e}"))?,
-            )))
+            let stream = stream.map_err(|e| format!("tls: {e}"))?;
+            Ok(TokioIo::new(Box::new(stream) as Box<dyn EndpointStream>))
         };
         let connected = tokio::time::timeout(CONNECT_TIME_MAX, connect).await;
         connected.unwrap_or_else(|_| Err(format!("dial tcp {host}:{port}: i/o timeout")))
@@ -160,7 +155,7 @@ impl ConnectorConfig {
 }
 
 impl Service<Uri> for ExtensionConnector {
-    type Response = TokioIo<TlsConnection>;
+    type Response = TokioIo<Box<dyn EndpointStream>>;
     type Error = String;
     type Future = BoxFuture<'static, Result<Self::Response, String>>;
 
@@ -174,39 +169,8 @@ impl Service<Uri> for ExtensionConnector {
     }
 }
 
-/// A connection to an extension server.
-struct TlsConnection(TlsStream<Box<dyn EndpointStream>>);
-
-impl Connection for TlsConnection {
+impl Connection for Box<dyn EndpointStream + '_> {
     fn connected(&self) -> Connected {
         Connected::new()
-    }
-}
-
-impl AsyncRead for TlsConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for TlsConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

@@ -4,19 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{LOCATION, UPGRADE};
+use http::header::LOCATION;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
 use kontiki_api::{ApiError, UserInfo};
 use percent_encoding::percent_decode_str;
 
-use super::client::ExtensionRequestBody;
 use super::{Aggregator, identity};
 use crate::egress::streams;
 use crate::kinds::api_services::ApiService;
-use crate::server::body::{Body, BodyError};
+use crate::server::body::Body;
 use crate::server::respond;
 
 /// The timeout of a discovery request. It is short because clients send these often and block on
@@ -30,7 +27,7 @@ impl Aggregator {
         &self,
         service: &Arc<ApiService>,
         user: &UserInfo,
-        req: Request<Incoming>,
+        mut req: Request<Incoming>,
     ) -> Response<Body> {
         // The extension server could normalize such a path, and serve a request that was not
         // authorized.
@@ -53,8 +50,10 @@ impl Aggregator {
             }
         };
         let exchange = async {
-            let (request, upgrade) = build_forwarded_request(user, req)?;
+            identity::remove_connection_headers(req.headers_mut());
+            let (request, upgrade) = streams::forwarded_request(req);
             let (mut head, body) = request.into_parts();
+            identity::set_user_headers(&mut head.headers, user)?;
             // The extensions contain the request's audit record, which is kept until an upgraded
             // stream ends.
             let extensions = std::mem::take(&mut head.extensions);
@@ -80,29 +79,4 @@ impl Aggregator {
             respond::text(StatusCode::SERVICE_UNAVAILABLE, why)
         })
     }
-}
-
-/// Returns the request to send to the extension server, and the client's end of a connection
-/// upgrade.
-fn build_forwarded_request(
-    user: &UserInfo,
-    mut req: Request<Incoming>,
-) -> Result<(Request<ExtensionRequestBody>, Option<OnUpgrade>), String> {
-    let is_upgrade = req.headers().contains_key(UPGRADE);
-    let upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut req));
-    let (mut head, body) = req.into_parts();
-    identity::remove_connection_headers(&mut head.headers);
-    let mut headers = streams::forwarded_headers(&head.headers, is_upgrade);
-    identity::set_user_headers(&mut headers, user)?;
-    let body = if is_upgrade {
-        Empty::new().map_err(|never| match never {}).boxed()
-    } else {
-        body.map_err(|e| Box::new(e) as BodyError).boxed()
-    };
-    let mut out = Request::new(body);
-    *out.method_mut() = head.method;
-    *out.uri_mut() = head.uri;
-    *out.headers_mut() = headers;
-    *out.extensions_mut() = head.extensions;
-    Ok((out, upgrade))
 }

@@ -11,13 +11,10 @@ use http_body_util::{BodyExt, Empty, Limited};
 use kontiki_model::core_v1::{ConditionStatus, Node, NodeConditionType};
 
 use kontiki_api::ObjectReader;
-use kontiki_api::object::name;
 use kontiki_json::Value;
 use parking_lot::Mutex;
 
-use crate::egress::streams::{
-    self, StreamBackend, StreamProxy, StreamUpstream, UpstreamConnection,
-};
+use crate::egress::streams::{self, StreamProxy, StreamUpstream, UpstreamConnection};
 
 /// The timeout of a scrape.
 const KUBELET_TIME_MAX: Duration = Duration::from_secs(3);
@@ -46,16 +43,7 @@ fn kubelet(node: &Value) -> Option<StreamUpstream> {
     if readiness.is(ConditionStatus::Unknown) {
         return None;
     }
-    let (host, port) = streams::kubelet_address(node).ok()?;
-    Some(StreamUpstream {
-        node: name(node).to_owned(),
-        backend: StreamBackend::Kubelet,
-        host,
-        port,
-        path: "/metrics/resource".into(),
-        forwards_query: false,
-        tls: true,
-    })
+    streams::kubelet_upstream(node, "/metrics/resource").ok()
 }
 
 impl KubeletConnections {

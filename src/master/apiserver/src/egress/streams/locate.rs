@@ -11,7 +11,7 @@ use kontiki_model::core_v1::{Node, NodeAddressType, Pod};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{StreamBackend, StreamUpstream};
-use crate::egress::service_endpoints;
+use crate::egress::service_endpoints::{self, ServiceEndpoint};
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::engine::{Engine, TargetObject};
 use crate::kinds::kind::Kind;
@@ -35,6 +35,13 @@ const LOG_PARAMETERS: [&str; 7] = [
     "timestamps",
     "tailLines",
     "limitBytes",
+];
+/// The flags of exec and attach, each with its name at the kubelet.
+const STREAM_PARAMETERS: [(&str, &str); 4] = [
+    ("stdin", "input"),
+    ("stdout", "output"),
+    ("stderr", "error"),
+    ("tty", "tty"),
 ];
 
 /// Finds the server that a request has to be forwarded to.
@@ -64,25 +71,25 @@ pub(crate) async fn locate_upstream(
     } else {
         path.trailing_path.as_str()
     };
+    let pod_upstream = |endpoint: ServiceEndpoint| StreamUpstream {
+        node: endpoint.node,
+        backend: StreamBackend::Pod,
+        host: endpoint.host,
+        port: endpoint.port,
+        path: rest.to_owned(),
+        forwards_query: true,
+        tls: scheme == "https",
+    };
     match (path.resource.as_str(), path.subresource.as_str()) {
         ("nodes", _) => {
-            let (host, port) = kubelet_address(&stored)?;
-            let is_kubelet = requested_port.is_empty() || requested_port == port.to_string();
-            let (backend, port) = if is_kubelet {
-                (StreamBackend::Kubelet, port)
-            } else {
-                let port = port_number(kind, &path.name, requested_port)?;
-                (StreamBackend::OtherNodePort, port)
-            };
-            Ok(StreamUpstream {
-                node: object::name(&stored).to_owned(),
-                backend,
-                host,
-                port,
-                path: rest.to_owned(),
-                forwards_query: true,
-                tls: is_kubelet || scheme == "https",
-            })
+            let mut upstream = kubelet_upstream(&stored, rest)?;
+            upstream.forwards_query = true;
+            if !requested_port.is_empty() && requested_port != upstream.port.to_string() {
+                upstream.backend = StreamBackend::OtherNodePort;
+                upstream.port = port_number(kind, &path.name, requested_port)?;
+                upstream.tls = scheme == "https";
+            }
+            Ok(upstream)
         }
         ("pods", "proxy") => {
             let host = Pod::of(&stored).status().pod_ip().get().to_owned();
@@ -93,27 +100,11 @@ pub(crate) async fn locate_upstream(
                 "" => first_port(&stored).unwrap_or(80),
                 requested => port_number(kind, &path.name, requested)?,
             };
-            Ok(StreamUpstream {
-                node: Pod::of(&stored).spec().node_name().get().to_owned(),
-                backend: StreamBackend::Pod,
-                host,
-                port,
-                path: rest.to_owned(),
-                forwards_query: true,
-                tls: scheme == "https",
-            })
+            let node = Pod::of(&stored).spec().node_name().get().to_owned();
+            Ok(pod_upstream(ServiceEndpoint { node, host, port }))
         }
         ("services", _) => {
-            let endpoint = service_endpoints::find_for_proxy(engine, &stored, requested_port)?;
-            Ok(StreamUpstream {
-                node: endpoint.node,
-                backend: StreamBackend::Pod,
-                host: endpoint.host,
-                port: endpoint.port,
-                path: rest.to_owned(),
-                forwards_query: true,
-                tls: scheme == "https",
-            })
+            service_endpoints::find_for_proxy(engine, &stored, requested_port).map(pod_upstream)
         }
         (_, subresource) => kubelet_upstream_for_pod(engine, &stored, subresource, query),
     }
@@ -175,8 +166,8 @@ fn first_port(pod: &Value) -> Option<u16> {
     u16::try_from(port.container_port().opt()?).ok()
 }
 
-/// Address and port of a node's kubelet.
-pub(crate) fn kubelet_address(node: &Value) -> Result<(String, u16), ApiError> {
+/// A path of a node's kubelet.
+pub(crate) fn kubelet_upstream(node: &Value, path: &str) -> Result<StreamUpstream, ApiError> {
     let addresses = Node::of(node).status().addresses();
     let address_of_type =
         |t: &NodeAddressType| addresses.find(|a| a.type_().is(*t)).address().opt();
@@ -201,7 +192,15 @@ pub(crate) fn kubelet_address(node: &Value) -> Result<(String, u16), ApiError> {
         .and_then(|p| u16::try_from(p).ok())
         .filter(|p| *p != 0)
         .unwrap_or(KUBELET_PORT);
-    Ok((host.to_owned(), port))
+    Ok(StreamUpstream {
+        node: object::name(node).to_owned(),
+        backend: StreamBackend::Kubelet,
+        host: host.to_owned(),
+        port,
+        path: path.to_owned(),
+        forwards_query: false,
+        tls: true,
+    })
 }
 
 /// The kubelet of the pod's node, for logs, exec, attach and port-forward.
@@ -225,14 +224,6 @@ fn kubelet_upstream_for_pod(
     }
     let node = ObjectReader::get(engine, "", "nodes", "", node_name)
         .ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node_name))?;
-    let (host, port) = kubelet_address(&node)?;
-    let flag = |from: &str, to: &str| {
-        if query.flag(from) {
-            format!("{to}=1&")
-        } else {
-            String::new()
-        }
-    };
     let path = match subresource {
         "log" => {
             let pairs = LOG_PARAMETERS
@@ -252,15 +243,11 @@ fn kubelet_upstream_for_pod(
             format!("/portForward/{namespace}/{name}?{ports}")
         }
         action => {
-            let streams: String = [
-                ("stdin", "input"),
-                ("stdout", "output"),
-                ("stderr", "error"),
-                ("tty", "tty"),
-            ]
-            .iter()
-            .map(|(from, to)| flag(from, to))
-            .collect();
+            let streams: String = STREAM_PARAMETERS
+                .iter()
+                .filter(|(requested, _)| query.flag(requested))
+                .map(|(_, parameter)| format!("{parameter}=1&"))
+                .collect();
             let command: String = query
                 .all("command")
                 .map(|c| format!("command={}&", escape(c)))
@@ -268,16 +255,7 @@ fn kubelet_upstream_for_pod(
             format!("/{action}/{namespace}/{name}/{container}?{streams}{command}")
         }
     };
-    let path = path.trim_end_matches(['&', '?']).to_owned();
-    Ok(StreamUpstream {
-        node: node_name.to_owned(),
-        backend: StreamBackend::Kubelet,
-        host,
-        port,
-        path,
-        forwards_query: false,
-        tls: true,
-    })
+    kubelet_upstream(&node, path.trim_end_matches(['&', '?']))
 }
 
 /// The container that the request names, or the only one.

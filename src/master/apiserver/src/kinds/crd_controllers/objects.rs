@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http::Method;
 use kontiki_api::{ApiError, UserInfo};
@@ -15,30 +14,15 @@ use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest};
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::storage::cache::Entry;
 
-/// A resource of a definition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CustomResource {
-    pub(super) group: String,
-    pub(super) version: String,
-    pub(super) plural: String,
-}
-
-/// Deletes the objects of a CustomResourceDefinition.
-#[async_trait]
-pub(super) trait CustomObjectDeleter: Send + Sync + 'static {
-    /// Deletes all objects of a resource. Returns how many remain, for example because of
-    /// finalizers.
-    async fn delete_all(&self, resource: &CustomResource) -> Result<usize, ApiError>;
-}
-
-/// The implementation that uses this server's caches and dispatcher.
-pub(super) struct DispatcherDeleter {
+/// Deletes the objects of a CustomResourceDefinition through this server's dispatcher.
+pub(super) struct CustomObjectDeleter {
     pub(super) dispatcher: Arc<Dispatcher>,
 }
 
-#[async_trait]
-impl CustomObjectDeleter for DispatcherDeleter {
-    async fn delete_all(&self, resource: &CustomResource) -> Result<usize, ApiError> {
+impl CustomObjectDeleter {
+    /// Deletes all objects of a resource, whose path has no namespace. Returns how many remain, for
+    /// example because of finalizers.
+    pub(super) async fn delete_all(&self, resource: &ResourcePath) -> Result<usize, ApiError> {
         let all = self.list(resource).await?;
         let is_deleted = |object: &Value| metadata(object).deletion_timestamp().is_set();
         let to_delete = all.iter().filter(|entry| !is_deleted(&entry.decode()));
@@ -48,16 +32,18 @@ impl CustomObjectDeleter for DispatcherDeleter {
             return Ok(all.len());
         }
         for namespace in namespaces {
-            let path = path(resource, namespace);
+            let path = ResourcePath {
+                has_namespace_segment: !namespace.is_empty(),
+                namespace: namespace.to_owned(),
+                ..resource.clone()
+            };
             self.request(&Method::DELETE, &path).await?;
         }
         Ok(self.list(resource).await?.len())
     }
-}
 
-impl DispatcherDeleter {
-    async fn list(&self, resource: &CustomResource) -> Result<Vec<Arc<Entry>>, ApiError> {
-        match self.request(&Method::GET, &path(resource, "")).await? {
+    async fn list(&self, resource: &ResourcePath) -> Result<Vec<Arc<Entry>>, ApiError> {
+        match self.request(&Method::GET, resource).await? {
             Reply::List(_, list) => Ok(list.entries),
             _ => Ok(Vec::new()),
         }
@@ -79,16 +65,5 @@ impl DispatcherDeleter {
             audit: None,
         });
         Ok(response.await.result?)
-    }
-}
-
-fn path(resource: &CustomResource, namespace: &str) -> ResourcePath {
-    ResourcePath {
-        group: resource.group.clone(),
-        version: resource.version.clone(),
-        resource: resource.plural.clone(),
-        has_namespace_segment: !namespace.is_empty(),
-        namespace: namespace.to_owned(),
-        ..ResourcePath::default()
     }
 }

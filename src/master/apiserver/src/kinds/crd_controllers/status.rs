@@ -21,9 +21,10 @@ use kontiki_reconcile::{
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
-use super::objects::{CustomObjectDeleter, CustomResource, DispatcherDeleter};
+use super::objects::CustomObjectDeleter;
 use crate::dispatch::Dispatcher;
 use crate::engine::SERVER_FIELD_MANAGER;
+use crate::engine::request::ResourcePath;
 use crate::kinds::kind::names_built_in_resource;
 
 /// Several workers, so that deleting objects does not delay new definitions.
@@ -116,14 +117,15 @@ impl DefinitionView {
 
     /// The resource in a served version; the storage version is preferred because it needs no
     /// conversion webhook.
-    fn served_resource(&self) -> Option<CustomResource> {
+    fn served_resource(&self) -> Option<ResourcePath> {
         let spec = CustomResourceDefinition::of(&self.definition).spec();
         let served = spec.versions().iter().filter(|v| v.served().get());
         let served = served.max_by_key(|v| v.storage().get())?;
-        Some(CustomResource {
+        Some(ResourcePath {
             group: self.group().to_owned(),
             version: served.name().get().to_owned(),
-            plural: spec.names().plural().get().to_owned(),
+            resource: spec.names().plural().get().to_owned(),
+            ..ResourcePath::default()
         })
     }
 }
@@ -139,7 +141,7 @@ enum CrdStatusKey {
 struct StatusController {
     definitions: Informer<DefinitionView>,
     client: Client,
-    object_deleter: Arc<dyn CustomObjectDeleter>,
+    object_deleter: CustomObjectDeleter,
     queue: WorkQueue<CrdStatusKey>,
     /// Held while names are accepted, so that two definitions cannot get the same name.
     accept_names_lock: Mutex<()>,
@@ -151,9 +153,6 @@ pub(super) fn start(
     dispatcher: &Arc<Dispatcher>,
     tasks: &Tasks,
 ) -> Informer<DefinitionView> {
-    let objects = Arc::new(DispatcherDeleter {
-        dispatcher: dispatcher.clone(),
-    });
     let queue = WorkQueue::default();
     let definitions = Informer::<DefinitionView>::default();
     definitions.add_indexer(BY_GROUP, |d| vec![d.group().to_owned()]);
@@ -174,7 +173,9 @@ pub(super) fn start(
     let controller = StatusController {
         definitions: definitions.clone(),
         client: Client::new(api.clone(), SERVER_FIELD_MANAGER),
-        object_deleter: objects,
+        object_deleter: CustomObjectDeleter {
+            dispatcher: dispatcher.clone(),
+        },
         queue: queue.clone(),
         accept_names_lock: Mutex::default(),
     };
@@ -251,7 +252,7 @@ impl StatusController {
                 self.serve_storage_version(definition).await?;
                 return Ok(Action::AwaitChange);
             };
-            let remaining = self.object_deleter.delete_all(&resource).await;
+            let remaining = Box::pin(self.object_deleter.delete_all(&resource)).await;
             if remaining.map_err(CallError::Refused)? > 0 {
                 return Ok(Action::RequeueAfter(CLEANUP_INTERVAL));
             }

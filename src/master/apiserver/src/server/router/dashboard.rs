@@ -10,8 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{self, HeaderValue};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use kontiki_api::object::{int, list, text};
 use kontiki_api::user::UNAUTHENTICATED;
@@ -29,7 +28,8 @@ use crate::audit::RequestAudit;
 use crate::kinds::api_services::METRICS_GROUP_VERSION;
 use crate::server::body::Body;
 use crate::server::connection::ClientConnection;
-use crate::server::respond;
+use crate::server::negotiate::header_text;
+use crate::server::respond::{self, json_or_error};
 use crate::server::sessions::{Credential, TOKEN_PREFIX};
 
 const PATH: &str = "/dashboard";
@@ -46,13 +46,6 @@ fn unauthorized() -> ApiError {
 
 fn session_token(headers: &HeaderMap) -> Option<String> {
     bearer_token::parse(headers).filter(|token| token.starts_with(TOKEN_PREFIX))
-}
-
-fn json_or_error(result: Result<Value, ApiError>) -> Response<Body> {
-    result.map_or_else(
-        |e| respond::api_error(&e),
-        |v| respond::json_value(StatusCode::OK, &v),
-    )
 }
 
 fn decompress(gzip: &[u8]) -> Vec<u8> {
@@ -140,15 +133,13 @@ impl Router {
         Some(match (req.method(), rest) {
             _ if path.starts_with(API_PATH) => return None,
             (&Method::POST, "/sessions") => {
-                let link = req.headers().get(LINK_HEADER).and_then(|v| v.to_str().ok());
+                let link = header_text(req.headers(), LINK_HEADER);
                 let token = self.sessions.open(link.unwrap_or_default()).await;
                 json_or_error(token.map(|token| json!({"token": token})))
             }
             (&Method::GET | &Method::HEAD, "") => {
                 let mut response = respond::text(StatusCode::FOUND, "");
-                response
-                    .headers_mut()
-                    .insert(header::LOCATION, HeaderValue::from_static("/dashboard/"));
+                respond::set_header(&mut response, header::LOCATION, "/dashboard/");
                 response
             }
             (&Method::GET, "/issuers") => {
@@ -187,10 +178,7 @@ impl Router {
             header::CONTENT_SECURITY_POLICY,
             policy.parse().expect("a URL is ASCII"),
         );
-        headers.insert(
-            header::REFERRER_POLICY,
-            HeaderValue::from_static("no-referrer"),
-        );
+        respond::set_header(&mut response, header::REFERRER_POLICY, "no-referrer");
         response
     }
 
@@ -290,9 +278,7 @@ fn file(name: &str, gzip: &'static [u8], request: &HeaderMap) -> Option<Response
         "txt" => "text/plain; charset=utf-8",
         _ => return None,
     };
-    let encodings = request
-        .get(header::ACCEPT_ENCODING)
-        .and_then(|v| v.to_str().ok());
+    let encodings = header_text(request, header::ACCEPT_ENCODING);
     let accepts_gzip = encodings.is_some_and(|all| all.contains("gzip"));
     let content = if accepts_gzip {
         Bytes::from_static(gzip)
@@ -306,9 +292,8 @@ fn file(name: &str, gzip: &'static [u8], request: &HeaderMap) -> Option<Response
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     let encoding = accepts_gzip.then_some((header::CONTENT_ENCODING, "gzip"));
-    let headers = headers.into_iter().chain(encoding);
-    response
-        .headers_mut()
-        .extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    for (name, value) in headers.into_iter().chain(encoding) {
+        respond::set_header(&mut response, name, value);
+    }
     Some(response)
 }

@@ -13,13 +13,33 @@ use super::{Router, statusz};
 use crate::dispatch::{method_not_allowed, resource_not_found};
 use crate::engine::request::RequestQuery;
 use crate::server::body::Body;
+use crate::server::health;
+use crate::server::negotiate::{header_text, negotiate_format};
 use crate::server::respond::{self, ResponseFormat};
-use crate::server::{health, negotiate};
 use crate::{metrics, version};
 
 /// The media type of aggregated discovery.
 const AGGREGATED_DISCOVERY_TYPE: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/// The paths that the index lists beside those of health checks and API groups.
+const FIXED_PATHS: [&str; 15] = [
+    "/.well-known/openid-configuration",
+    "/api",
+    "/apis",
+    "/apis/",
+    "/healthz",
+    "/livez",
+    "/metrics",
+    "/metrics/slis",
+    "/openapi/v2",
+    "/openapi/v3",
+    "/openapi/v3/",
+    "/openid/v1/jwks",
+    "/readyz",
+    "/statusz",
+    "/version",
+];
 
 impl Router {
     /// Serves an authorized request.
@@ -49,7 +69,7 @@ impl Router {
                     ["slis"] => health::sli_metrics(engine, &self.health).await,
                     _ => return respond::page_not_found(),
                 };
-                let accept = req.headers().get(ACCEPT).and_then(|a| a.to_str().ok());
+                let accept = header_text(req.headers(), ACCEPT);
                 let (content_type, body) = metrics::encode_for_accept_header(text, accept);
                 return respond::with_content_type(StatusCode::OK, content_type, body);
             }
@@ -67,7 +87,7 @@ impl Router {
             [".well-known", "openid-configuration"] => return self.openid_configuration(),
             ["version"] => return respond::json_value(StatusCode::OK, &version::info(self.build)),
             ["statusz"] => {
-                let accept = req.headers().get(ACCEPT).and_then(|a| a.to_str().ok());
+                let accept = header_text(req.headers(), ACCEPT);
                 return statusz::page(
                     accept.unwrap_or_default(),
                     self.started_at,
@@ -75,26 +95,7 @@ impl Router {
                 );
             }
             [""] => {
-                let mut paths = vec![
-                    "/healthz".to_owned(),
-                    "/livez".into(),
-                    "/readyz".into(),
-                    "/metrics".into(),
-                    "/metrics/slis".into(),
-                    "/statusz".into(),
-                ];
-                paths.extend(
-                    [
-                        "/.well-known/openid-configuration",
-                        "/api",
-                        "/apis",
-                        "/apis/",
-                        "/openapi/v2",
-                        "/openapi/v3",
-                    ]
-                    .map(String::from),
-                );
-                paths.extend(["/openapi/v3/", "/openid/v1/jwks", "/version"].map(String::from));
+                let mut paths = Vec::from(FIXED_PATHS.map(String::from));
                 paths.extend(health::paths());
                 for (g, v) in self.discovery().group_versions() {
                     if g.is_empty() {
@@ -112,8 +113,7 @@ impl Router {
         }
         if req.method() != Method::GET && req.method() != Method::HEAD {
             let mut r = respond::api_error(&method_not_allowed());
-            r.headers_mut()
-                .insert(ALLOW, HeaderValue::from_static("GET"));
+            respond::set_header(&mut r, ALLOW, "GET");
             return r;
         }
         self.serve_discovery(&parts, req.headers())
@@ -146,34 +146,23 @@ impl Router {
     }
 
     fn serve_discovery(&self, parts: &[&str], headers: &HeaderMap) -> Response<Body> {
-        let accept = headers
-            .get(ACCEPT)
-            .and_then(|accepted| accepted.to_str().ok())
-            .unwrap_or_default();
+        let accept = header_text(headers, ACCEPT).unwrap_or_default();
         let is_root = matches!(parts, ["api"] | ["apis"]);
         let compact = accept.replace(' ', "");
         let discovery = self.discovery();
         if is_root && compact.contains(AGGREGATED_DISCOVERY_TYPE) {
             let v = discovery.aggregated(parts == ["api"]);
             let mut response = respond::json_value(StatusCode::OK, v);
-            let response_headers = response.headers_mut();
-            response_headers.insert(
-                CONTENT_TYPE,
-                HeaderValue::from_static(AGGREGATED_DISCOVERY_TYPE),
-            );
-            response_headers.insert(VARY, HeaderValue::from_static("Accept"));
-            response_headers.insert(CACHE_CONTROL, HeaderValue::from_static("public"));
+            respond::set_header(&mut response, CONTENT_TYPE, AGGREGATED_DISCOVERY_TYPE);
+            respond::set_header(&mut response, VARY, "Accept");
+            respond::set_header(&mut response, CACHE_CONTROL, "public");
             let etag = format!("\"{:016X}\"", fingerprint(v));
             if let Ok(v) = HeaderValue::from_str(&etag) {
-                response_headers.insert(ETAG, v);
+                response.headers_mut().insert(ETAG, v);
             }
             return response;
         }
-        let offered = negotiate::OfferedRepresentations {
-            has_tables: false,
-            has_protobuf: true,
-        };
-        let accepted = match negotiate::negotiate(accept, &RequestQuery::default(), offered) {
+        let accepted = match negotiate_format(headers) {
             Ok(accepted) => accepted,
             Err(e) => return respond::api_error(&e),
         };
@@ -192,21 +181,15 @@ impl Router {
             },
             _ => return respond::page_not_found(),
         };
-        match found {
-            Some(v) => {
-                let now = self.clock.now();
-                respond::encoded(
-                    StatusCode::OK,
-                    &v,
-                    &ResponseFormat {
-                        accepted,
-                        gzip: false,
-                        now,
-                    },
-                )
-            }
-            None => respond::api_error(&resource_not_found()),
-        }
+        let Some(document) = found else {
+            return respond::api_error(&resource_not_found());
+        };
+        let format = ResponseFormat {
+            accepted,
+            gzip: false,
+            now: self.clock.now(),
+        };
+        respond::encoded(StatusCode::OK, &document, &format)
     }
 
     fn openid_configuration(&self) -> Response<Body> {
@@ -221,18 +204,11 @@ impl Router {
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": algorithms,
         });
-        with_cache_control(respond::with_content_type(
-            StatusCode::OK,
-            "application/json",
-            v.to_string(),
-        ))
+        openid_response("application/json", v.to_string())
     }
 
     fn jwks(&self, headers: &HeaderMap) -> Response<Body> {
-        let accept = headers
-            .get(ACCEPT)
-            .and_then(|a| a.to_str().ok())
-            .unwrap_or("*/*");
+        let accept = header_text(headers, ACCEPT).unwrap_or("*/*");
         if !["*/*", "application/*", "application/jwk-set+json"]
             .iter()
             .any(|m| accept.contains(m))
@@ -243,18 +219,14 @@ impl Router {
             return respond::api_error(&e);
         }
         let keys = self.dispatcher.tokens.jwks().to_string();
-        with_cache_control(respond::with_content_type(
-            StatusCode::OK,
-            "application/jwk-set+json",
-            keys,
-        ))
+        openid_response("application/jwk-set+json", keys)
     }
 }
 
-/// Lets clients cache an OpenID discovery response for an hour.
-fn with_cache_control(mut response: Response<Body>) -> Response<Body> {
-    let value = HeaderValue::from_static("public, max-age=3600");
-    response.headers_mut().insert(CACHE_CONTROL, value);
+/// An OpenID discovery response, which clients may cache for an hour.
+fn openid_response(content_type: &'static str, body: String) -> Response<Body> {
+    let mut response = respond::with_content_type(StatusCode::OK, content_type, body);
+    respond::set_header(&mut response, CACHE_CONTROL, "public, max-age=3600");
     response
 }
 

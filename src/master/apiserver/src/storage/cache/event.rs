@@ -64,13 +64,17 @@ impl CacheEvent {
     /// The event for a created or updated object. `form` is the API version and CRD revision of a
     /// custom resource; `None` for built-in kinds.
     pub(super) fn for_write(
-        kind: EventKind,
         object_key: &str,
         stored: &[u8],
         revision: u64,
         old: Option<Arc<Entry>>,
         format_and_form: (&EntryFormat, Option<FormId>),
     ) -> Result<CacheEvent, EntryError> {
+        let kind = if old.is_some() {
+            EventKind::Modified
+        } else {
+            EventKind::Added
+        };
         let (served, frame) = ServedJson::with_prefix_and_suffix(
             stored,
             revision,

@@ -1,9 +1,8 @@
 //! Measures the bytes of cached objects, so that flow control can estimate the cost of a list. No
 //! I/O.
 
-use std::ops::Bound;
-
 use super::Cache;
+use crate::storage::keys;
 
 /// The maximum number of objects that are measured. A longer list is expensive in any case.
 const COUNTED_OBJECTS_MAX: usize = 1000;
@@ -18,18 +17,12 @@ impl Cache {
         bytes_max: usize,
     ) -> usize {
         let inner = self.inner.read();
-        let prefix = if namespace.is_empty() {
-            String::new()
-        } else {
-            format!("{namespace}/")
-        };
+        let prefix = keys::namespaced_name(namespace, "");
         let objects = inner
-            .entries
-            .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
-            .take_while(|(object_key, _)| object_key.starts_with(&prefix))
+            .entries_with_key_prefix(&prefix)
             .take(objects_max.min(COUNTED_OBJECTS_MAX));
         let mut bytes = 0;
-        for (_, entry) in objects {
+        for entry in objects {
             bytes += entry.len();
             if bytes >= bytes_max {
                 break;

@@ -137,7 +137,7 @@ async fn events_follow_the_selectors_of_each_watcher() {
         drain(&mut by_name),
         [name(Added, "b", 5), name(Deleted, "b", 6)]
     );
-    assert_eq!(cache.len(), 1);
+    assert_eq!(cache.count(), 1);
     assert_eq!(cache.watcher_count(), 3);
     drop(by_label);
     assert_eq!(cache.watcher_count(), 2);

@@ -15,15 +15,14 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_base::{Tasks, error_chain, run_cpu_bound};
 use kontiki_pki::encryption::{self, KeyId};
 use kontiki_pki::{EncryptionKey, Error};
-use kontiki_raft::{
-    KeyValue, Op, Precondition, Range, Revision, Store, StoreError, Txn, TxnOutcome,
-};
+use kontiki_raft::{KeyValue, Range, Revision, Store, StoreError, TxnOutcome};
 use tokio::time::Instant;
 
 use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
-use super::{ENCRYPTED_PREFIXES, EncryptedStore, NotifyingObserver, TRIES_MAX, key_conflict_error};
+use super::{ENCRYPTED_PREFIXES, EncryptedStore, TRIES_MAX, key_conflict_error};
 use crate::storage::keys;
+use crate::storage::records::{self, NotifyingObserver};
 use crate::storage::store_error::store_api_error;
 
 /// How often the leader resumes unfinished work. A change of the keys triggers it at once.
@@ -120,8 +119,7 @@ impl EncryptedStore {
         let compacted = self.store.compacted_revision().0;
         let are_old_keys_unused = |r: &KeysRecord| r.rewritten_at.is_some_and(|at| at <= compacted);
         if current.record.keys.len() > 1 && are_old_keys_unused(&current.record) {
-            let keep_newest = |record: &KeysRecord| {
-                let mut record = record.clone();
+            let keep_newest = |mut record: KeysRecord| {
                 let needs_update = record.keys.len() > 1 && are_old_keys_unused(&record);
                 record.keys.truncate(1);
                 needs_update.then_some(record)
@@ -148,8 +146,7 @@ impl EncryptedStore {
         let key = key.map_err(|e| StoreError::Unavailable {
             reason: format!("there is no encryption key: {e}"),
         })?;
-        self.update_key_record(|record| {
-            let mut record = record.clone();
+        self.update_key_record(|mut record| {
             let is_first = record.keys.is_empty();
             record.keys.push(key.clone());
             is_first.then_some(record)
@@ -197,10 +194,7 @@ impl EncryptedStore {
         );
         let registered = self.store.get(&key, None)?;
         if registered.is_none_or(|kv| kv.value != value) {
-            let ttl = None;
-            let ops = vec![Op::Put { key, value, ttl }];
-            let preconditions = Vec::new();
-            self.store.txn(Txn { preconditions, ops }).await?;
+            self.store.txn(records::put(key, value)).await?;
         }
         Ok(())
     }
@@ -213,8 +207,7 @@ impl EncryptedStore {
         let key = EncryptionKey::generate().map_err(ApiError::internal)?;
         let stored = self.keyring.wrap_key_for_record(&key, Timestamp::now());
         let stored = stored.map_err(ApiError::internal)?;
-        let rotated = self.update_key_record(|record| {
-            let mut record = record.clone();
+        let rotated = self.update_key_record(|mut record| {
             let is_possible = record.rewritten_at.take().is_some() && record.keys.len() < KEYS_MAX;
             record.keys.insert(0, stored.clone());
             is_possible.then_some(record)
@@ -254,8 +247,7 @@ impl EncryptedStore {
         let key = EncryptionKey::generate().map_err(ApiError::internal)?;
         let stored = self.keyring.wrap_key_for_record(&key, Timestamp::now());
         let stored = stored.map_err(ApiError::internal)?;
-        let replaced = self.update_key_record(|record| {
-            let mut record = record.clone();
+        let replaced = self.update_key_record(|mut record| {
             record.recovery_key = Some(stored.clone());
             (!record.keys.is_empty()).then_some(record)
         });
@@ -278,8 +270,7 @@ impl EncryptedStore {
             .wrap_key_for_record(first, Timestamp::now())
             .map_err(ApiError::internal)?;
         let before = self.keyring.current().revision;
-        let rewrapped = self.update_key_record(|record| {
-            let mut record = record.clone();
+        let rewrapped = self.update_key_record(|mut record| {
             let recovery_key = record.recovery_key.get_or_insert_with(|| first.clone());
             for key in record.keys.iter_mut().chain([recovery_key]) {
                 *key = self.keyring.rewrap(key)?;
@@ -296,22 +287,17 @@ impl EncryptedStore {
     /// another master writes it first.
     async fn update_key_record(
         &self,
-        update: impl Fn(&KeysRecord) -> Option<KeysRecord> + Send + Sync,
+        update: impl Fn(KeysRecord) -> Option<KeysRecord> + Send + Sync,
     ) -> Result<Arc<CurrentKeys>, StoreError> {
         for _ in 0..TRIES_MAX {
             self.store.read_index().await?;
             let current = self.keyring.reload()?;
-            let Some(record) = update(&current.record) else {
+            let Some(record) = update(current.record.clone()) else {
                 return Ok(current);
             };
             let key = Bytes::from_static(keys::ENCRYPTION_KEYS_RECORD);
-            let preconditions = vec![Precondition::ModRevision {
-                key: key.clone(),
-                revision: current.revision,
-            }];
-            let (value, ttl) = (record.encode(), None);
-            let ops = vec![Op::Put { key, value, ttl }];
-            let outcome = self.store.txn(Txn { preconditions, ops }).await?;
+            let txn = records::put_if_unchanged(key, current.revision, record.encode());
+            let outcome = self.store.txn(txn).await?;
             if let TxnOutcome::Committed { .. } = outcome {
                 return self.keyring.reload();
             }
@@ -347,8 +333,7 @@ impl EncryptedStore {
             }
         }
         let revision = self.store.applied_revision().0;
-        let mark_rewritten = |record: &KeysRecord| {
-            let mut record = record.clone();
+        let mark_rewritten = |mut record: KeysRecord| {
             let needs_update = record.rewritten_at.replace(revision).is_none();
             let first = record.keys.first().and_then(|k| k.id.parse().ok());
             (needs_update && first == newest).then_some(record)
@@ -364,14 +349,9 @@ impl EncryptedStore {
             // It cannot be decrypted, which has been logged.
             return Ok(());
         }
-        let (key, ttl) = (kv.key.clone(), None);
-        let preconditions = vec![Precondition::ModRevision {
-            key: key.clone(),
-            revision: kv.mod_revision,
-        }];
-        let ops = vec![Op::Put { key, value, ttl }];
+        let txn = records::put_if_unchanged(kv.key.clone(), kv.mod_revision, value);
         // If the object has changed meanwhile, that write has used the newest key.
-        Store::txn(self, Txn { preconditions, ops }).await.map(drop)
+        Store::txn(self, txn).await.map(drop)
     }
 }
 

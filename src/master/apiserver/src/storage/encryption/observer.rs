@@ -1,10 +1,8 @@
-//! Observers that `EncryptedStore` registers on the underlying store: one decrypts changes, the
-//! other signals that keys have changed.
+//! The observer that `EncryptedStore` registers on the underlying store to decrypt changes.
 
 use std::sync::Arc;
 
 use kontiki_raft::{Observer, Revision, StatePart, StoreChange};
-use tokio::sync::Notify;
 
 use super::has_encrypted_value;
 use super::keyring::Keyring;
@@ -33,18 +31,5 @@ impl Observer for DecryptingObserver {
         let decrypted = changes.iter().map(|c| self.keyring.decrypt_change(c));
         let decrypted: Vec<Arc<StoreChange>> = decrypted.collect();
         self.observer.apply_changes(&decrypted);
-    }
-}
-
-/// Notifies a waiting task of every change.
-pub(super) struct NotifyingObserver(pub(super) Arc<Notify>);
-
-impl Observer for NotifyingObserver {
-    fn replace_state(&self, _: Vec<StatePart<'_>>, _: Revision) {
-        self.0.notify_one();
-    }
-
-    fn apply_changes(&self, _: &[Arc<StoreChange>]) {
-        self.0.notify_one();
     }
 }

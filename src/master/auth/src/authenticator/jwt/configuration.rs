@@ -85,7 +85,8 @@ impl AuthenticationConfiguration {
         let (mut urls, mut discovery_urls) = (BTreeSet::new(), BTreeSet::new());
         if document.jwt.len() > ISSUERS_MAX {
             let detail = format!("must have at most {ISSUERS_MAX} items");
-            validator.add(ErrorKind::TooMany, &Path::new("jwt"), None, &detail);
+            let error = Error::new(ErrorKind::TooMany, &Path::new("jwt"), None, detail);
+            validator.errors.push(error);
             return Err(JwtConfigurationError::Invalid(validator.errors));
         }
         for (i, fields) in document.jwt.into_iter().enumerate() {
@@ -116,22 +117,16 @@ struct ConfigurationValidator {
 }
 
 impl ConfigurationValidator {
-    fn add(&mut self, kind: ErrorKind, path: &Path, value: Option<&str>, detail: &str) {
-        let value = value.map(kontiki_json::Value::from);
-        let error = Error::new(kind, path, value.as_ref(), detail);
-        self.errors.push(error);
-    }
-
     fn invalid(&mut self, path: &Path, value: &str, detail: &str) {
-        self.add(ErrorKind::Invalid, path, Some(value), detail);
+        self.errors.push(Error::invalid(path, value, detail));
     }
 
     fn required(&mut self, path: &Path, detail: &str) {
-        self.add(ErrorKind::Required, path, None, detail);
+        self.errors.push(Error::required(path, detail));
     }
 
     fn duplicate(&mut self, path: &Path, value: &str) {
-        self.add(ErrorKind::Duplicate, path, Some(value), "");
+        self.errors.push(Error::duplicate(path, value));
     }
 
     fn check_type_meta(&mut self, document: &AuthenticationDocument) {
@@ -183,21 +178,12 @@ impl ConfigurationValidator {
         let (required_claims, claim_rules) =
             self.parse_claim_rules(&rules_path, fields.claim_validation_rules);
         let (mappings_path, mappings) = (path.child("claimMappings"), fields.claim_mappings);
-        let username = self.parse_mapping(
-            &mappings_path.child("username"),
-            mappings.username,
-            ClaimPrefix::Required,
-        );
-        let groups = self.parse_mapping(
-            &mappings_path.child("groups"),
-            mappings.groups,
-            ClaimPrefix::Required,
-        );
-        let uid = self.parse_mapping(
-            &mappings_path.child("uid"),
-            mappings.uid,
-            ClaimPrefix::Forbidden,
-        );
+        let mut mapping = |key: &str, fields, prefix| {
+            self.parse_mapping(&mappings_path.child(key), fields, prefix)
+        };
+        let username = mapping("username", mappings.username, ClaimPrefix::Required);
+        let groups = mapping("groups", mappings.groups, ClaimPrefix::Required);
+        let uid = mapping("uid", mappings.uid, ClaimPrefix::Forbidden);
         let extra = self.parse_extra(&mappings_path.child("extra"), mappings.extra);
         let rules_path = path.child("userValidationRules");
         let user_rules = self.parse_user_rules(&rules_path, fields.user_validation_rules);
@@ -341,7 +327,12 @@ impl ConfigurationValidator {
     }
 
     /// Compiles the CEL expression of a validation rule over `variable`, or records its error.
-    fn compile_rule(&mut self, path: &Path, variable: &str, source: &str) -> Option<JwtExpression> {
+    fn compile_rule(
+        &mut self,
+        path: &Path,
+        variable: &'static str,
+        source: &str,
+    ) -> Option<JwtExpression> {
         let compiled = JwtExpression::compile_rule(variable, source);
         compiled
             .map_err(|why| self.invalid(path, source, &why))

@@ -1,8 +1,7 @@
 //! [`Issuer`]: checks the claims of a verified JWT against an issuer's audiences and rules, and
 //! maps them to a user. No I/O.
 //!
-//! Expressions and rules are CEL. Each is evaluated with one variable, whose name is passed with
-//! its value: `claims` or `user`.
+//! Expressions and rules are CEL. Each is evaluated with one variable: `claims` or `user`.
 
 use kontiki_api::object;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
@@ -83,7 +82,7 @@ impl Issuer {
             user.extra.push((CREDENTIAL_ID.to_owned(), id));
         }
         for (key, expression) in &self.extra {
-            let values = expression.evaluate_strings("claims", claims)?;
+            let values = expression.evaluate_strings(claims)?;
             if !values.is_empty() {
                 user.extra.push((key.clone(), values));
             }
@@ -94,12 +93,12 @@ impl Issuer {
             }
         }
         for rule in &self.claim_rules {
-            rule.check("claims", claims)?;
+            rule.check(claims)?;
         }
         if !self.user_rules.is_empty() {
             let value = user.to_value();
             for rule in &self.user_rules {
-                rule.check("user", &value)?;
+                rule.check(&value)?;
             }
         }
         Ok(user)
@@ -108,7 +107,7 @@ impl Issuer {
     fn groups(&self, claims: &Value) -> Result<Vec<String>, String> {
         match &self.groups {
             None => Ok(Vec::new()),
-            Some(Mapping::Expression(e)) => e.evaluate_strings("claims", claims),
+            Some(Mapping::Expression(e)) => e.evaluate_strings(claims),
             Some(Mapping::Claim { name, prefix }) => {
                 let groups = to_string_list(claims.get(name).unwrap_or(&Value::Null))?;
                 Ok(groups.iter().map(|g| format!("{prefix}{g}")).collect())
@@ -120,7 +119,7 @@ impl Issuer {
 impl Mapping {
     fn evaluate_string(&self, claims: &Value) -> Result<String, String> {
         let (name, prefix) = match self {
-            Mapping::Expression(e) => return e.evaluate_string("claims", claims),
+            Mapping::Expression(e) => return e.evaluate_string(claims),
             Mapping::Claim { name, prefix } => (name, prefix),
         };
         let value = claims.get(name).and_then(Value::as_str);

@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use kontiki_api::object::text;
 use kontiki_base::Tasks;
 use kontiki_json::Value;
-use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
@@ -46,12 +45,11 @@ pub(super) struct IssuerKeys {
 struct Fetcher {
     source: IssuerLocation,
     client: Arc<dyn HttpsJsonClient>,
-    keys: RwLock<Option<Arc<KeySet>>>,
+    /// `None` until the first successful fetch.
+    keys: watch::Sender<Option<Arc<KeySet>>>,
     /// The time of the last fetch. Locked during a fetch, so that concurrent callers share its
     /// result.
     last_fetch: Mutex<Option<Instant>>,
-    /// Counts successful requests.
-    fetch_count: watch::Sender<u64>,
 }
 
 impl IssuerKeys {
@@ -64,9 +62,8 @@ impl IssuerKeys {
         let fetcher = Arc::new(Fetcher {
             source: source.clone(),
             client: client.clone(),
-            keys: RwLock::default(),
+            keys: watch::Sender::new(None),
             last_fetch: Mutex::default(),
-            fetch_count: watch::Sender::new(0),
         });
         let (tasks, task_fetcher) = (tasks.child(), fetcher.clone());
         tasks.spawn_transient_until_cancelled("keys of a token issuer", async move {
@@ -90,9 +87,9 @@ impl IssuerKeys {
 
     /// Waits until there are keys.
     pub(super) async fn wait_for_first_fetch(&self) {
-        let mut fetched = self.fetcher.fetch_count.subscribe();
+        let mut fetched = self.fetcher.keys.subscribe();
         // It fails only if the sender is dropped, which `self` holds.
-        drop(fetched.wait_for(|n| *n > 0).await);
+        drop(fetched.wait_for(Option::is_some).await);
     }
 
     /// Verifies the signature of a token. If its key is unknown, the keys are fetched again.
@@ -100,7 +97,7 @@ impl IssuerKeys {
     /// # Errors
     /// The reason why the signature is not valid.
     pub(super) async fn verify(&self, jwt: &UnverifiedJwt<'_>) -> Result<(), String> {
-        let keys = || self.fetcher.keys.read().clone();
+        let keys = || self.fetcher.keys.borrow().clone();
         let cached_keys = keys().ok_or("the keys of its issuer are not known yet")?;
         if cached_keys.has_signed(jwt) {
             return Ok(());
@@ -123,8 +120,7 @@ impl Fetcher {
         *last_fetch = Some(Instant::now());
         let fetched = tokio::time::timeout(FETCH_TIMEOUT, self.fetch()).await;
         let keys = fetched.map_err(|_| format!("no answer within {FETCH_TIMEOUT:?}"))??;
-        *self.keys.write() = Some(Arc::new(keys));
-        self.fetch_count.send_modify(|n| *n += 1);
+        self.keys.send_replace(Some(Arc::new(keys)));
         Ok(())
     }
 

@@ -35,6 +35,7 @@ fn declaration(variable: &str) -> &'static Declaration {
 
 /// A compiled expression over one variable: `claims` or `user`.
 pub(super) struct JwtExpression {
+    variable: &'static str,
     source: String,
     program: Program,
 }
@@ -44,11 +45,12 @@ impl JwtExpression {
     ///
     /// # Errors
     /// The expression is invalid.
-    pub(super) fn compile(variable: &str, source: &str) -> Result<JwtExpression, String> {
+    pub(super) fn compile(variable: &'static str, source: &str) -> Result<JwtExpression, String> {
         let environment = Environment::new().with_variable(variable, declaration(variable).clone());
         let program = Program::compile(&environment, source);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
         Ok(JwtExpression {
+            variable,
             source: source.to_owned(),
             program,
         })
@@ -58,7 +60,10 @@ impl JwtExpression {
     ///
     /// # Errors
     /// The expression is invalid, or its result is not a bool.
-    pub(super) fn compile_rule(variable: &str, source: &str) -> Result<JwtExpression, String> {
+    pub(super) fn compile_rule(
+        variable: &'static str,
+        source: &str,
+    ) -> Result<JwtExpression, String> {
         let expression = JwtExpression::compile(variable, source)?;
         if *expression.program.result_type() != Type::Bool {
             return Err("must evaluate to bool".into());
@@ -71,10 +76,10 @@ impl JwtExpression {
         self.program.selects_field("claims", name)
     }
 
-    fn evaluate(&self, variable: &str, value: &Value) -> Result<Value, String> {
-        let declaration = declaration(variable);
+    fn evaluate(&self, value: &Value) -> Result<Value, String> {
+        let declaration = declaration(self.variable);
         let resolve = |name: &str| {
-            let is_known = name == variable;
+            let is_known = name == self.variable;
             is_known.then(|| CelValue::from_json(value, declaration))
         };
         let outcome = self.program.evaluate(&resolve, COST_MAX);
@@ -88,8 +93,8 @@ impl JwtExpression {
     ///
     /// # Errors
     /// The evaluation fails, or its result is not a string.
-    pub(super) fn evaluate_string(&self, variable: &str, value: &Value) -> Result<String, String> {
-        match self.evaluate(variable, value)? {
+    pub(super) fn evaluate_string(&self, value: &Value) -> Result<String, String> {
+        match self.evaluate(value)? {
             Value::String(text) => Ok(text),
             _ => Err(format!("oidc: {}: it must return a string", self.source)),
         }
@@ -99,12 +104,8 @@ impl JwtExpression {
     ///
     /// # Errors
     /// The evaluation fails, or its result has another type.
-    pub(super) fn evaluate_strings(
-        &self,
-        variable: &str,
-        value: &Value,
-    ) -> Result<Vec<String>, String> {
-        let mut strings = to_string_list(&self.evaluate(variable, value)?)
+    pub(super) fn evaluate_strings(&self, value: &Value) -> Result<Vec<String>, String> {
+        let mut strings = to_string_list(&self.evaluate(value)?)
             .map_err(|why| format!("oidc: {}: {why}", self.source))?;
         strings.retain(|t| !t.is_empty());
         Ok(strings)
@@ -121,8 +122,8 @@ pub(super) struct JwtValidationRule {
 impl JwtValidationRule {
     /// # Errors
     /// The expression is not true.
-    pub(super) fn check(&self, variable: &str, value: &Value) -> Result<(), String> {
-        if self.expression.evaluate(variable, value)? == Value::Bool(true) {
+    pub(super) fn check(&self, value: &Value) -> Result<(), String> {
+        if self.expression.evaluate(value)? == Value::Bool(true) {
             return Ok(());
         }
         let (source, message) = (&self.expression.source, &self.message);

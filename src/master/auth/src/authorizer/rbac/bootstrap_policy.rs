@@ -3,7 +3,7 @@
 //!
 //! They are parsed from the embedded table `facts/rbac.txt`, which documents its own format.
 
-use kontiki_json::{Map, Value, json};
+use kontiki_json::{Value, json};
 
 use super::reconcile::AUTOUPDATE;
 use super::{GROUP, PolicyRule};
@@ -70,13 +70,16 @@ fn parse_header_line(words: &[&'static str]) -> PolicyObject {
         "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
         "annotations": {AUTOUPDATE: "true"},
     }});
+    let aggregate_to = |role: &str| format!("{AGGREGATE_PREFIX}{role}");
     let mut selectors = Vec::new();
     for word in rest {
         match word.split_once('=') {
             Some(("to", role)) => {
-                object["metadata"]["labels"][format!("{AGGREGATE_PREFIX}{role}")] = "true".into();
+                object["metadata"]["labels"][aggregate_to(role)] = "true".into();
             }
-            Some(("from", role)) => selectors.push(aggregation_selector(role)),
+            Some(("from", role)) => {
+                selectors.push(json!({"matchLabels": {aggregate_to(role): "true"}}));
+            }
             _ => panic!("unknown role option {word}"),
         }
     }
@@ -91,13 +94,6 @@ fn parse_header_line(words: &[&'static str]) -> PolicyObject {
         namespace,
         object,
     }
-}
-
-fn aggregation_selector(role: &str) -> Value {
-    let labels: Map = [(format!("{AGGREGATE_PREFIX}{role}"), "true".into())]
-        .into_iter()
-        .collect();
-    json!({"matchLabels": labels})
 }
 
 fn add_rule_or_subject(object: &mut Value, plural: &str, words: &[&str]) {

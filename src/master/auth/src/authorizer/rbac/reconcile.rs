@@ -4,7 +4,7 @@
 
 use kontiki_json::Value;
 use kontiki_model::rbac_v1::{ClusterRole, RoleBinding};
-use kontiki_model::{Field, FieldMut, List, Map, metadata, metadata_mut};
+use kontiki_model::{Field, FieldMut, List, Map, metadata};
 
 use super::PolicyRule;
 use super::policy_rule::{merge_verbs, uncovered_rules};
@@ -36,32 +36,24 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
         return ReconcileAction::Recreate;
     }
     let mut new = existing.clone();
-    add_missing_entries(metadata_mut(&mut new).labels(), metadata(expected).labels());
+    let (mut role, default) = (ClusterRole::of_mut(&mut new), ClusterRole::of(expected));
+    add_missing_entries(role.metadata().labels(), default.metadata().labels());
     add_missing_entries(
-        metadata_mut(&mut new).annotations(),
-        metadata(expected).annotations(),
+        role.metadata().annotations(),
+        default.metadata().annotations(),
     );
     // The ClusterRole aggregation controller writes the rules of aggregated roles.
-    if !ClusterRole::of(expected).aggregation_rule().is_set() {
+    if !default.aggregation_rule().is_set() {
         let missing = uncovered_rules(
             &PolicyRule::parse_all(existing),
             &PolicyRule::parse_all(expected),
         );
         for rule in merge_verbs(missing) {
-            ClusterRole::of_mut(&mut new)
-                .rules()
-                .push_json(rule.to_value());
+            role.rules().push_json(rule.to_value());
         }
     }
-    let selectors = ClusterRole::of(expected)
-        .aggregation_rule()
-        .cluster_role_selectors();
-    add_missing_items(
-        ClusterRole::of_mut(&mut new)
-            .aggregation_rule()
-            .cluster_role_selectors(),
-        selectors,
-    );
+    let selectors = default.aggregation_rule().cluster_role_selectors();
+    add_missing_items(role.aggregation_rule().cluster_role_selectors(), selectors);
     add_missing_items(
         RoleBinding::of_mut(&mut new).subjects(),
         RoleBinding::of(expected).subjects(),

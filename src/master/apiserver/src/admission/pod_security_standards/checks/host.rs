@@ -4,9 +4,9 @@
 use kontiki_model::Field;
 use kontiki_model::core_v1::Container;
 
-use super::PodSecurityViolation;
+use super::{PodSecurityViolation, violation};
 use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
+    PodMetadataAndSpec, SortedValues, noun_with_names, singular_or_plural, subject_with_use,
 };
 
 pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
@@ -26,7 +26,7 @@ pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViola
 }
 
 pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let mut used = std::collections::BTreeSet::new();
+    let mut used = std::collections::BTreeSet::<String>::new();
     let names = pod.container_names_where(|c| {
         let ports = c.ports().iter().map(|p| p.host_port().get());
         let ports: Vec<String> = ports.filter(|p| *p != 0).map(|p| p.to_string()).collect();
@@ -34,17 +34,10 @@ pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation>
         used.extend(ports);
         uses_some
     });
-    let ports: Vec<String> = used.into_iter().collect();
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "hostPort",
-        detail: format!(
-            "{} {} {} {}",
-            noun_with_names("container", &names),
-            use_or_uses(names.len()),
-            singular_or_plural("hostPort", ports.len()),
-            ports.join(", ")
-        ),
-    })
+    let subject = subject_with_use("container", names)?;
+    let noun = singular_or_plural("hostPort", used.len());
+    let ports = Vec::from_iter(used).join(", ");
+    violation("hostPort", format!("{subject} {noun} {ports}"))
 }
 
 /// Probes and lifecycle handlers run on the node, and could reach whatever it reaches.
@@ -57,37 +50,21 @@ pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<PodSec
         hosts.filter(|host| !host.is_empty())
     }
     let mut used = SortedValues::new();
-    let names = pod.container_names_where(|c| {
+    let mut names = pod.container_names_where(|c| {
         used.extend(hosts(c));
         hosts(c).next().is_some()
     });
     // Only this message sorts the container names.
-    let names: Vec<&str> = names
-        .into_iter()
-        .collect::<SortedValues<'_>>()
-        .into_iter()
-        .collect();
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "probe or lifecycle host",
-        detail: format!(
-            "{} {} {} {}",
-            noun_with_names("container", &names),
-            use_or_uses(names.len()),
-            singular_or_plural("probe or lifecycle host", used.len()),
-            quoted(used)
-        ),
-    })
+    names.sort_unstable();
+    names.dedup();
+    let subject = subject_with_use("container", names)?;
+    let used = noun_with_names("probe or lifecycle host", Vec::from_iter(used))?;
+    violation("probe or lifecycle host", format!("{subject} {used}"))
 }
 
 pub(super) fn windows_process(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let violators = pod.violators(|context| context.windows_options().host_process().get())?;
-    Some(PodSecurityViolation {
-        reason: "hostProcess",
-        detail: format!("{violators} must not set securityContext.windowsOptions.hostProcess=true"),
-    })
-}
-
-/// Returns "uses" or "use" for this number of subjects.
-pub(super) fn use_or_uses(n: usize) -> &'static str {
-    if n == 1 { "uses" } else { "use" }
+    let detail =
+        format!("{violators} must not set securityContext.windowsOptions.hostProcess=true");
+    violation("hostProcess", detail)
 }

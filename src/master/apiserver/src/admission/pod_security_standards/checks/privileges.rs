@@ -1,10 +1,8 @@
 //! The Pod Security Standards checks for privileged containers, privilege escalation, capabilities
 //! and `procMount`. No I/O.
 
-use super::PodSecurityViolation;
-use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, SortedValues, noun_with_names, quoted,
-};
+use super::{PodSecurityViolation, violation};
+use crate::admission::pod_security_standards::pod::{PodMetadataAndSpec, SortedValues, quoted};
 
 /// The capabilities that `baseline` allows containers to add.
 const BASELINE_CAPABILITIES: [&str; 13] = [
@@ -26,62 +24,44 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
 const NET_BIND_SERVICE: &str = "NET_BIND_SERVICE";
 
 pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let names = pod.container_names_where(|c| c.security_context().privileged().get());
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "privileged",
-        detail: format!(
-            "{} must not set securityContext.privileged=true",
-            noun_with_names("container", &names)
-        ),
-    })
+    let containers = pod.containers_where(|c| c.security_context().privileged().get())?;
+    let detail = format!("{containers} must not set securityContext.privileged=true");
+    violation("privileged", detail)
 }
 
 pub(super) fn escalation(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let names = pod.container_names_where(|c| {
+    let containers = pod.containers_where(|c| {
         c.security_context().allow_privilege_escalation().opt() != Some(false)
-    });
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "allowPrivilegeEscalation != false",
-        detail: format!(
-            "{} must set securityContext.allowPrivilegeEscalation=false",
-            noun_with_names("container", &names)
-        ),
-    })
+    })?;
+    let detail = format!("{containers} must set securityContext.allowPrivilegeEscalation=false");
+    violation("allowPrivilegeEscalation != false", detail)
 }
 
 /// The containers that add capabilities beyond those allowed, as text.
 fn forbidden_additions(pod: PodMetadataAndSpec<'_>, allowed: &[&str]) -> Option<String> {
     let mut forbidden = SortedValues::new();
-    let names = pod.container_names_where(|c| {
+    let containers = pod.containers_where(|c| {
         let added = c.security_context().capabilities().add().texts();
         let others: Vec<&str> = added.filter(|name| !allowed.contains(name)).collect();
         forbidden.extend(&others);
         !others.is_empty()
-    });
-    (!names.is_empty()).then(|| {
-        format!(
-            "{} must not include {} in securityContext.capabilities.add",
-            noun_with_names("container", &names),
-            quoted(forbidden)
-        )
-    })
+    })?;
+    Some(format!(
+        "{containers} must not include {} in securityContext.capabilities.add",
+        quoted(forbidden)
+    ))
 }
 
 pub(super) fn baseline_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    forbidden_additions(pod, &BASELINE_CAPABILITIES).map(|detail| PodSecurityViolation {
-        reason: "non-default capabilities",
-        detail,
-    })
+    let detail = forbidden_additions(pod, &BASELINE_CAPABILITIES)?;
+    violation("non-default capabilities", detail)
 }
 
 /// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
 pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let names =
-        pod.container_names_where(|c| !c.security_context().capabilities().drop().contains("ALL"));
-    let not_dropped = (!names.is_empty()).then(|| {
-        let names = noun_with_names("container", &names);
-        format!("{names} must set securityContext.capabilities.drop=[\"ALL\"]")
-    });
+    let not_dropped = pod
+        .containers_where(|c| !c.security_context().capabilities().drop().contains("ALL"))
+        .map(|names| format!("{names} must set securityContext.capabilities.drop=[\"ALL\"]"));
     let added = forbidden_additions(pod, &[NET_BIND_SERVICE]);
     let details: Vec<String> = not_dropped.into_iter().chain(added).collect();
     (!details.is_empty()).then(|| PodSecurityViolation {
@@ -92,18 +72,13 @@ pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Pod
 
 pub(super) fn proc_mount(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut forbidden = SortedValues::new();
-    let names = pod.container_names_where(|c| {
+    let containers = pod.containers_where(|c| {
         let mount = c.security_context().proc_mount().opt();
         let mount = mount.filter(|m| *m != "Default");
         forbidden.extend(mount);
         mount.is_some()
-    });
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "procMount",
-        detail: format!(
-            "{} must not set securityContext.procMount to {}",
-            noun_with_names("container", &names),
-            quoted(forbidden)
-        ),
-    })
+    })?;
+    let mounts = quoted(forbidden);
+    let detail = format!("{containers} must not set securityContext.procMount to {mounts}");
+    violation("procMount", detail)
 }

@@ -6,7 +6,7 @@ use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
 };
 
-use super::PodSecurityViolation;
+use super::{PodSecurityViolation, violation};
 use crate::admission::pod_security_standards::pod::{
     PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
 };
@@ -74,18 +74,13 @@ pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<Pod
         sets_role |= !role.is_empty();
         has_bad_type || !user.is_empty() || !role.is_empty()
     })?;
-    let forbidden: Vec<&str> = forbidden.into_iter().collect();
-    let kinds = (!forbidden.is_empty()).then(|| noun_with_names("type", &forbidden));
+    let kinds = noun_with_names("type", Vec::from_iter(forbidden));
     let user = sets_user.then(|| "user may not be set".to_owned());
     let role = sets_role.then(|| "role may not be set".to_owned());
     let forbidden_values: Vec<String> = kinds.into_iter().chain(user).chain(role).collect();
-    Some(PodSecurityViolation {
-        reason: "seLinuxOptions",
-        detail: format!(
-            "{violators} set forbidden securityContext.seLinuxOptions: {}",
-            forbidden_values.join("; ")
-        ),
-    })
+    let values = forbidden_values.join("; ");
+    let detail = format!("{violators} set forbidden securityContext.seLinuxOptions: {values}");
+    violation("seLinuxOptions", detail)
 }
 
 /// Checks the annotations that held seccomp profiles before v1.19.
@@ -125,29 +120,22 @@ pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolatio
         values.extend(kind);
         kind.is_some()
     })?;
-    Some(PodSecurityViolation {
-        reason: SECCOMP,
-        detail: format!(
-            "{violators} must not set securityContext.seccompProfile.type to {}",
-            quoted(values)
-        ),
-    })
+    let values = quoted(values);
+    let detail =
+        format!("{violators} must not set securityContext.seccompProfile.type to {values}");
+    violation(SECCOMP, detail)
 }
 
 /// Every container needs a profile: its own, or that of the pod.
 pub(super) fn required_seccomp(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    if let Some(violation) = seccomp(pod) {
-        return Some(violation);
+    if let Some(unconfined) = seccomp(pod) {
+        return Some(unconfined);
     }
     let pod_has_none = !pod.spec.security_context().seccomp_profile().is_set();
-    let names = pod.container_names_where(|c| {
-        pod_has_none && !c.security_context().seccomp_profile().is_set()
-    });
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: SECCOMP,
-        detail: format!(
-            "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-            noun_with_names("container", &names)
-        ),
-    })
+    let containers =
+        pod.containers_where(|c| pod_has_none && !c.security_context().seccomp_profile().is_set())?;
+    let detail = format!(
+        "pod or {containers} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
+    );
+    violation(SECCOMP, detail)
 }

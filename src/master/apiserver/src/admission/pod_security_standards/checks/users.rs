@@ -1,8 +1,8 @@
 //! The Pod Security Standards checks that containers do not run as root (`runAsNonRoot`,
 //! `runAsUser`). No I/O.
 
-use super::{CheckFn, PodSecurityViolation};
-use crate::admission::pod_security_standards::pod::{PodMetadataAndSpec, noun_with_names};
+use super::{CheckFn, PodSecurityViolation, violation};
+use crate::admission::pod_security_standards::pod::PodMetadataAndSpec;
 
 /// Skips a check for pods with a user namespace, whose root is an unprivileged user of the node.
 pub(super) fn skip_for_user_namespace_pods(
@@ -17,35 +17,21 @@ pub(super) fn skip_for_user_namespace_pods(
 }
 
 pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let violation = |detail| {
-        Some(PodSecurityViolation {
-            reason: "runAsNonRoot != true",
-            detail,
-        })
+    let violators = pod.violators(|context| context.run_as_non_root().opt() == Some(false));
+    let detail = if let Some(violators) = violators {
+        format!("{violators} must not set securityContext.runAsNonRoot=false")
+    } else {
+        let pod_has_none = !pod.spec.security_context().run_as_non_root().is_set();
+        let containers = pod.containers_where(|c| {
+            pod_has_none && !c.security_context().run_as_non_root().is_set()
+        })?;
+        format!("pod or {containers} must set securityContext.runAsNonRoot=true")
     };
-    if let Some(violators) = pod.violators(|context| context.run_as_non_root().opt() == Some(false))
-    {
-        return violation(format!(
-            "{violators} must not set securityContext.runAsNonRoot=false"
-        ));
-    }
-    let pod_has_none = !pod.spec.security_context().run_as_non_root().is_set();
-    let unset = pod.container_names_where(|c| {
-        pod_has_none && !c.security_context().run_as_non_root().is_set()
-    });
-    if unset.is_empty() {
-        return None;
-    }
-    let names = noun_with_names("container", &unset);
-    violation(format!(
-        "pod or {names} must set securityContext.runAsNonRoot=true"
-    ))
+    violation("runAsNonRoot != true", detail)
 }
 
 pub(super) fn run_as_user(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let violators = pod.violators(|context| context.run_as_user().opt() == Some(0))?;
-    Some(PodSecurityViolation {
-        reason: "runAsUser=0",
-        detail: format!("{violators} must not set runAsUser=0"),
-    })
+    let detail = format!("{violators} must not set runAsUser=0");
+    violation("runAsUser=0", detail)
 }

@@ -5,10 +5,9 @@ use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::core_v1::Volume;
 
-use super::PodSecurityViolation;
-use super::host::use_or_uses;
+use super::{PodSecurityViolation, violation};
 use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
+    PodMetadataAndSpec, SortedValues, noun_with_names, subject_with_use,
 };
 
 /// The types that `restricted` allows.
@@ -46,22 +45,12 @@ fn violating_names_and_types<'a>(
 
 pub(super) fn host_path(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let (names, _) = violating_names_and_types(pod, |kind| kind == "hostPath");
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "hostPath volumes",
-        detail: noun_with_names("volume", &names),
-    })
+    violation("hostPath volumes", noun_with_names("volume", names)?)
 }
 
 pub(super) fn restricted(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let (names, types) = violating_names_and_types(pod, |kind| !ALLOWED.contains(&kind));
-    (!names.is_empty()).then(|| PodSecurityViolation {
-        reason: "restricted volume types",
-        detail: format!(
-            "{} {} {} {}",
-            noun_with_names("volume", &names),
-            use_or_uses(names.len()),
-            singular_or_plural("restricted volume type", types.len()),
-            quoted(types)
-        ),
-    })
+    let subject = subject_with_use("volume", names)?;
+    let types = noun_with_names("restricted volume type", Vec::from_iter(types))?;
+    violation("restricted volume types", format!("{subject} {types}"))
 }
