@@ -87,9 +87,21 @@ pub(crate) enum KontikiCommand {
     /// Collects logs, metrics, settings and state in one file without secrets, for a bug report
     SupportBundle(SupportBundleArgs),
     /// Prints the answer to a GET of the API
-    Get(GetArgs),
+    Get {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// The path, as in /api/v1/nodes
+        #[arg(long, value_name = "PATH")]
+        raw: String,
+    },
     /// Applies manifests (server-side)
-    Apply(ApplyArgs),
+    Apply {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// Manifests to apply; `-` for standard input
+        #[arg(short, long, value_name = "FILE", required = true)]
+        filename: Vec<PathBuf>,
+    },
     /// Pushes container images to the cluster, and manages those of this node
     #[command(subcommand)]
     Image(ImageCommand),
@@ -100,7 +112,12 @@ pub(crate) enum KontikiCommand {
     #[command(subcommand)]
     Machine(MachineCommand),
     /// Runs as process 1 of the node image
-    Init(InitArgs),
+    Init {
+        /// Runs as the child of process 1; the child does the actual work and is restarted if
+        /// it exits
+        #[arg(long, hide = true)]
+        worker: bool,
+    },
     /// Runs the proxy of the gateway; the node starts it
     #[command(hide = true)]
     GatewayProxy(GatewayProxyArgs),
@@ -108,9 +125,13 @@ pub(crate) enum KontikiCommand {
     #[command(subcommand)]
     Lab(LabCommand),
     /// Prints a completion script for a shell
-    Completion(CompletionArgs),
+    Completion {
+        /// The shell, as in `source <(kontiki completion bash)`
+        #[arg(value_name = "SHELL", value_enum)]
+        shell: clap_complete::Shell,
+    },
     /// Prints the version
-    Version(VersionArgs),
+    Version(OutputFormat),
 }
 
 impl KontikiCommand {
@@ -125,7 +146,7 @@ impl KontikiCommand {
             KontikiCommand::Down(_) => Some("down"),
             KontikiCommand::Reset(_) => Some("reset"),
             KontikiCommand::Image(
-                ImageCommand::Import(_) | ImageCommand::List(_) | ImageCommand::Remove { .. },
+                ImageCommand::Import { .. } | ImageCommand::List(_) | ImageCommand::Remove { .. },
             ) => Some("image"),
             _ => None,
         }
@@ -241,7 +262,13 @@ pub(crate) enum TokenCommand {
     /// Lists the tokens
     List(ReportArgs),
     /// Deletes tokens; machines that have joined with them stay in the cluster
-    Delete(TokenDeleteArgs),
+    Delete {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// The tokens, or their ids
+        #[arg(value_name = "TOKEN|ID", required = true)]
+        tokens: Vec<String>,
+    },
 }
 
 /// Options of `token create`.
@@ -262,16 +289,6 @@ pub(crate) struct TokenCreateArgs {
     /// Prints the whole `kontiki join` command
     #[arg(long)]
     pub(crate) print_join_command: bool,
-}
-
-/// Options of `token delete`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct TokenDeleteArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-    /// The tokens, or their ids
-    #[arg(value_name = "TOKEN|ID", required = true)]
-    pub(crate) tokens: Vec<String>,
 }
 
 /// The subcommands of `snapshot`.
@@ -407,7 +424,14 @@ pub(crate) enum ServiceAccountsCommand {
     /// Prints the keys, which of them signs, and until when their tokens are valid
     Status(ReportArgs),
     /// Replaces the key that signs; earlier tokens stay valid until they expire
-    RotateKey(ServiceAccountsRotateKeyArgs),
+    RotateKey {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// Private key in PEM (PKCS #8): RSA for RS256, or ECDSA P-256 for ES256 [default: a
+        /// generated ECDSA key]
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
+    },
     /// Makes the tokens of all keys but the newest invalid at once, after a key has leaked
     RetireKeys {
         #[command(flatten)]
@@ -415,17 +439,6 @@ pub(crate) enum ServiceAccountsCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-}
-
-/// Options of `service-accounts rotate-key`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ServiceAccountsRotateKeyArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-    /// Private key in PEM (PKCS #8): RSA for RS256, or ECDSA P-256 for ES256 [default: a generated
-    /// ECDSA key]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
 }
 
 /// Options of `recover`.
@@ -519,26 +532,6 @@ pub(crate) struct SupportBundleArgs {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Options of `get`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct GetArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-    /// The path, as in /api/v1/nodes
-    #[arg(long, value_name = "PATH")]
-    pub(crate) raw: String,
-}
-
-/// Options of `apply`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ApplyArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-    /// Manifests to apply; `-` for standard input
-    #[arg(short, long, value_name = "FILE", required = true)]
-    pub(crate) filename: Vec<PathBuf>,
-}
-
 /// The subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
@@ -554,7 +547,13 @@ pub(crate) enum ImageCommand {
         name: String,
     },
     /// Loads archives into this node (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
-    Import(ImageImportArgs),
+    Import {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// The archives
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+    },
     /// Lists the images of this node
     List(NodeReportArgs),
     /// Removes an image of this node with all its names. Nothing else removes imported images
@@ -564,14 +563,6 @@ pub(crate) enum ImageCommand {
         /// The image, as in nginx:1.29
         name: String,
     },
-}
-
-/// Options of `init`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct InitArgs {
-    /// Runs as the child of process 1; the child does the actual work and is restarted if it exits
-    #[arg(long, hide = true)]
-    pub(crate) worker: bool,
 }
 
 /// Options of `gateway-proxy`.
@@ -589,31 +580,6 @@ pub(crate) struct GatewayProxyArgs {
     /// Expects the PROXY protocol from the trusted proxies
     #[arg(long)]
     pub(crate) proxy_protocol: bool,
-}
-
-/// Options of `image import`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ImageImportArgs {
-    #[command(flatten)]
-    pub(crate) node: NodeArgs,
-    /// The archives
-    #[arg(value_name = "FILE", required = true)]
-    pub(crate) files: Vec<PathBuf>,
-}
-
-/// Options of `completion`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct CompletionArgs {
-    /// The shell, as in `source <(kontiki completion bash)`
-    #[arg(value_name = "SHELL", value_enum)]
-    pub(crate) shell: clap_complete::Shell,
-}
-
-/// Options of `version`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct VersionArgs {
-    #[command(flatten)]
-    pub(crate) format: OutputFormat,
 }
 
 #[cfg(test)]

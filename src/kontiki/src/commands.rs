@@ -32,6 +32,7 @@ use kontiki_base::logging;
 use kontiki_client::Kubeconfig;
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::ProcessOptions;
+use kontiki_machine::MachineRole;
 use kontiki_membership::MembershipRecord;
 use kontiki_updater::{Applied, launcher};
 
@@ -39,9 +40,9 @@ use crate::args::{self, Args, KontikiCommand};
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
 use crate::run_dir_lock::RunDirLock;
-use crate::service::NodeRole;
 use crate::version::{BUILD, VERSION};
 use crate::{declared_node, lifecycle, worker};
+use cluster_access::ClusterAccess;
 use down::KeptFiles;
 
 /// Every thread of the async runtime holds memory, and most masters have two cores.
@@ -52,9 +53,9 @@ const WORKER_THREADS_MAX: usize = 8;
 /// # Errors
 /// The error of the subcommand, with its causes.
 pub(crate) fn run(args: Args) -> Result<()> {
-    if let KontikiCommand::Init(init) = &args.command {
+    if let KontikiCommand::Init { worker } = args.command {
         // Process 1 must not fail, so it runs without an async runtime.
-        return crate::init::run(init);
+        return crate::init::run(worker);
     }
     if let KontikiCommand::GatewayProxy(proxy) = &args.command {
         // The proxy drops its privileges while it has one thread, so it starts the async runtime
@@ -106,14 +107,14 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
         );
     }
     match command {
-        KontikiCommand::Up(start) => start_node(NodeRole::MasterAndWorker, start, None).await,
-        KontikiCommand::Server(start) => start_node(NodeRole::Master, start, None).await,
-        KontikiCommand::Agent(start) => start_node(NodeRole::Worker, start, None).await,
+        KontikiCommand::Up(start) => start_node(MachineRole::MasterWorker, start, None).await,
+        KontikiCommand::Server(start) => start_node(MachineRole::Master, start, None).await,
+        KontikiCommand::Agent(start) => start_node(MachineRole::Worker, start, None).await,
         KontikiCommand::Join(mut join) => {
             let role = match (join.server, join.worker) {
-                (true, true) => NodeRole::MasterAndWorker,
-                (true, false) => NodeRole::Master,
-                (false, _) => NodeRole::Worker,
+                (true, true) => MachineRole::MasterWorker,
+                (true, false) => MachineRole::Master,
+                (false, _) => MachineRole::Worker,
             };
             start_node(role, std::mem::take(&mut join.start), Some(join)).await
         }
@@ -135,11 +136,8 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
             leave::leave(&l, &config).await
         }
         KontikiCommand::Down(node) => {
-            down::down(
-                &teardown_config(node).await?,
-                KeptFiles::StateKeysImagesAndLogs,
-            )
-            .await
+            let config = teardown_config(node).await?;
+            down::down(&config, KeptFiles::StateKeysImagesAndLogs).await
         }
         KontikiCommand::Reset(mut r) => {
             let config = teardown_config(std::mem::take(&mut r.node)).await?;
@@ -150,28 +148,28 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
         KontikiCommand::Why(w) => why::run(&w).await,
         KontikiCommand::Doctor(d) => Box::pin(doctor::run(d)).await,
         KontikiCommand::SupportBundle(s) => support_bundle::run(&s).await,
-        KontikiCommand::Get(g) => {
-            kontiki_cli::raw::run(&g.access.connect()?, &g.raw, &mut output::stdout()).await
+        KontikiCommand::Get { access, raw } => {
+            kontiki_cli::raw::run(&access.connect()?, &raw, &mut output::stdout()).await
         }
-        KontikiCommand::Apply(a) => apply(&a).await,
+        KontikiCommand::Apply { access, filename } => apply(&access, &filename).await,
         KontikiCommand::Image(i) => images(i).await,
         KontikiCommand::Bundle(b) => bundle::run(&b),
         KontikiCommand::Machine(m) => machine::run(&m).await,
-        KontikiCommand::Init(_) | KontikiCommand::GatewayProxy(_) => {
+        KontikiCommand::Init { .. } | KontikiCommand::GatewayProxy(_) => {
             unreachable!("they start their async runtime themselves")
         }
         KontikiCommand::Lab(l) => lab::run(l).await,
-        KontikiCommand::Completion(c) => {
+        KontikiCommand::Completion { shell } => {
             let (mut command, mut script) = (args::help::command(), Vec::new());
-            clap_complete::generate(c.shell, &mut command, "kontiki", &mut script);
+            clap_complete::generate(shell, &mut command, "kontiki", &mut script);
             Ok(output::stdout().write_all(&script)?)
         }
-        KontikiCommand::Version(v) => version(v.format),
+        KontikiCommand::Version(format) => version(format),
     }
 }
 
 async fn start_node(
-    role: NodeRole,
+    role: MachineRole,
     start: args::StartArgs,
     join: Option<args::JoinArgs>,
 ) -> Result<()> {
@@ -238,12 +236,8 @@ fn read_options(node: args::NodeArgs) -> Result<Options> {
     if let Some(applied) = Applied::read(&dirs) {
         let mut assigned = declared_node::assigned_options(&options, &applied, &dirs)?;
         // The service of the cluster's bucket does not go with a directory.
-        if node
-            .options
-            .snapshot_destination
-            .as_ref()
-            .is_some_and(|d| !d.starts_with("s3://"))
-        {
+        let destination = node.options.snapshot_destination.as_ref();
+        if destination.is_some_and(|d| !d.starts_with("s3://")) {
             assigned.snapshot_s3_endpoint = None;
         }
         options = node.options.with_fallback(assigned);
@@ -346,8 +340,8 @@ async fn service_accounts(s: &args::ServiceAccountsCommand) -> Result<()> {
 
             service_accounts::retire_keys(&access.connect()?, out).await
         }
-        args::ServiceAccountsCommand::RotateKey(r) => {
-            service_accounts::rotate_key(&r.access.connect()?, r.key.as_deref(), out).await
+        args::ServiceAccountsCommand::RotateKey { access, key } => {
+            service_accounts::rotate_key(&access.connect()?, key.as_deref(), out).await
         }
     }
 }
@@ -376,7 +370,9 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
             token::create_and_print_join_command(&client, ca, &spec, is_also_worker, out).await
         }
         args::TokenCommand::List(l) => token::list(&l.access.connect()?, l.format, out).await,
-        args::TokenCommand::Delete(d) => token::delete(&d.access.connect()?, &d.tokens, out).await,
+        args::TokenCommand::Delete { access, tokens } => {
+            token::delete(&access.connect()?, tokens, out).await
+        }
     }
 }
 
@@ -387,9 +383,9 @@ async fn images(i: args::ImageCommand) -> Result<()> {
         args::ImageCommand::RemovePushed { access, name } => {
             pushed_images::remove(&access, &name).await?;
         }
-        args::ImageCommand::Import(i) => {
-            let runtime = worker::containerd_config(&node_config(i.node).await?);
-            for file in &i.files {
+        args::ImageCommand::Import { node, files } => {
+            let runtime = worker::containerd_config(&node_config(node).await?);
+            for file in &files {
                 kontiki_containerd::images::import_file(&runtime, &absolute(file)?).await?;
             }
         }
@@ -449,9 +445,9 @@ async fn images(i: args::ImageCommand) -> Result<()> {
     Ok(())
 }
 
-async fn apply(args: &args::ApplyArgs) -> Result<()> {
-    let client = args.access.connect()?;
-    for file in &args.filename {
+async fn apply(access: &ClusterAccess, files: &[PathBuf]) -> Result<()> {
+    let client = access.connect()?;
+    for file in files {
         let text = if file.as_os_str() == "-" {
             std::io::read_to_string(std::io::stdin())
         } else {

@@ -14,6 +14,7 @@ use kontiki_base::logging;
 
 use kontiki_cluster::{Profile, Settings};
 use kontiki_json::Map;
+use kontiki_machine::MachineRole;
 use kontiki_machine::options::Cloud;
 use kontiki_membership::MembershipRecord;
 use kontiki_pki::{ClusterKeys, RevocationList, ca};
@@ -23,7 +24,6 @@ use crate::config::documents::{Documents, read_file};
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
 
-use crate::service::NodeRole;
 pub(crate) use report::{MasterParts, NodeParts};
 
 /// The error with which a node stops in order to start again.
@@ -33,7 +33,7 @@ pub(crate) struct RestartRequested;
 
 /// A node that has joined, or creates a cluster.
 pub(crate) struct DeclaredNode {
-    pub(crate) role: NodeRole,
+    pub(crate) role: MachineRole,
     pub(crate) config: KontikiConfig,
     pub(crate) state: Arc<NodeState>,
     pub(crate) revocations: RevocationList,
@@ -164,11 +164,9 @@ impl DeclaredNode {
     ///
     /// # Errors
     /// The options or the files that they name are not valid, or a file cannot be written.
-    pub(crate) async fn prepare(role: NodeRole, local: Options) -> Result<Arc<DeclaredNode>> {
-        let (dirs, host) = (
-            config::updater_dirs(&local),
-            HostFacts::read(local.pod_bridge.as_deref()).await,
-        );
+    pub(crate) async fn prepare(role: MachineRole, local: Options) -> Result<Arc<DeclaredNode>> {
+        let dirs = config::updater_dirs(&local);
+        let host = HostFacts::read(local.pod_bridge.as_deref()).await;
         let applied = if let Some(stored) = Applied::read(&dirs) {
             stored
         } else {

@@ -8,7 +8,6 @@ use std::io::{Read, Seek, SeekFrom};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures::FutureExt;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{
@@ -18,12 +17,12 @@ use kontiki_base::{Metrics, logging};
 use kontiki_client::{Kubeconfig, RestClient, percent_encode};
 use kontiki_host::command::HostProgram;
 use kontiki_json::{Value, json};
+use kontiki_machine::MachineRole;
 use serde::{Deserialize, Serialize};
 
 use crate::certificates::ADMIN_KUBECONFIG;
 use crate::config::{KontikiConfig, Options};
 use crate::declared_node::DeclaredNode;
-use crate::service::NodeRole;
 
 const LOG_BYTES_MAX: u64 = 2 << 20;
 /// The query of a request that a master has passed on.
@@ -50,6 +49,14 @@ pub(crate) struct Check {
 /// What was found, or else how serious the problem is and what it is.
 pub(crate) type Found = Result<String, (Severity, String)>;
 
+pub(crate) fn warning(details: impl Into<String>) -> Found {
+    Err((Severity::Warning, details.into()))
+}
+
+pub(crate) fn failure(details: impl Into<String>) -> Found {
+    Err((Severity::Failed, details.into()))
+}
+
 impl Check {
     pub(crate) fn new(name: &str, found: Found) -> Check {
         let (result, details) = found.map_or_else(|problem| problem, |text| (Severity::Ok, text));
@@ -64,7 +71,7 @@ impl Check {
 /// A running machine.
 #[derive(Debug)]
 pub(crate) struct MachineDiagnostics {
-    role: NodeRole,
+    role: MachineRole,
     config: KontikiConfig,
     /// Its flags and its configuration file.
     options: Options,
@@ -126,12 +133,8 @@ impl MachineDiagnostics {
             "options.yaml": kontiki_schema::yaml::encode(&options),
         });
         // These also have the runs before this one.
-        if let Some(log) =
-            tokio::task::spawn_blocking(|| read_end(kontiki_os::supervisor::LOG_FILE))
-                .await
-                .ok()
-                .flatten()
-        {
+        let log = tokio::task::spawn_blocking(|| read_end(kontiki_os::supervisor::LOG_FILE));
+        if let Ok(Some(log)) = log.await {
             files["kontiki-file.log"] = log.into();
         }
         for (file, name, arguments) in [
@@ -168,18 +171,12 @@ impl MachineDiagnostics {
             percent_encode(part)
         );
         let ask = async |server: String| {
-            let client = RestClient::new(
-                &Kubeconfig {
-                    server,
-                    ..admin.clone()
-                }
-                .into(),
-            )
-            .ok()?;
-            let answer = client
-                .request_raw(http::Method::GET, &path, "", Bytes::new())
-                .await
-                .ok()?;
+            let kubeconfig = Kubeconfig {
+                server,
+                ..admin.clone()
+            };
+            let client = RestClient::new(&kubeconfig.into()).ok()?;
+            let answer = kontiki_cli::raw::get(&client, &path).await.ok()?;
             serde_json::from_slice(&answer.body).ok()
         };
         let all = Vec::from_iter(
@@ -200,10 +197,8 @@ impl MachineDiagnostics {
 
 fn read_end(path: &str) -> Option<String> {
     let (mut file, mut end) = (std::fs::File::open(path).ok()?, Vec::new());
-    file.seek(SeekFrom::Start(
-        file.metadata().ok()?.len().saturating_sub(LOG_BYTES_MAX),
-    ))
-    .ok()?;
+    let start = file.metadata().ok()?.len().saturating_sub(LOG_BYTES_MAX);
+    file.seek(SeekFrom::Start(start)).ok()?;
     file.take(LOG_BYTES_MAX).read_to_end(&mut end).ok()?;
     Some(String::from_utf8_lossy(&end).into_owned())
 }

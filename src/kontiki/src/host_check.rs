@@ -5,9 +5,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_containerd::config::find_program;
+use kontiki_machine::MachineRole;
 
 use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
-use crate::service::{self, NodeRole};
+use crate::service;
 use crate::worker;
 
 /// The services of other distributions that run a kubelet.
@@ -25,7 +26,7 @@ const OTHER_KUBELETS: [&str; 7] = [
 ///
 /// # Errors
 /// The message says what to install or to stop.
-pub(crate) async fn check_software(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+pub(crate) async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result<()> {
     if !role.runs_pods() {
         return Ok(());
     }
@@ -83,7 +84,7 @@ pub(crate) fn warn_about_environment() {
 ///
 /// # Errors
 /// One is in use.
-pub(crate) fn check_ports(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+pub(crate) fn check_ports(role: MachineRole, config: &KontikiConfig) -> Result<()> {
     let address = config.bind_address;
     if role.is_master() {
         check_port_is_free(address, config.secure_port, "another API server")?;

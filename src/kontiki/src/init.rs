@@ -21,7 +21,7 @@ use kontiki_host::sysctl::{ProcSys, Sysctls};
 use kontiki_host::{Links, Mac};
 use kontiki_machine::config::{NetworkConfig, TimeConfig};
 use kontiki_machine::sources::{self, ConfigCandidate, ResolvedConfig, SourceError};
-use kontiki_machine::{MachineConfig, MachineRole, metadata};
+use kontiki_machine::{MachineConfig, metadata};
 use kontiki_os::api::{MachineAction, MachineControl as _};
 use kontiki_os::console::{Console, MachineStatus};
 use kontiki_os::network::{LinkStatuses, NetworkManager};
@@ -33,9 +33,9 @@ use kontiki_os::{
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::config;
 use crate::version::VERSION;
 use crate::worker::machine_stop;
-use crate::{args, config};
 use machine_api::MachineApi;
 use maintenance::Maintenance;
 use node_process::NodeProcess;
@@ -49,8 +49,8 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// This machine does not run the node image, or the worker process fails.
-pub(crate) fn run(init: &args::InitArgs) -> Result<()> {
-    if init.worker {
+pub(crate) fn run(is_worker: bool) -> Result<()> {
+    if is_worker {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -155,7 +155,7 @@ async fn start(
     let config = wait_for_config(api, console, &links, tasks).await?;
     api.set_config(&config, machine_tasks).await;
     console.update(|s| {
-        s.role = role_text(&config).into();
+        s.role = config.role.description().into();
         s.health = "preparing the disk".into();
     });
     // The config that has named the clients of the API is not protected like the disk.
@@ -336,14 +336,6 @@ fn detect_cloud() -> Option<&'static metadata::MetadataService> {
         text.unwrap_or_default().trim().to_owned()
     };
     metadata::detect(&firmware("sys_vendor"), &firmware("product_name"))
-}
-
-fn role_text(config: &MachineConfig) -> &'static str {
-    match config.role {
-        MachineRole::Master => "master",
-        MachineRole::Worker => "worker",
-        MachineRole::MasterWorker => "master and worker",
-    }
 }
 
 fn hostname(config: &MachineConfig, link_statuses: &LinkStatuses, mac: Mac) -> String {

@@ -75,10 +75,8 @@ async fn start(
     running.master.set(master.shutdown.clone()).ok();
     let certificates = &master.certificates;
     if node.role.runs_pods() {
-        let (tls, masters) = (
-            worker::KubeletTls::for_master(certificates, &node.revocations),
-            &certificates.all_masters_client,
-        );
+        let tls = worker::KubeletTls::for_master(certificates, &node.revocations);
+        let masters = &certificates.all_masters_client;
         // The master answers for the diagnostics of this machine.
         let worker = worker::start(
             &node.config,

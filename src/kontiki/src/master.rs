@@ -169,10 +169,8 @@ async fn check_cluster(
     records: &RecordStore,
 ) -> Result<()> {
     if node.needs_first_profile() && node.config.follows_cluster_config() && !opened.is_new {
-        let (own, deadline) = (
-            node.state.running().profile.settings,
-            Instant::now() + FIRST_PROFILE_TIMEOUT,
-        );
+        let own = node.state.running().profile.settings;
+        let deadline = Instant::now() + FIRST_PROFILE_TIMEOUT;
         let mut found = records.first_profile(Some(&own)).await;
         while found.is_err() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -244,10 +242,8 @@ async fn start_components(
         clock: Arc::new(SystemClock),
     };
     let service_account_keys = ServiceAccountKeys::new(encrypted.clone(), service_account_keys)?;
-    let (keys, settings) = (
-        cluster_keys.clone(),
-        config.cluster_settings().for_snapshot(),
-    );
+    let keys = cluster_keys.clone();
+    let settings = config.cluster_settings().for_snapshot();
     let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
     let encode_cluster_section = move || {

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_base::files;
+use kontiki_machine::MachineRole;
 use tokio::process::Command;
 
 use crate::config::{DEFAULT_RUN_DIR, KontikiConfig};
@@ -20,41 +21,24 @@ const HEADER: &str = "# Written by kontiki. `systemctl edit kontiki` makes chang
 /// The number of lines of the log that explain a failed start.
 const LOG_LINES: &str = "--lines=8";
 
-/// What the process of a node runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NodeRole {
-    MasterAndWorker,
-    Master,
-    Worker,
+/// The subcommand that starts a node in a role.
+fn subcommand(role: MachineRole) -> &'static str {
+    match role {
+        MachineRole::MasterWorker => "up",
+        MachineRole::Master => "server",
+        MachineRole::Worker => "agent",
+    }
 }
 
-impl NodeRole {
-    pub(crate) fn subcommand(self) -> &'static str {
-        match self {
-            NodeRole::MasterAndWorker => "up",
-            NodeRole::Master => "server",
-            NodeRole::Worker => "agent",
-        }
-    }
-
-    pub(crate) fn is_master(self) -> bool {
-        self != NodeRole::Worker
-    }
-
-    pub(crate) fn runs_pods(self) -> bool {
-        self != NodeRole::Master
-    }
-
-    /// The role in the result of [`unit_text`].
-    fn of_unit(text: &str) -> Option<NodeRole> {
-        let roles = [
-            NodeRole::MasterAndWorker,
-            NodeRole::Master,
-            NodeRole::Worker,
-        ];
-        let runs = |role: &NodeRole| text.contains(&format!("\" {} --", role.subcommand()));
-        roles.into_iter().find(runs)
-    }
+/// The role in the result of [`unit_text`].
+fn role_of_unit(text: &str) -> Option<MachineRole> {
+    let roles = [
+        MachineRole::MasterWorker,
+        MachineRole::Master,
+        MachineRole::Worker,
+    ];
+    let runs = |role: &MachineRole| text.contains(&format!("\" {} --", subcommand(*role)));
+    roles.into_iter().find(runs)
 }
 
 /// The state of the service's process.
@@ -85,7 +69,7 @@ pub(crate) fn is_main_process() -> bool {
 /// The unit file. `config_file` is needed unless it is the default one.
 pub(crate) fn unit_text(
     program: &Path,
-    role: NodeRole,
+    role: MachineRole,
     config_file: Option<&Path>,
     data_dir: &Path,
 ) -> String {
@@ -121,7 +105,7 @@ WantedBy=multi-user.target
 ",
         data_dir = quote(data_dir),
         program = quote(program),
-        subcommand = role.subcommand(),
+        subcommand = subcommand(role),
         config = config_argument(config_file),
     )
 }
@@ -181,15 +165,15 @@ impl InstalledService {
     ///
     /// # Errors
     /// The role or the configuration file differs.
-    pub(crate) fn check_is_same_node(&self, role: NodeRole, file: Option<&Path>) -> Result<()> {
+    pub(crate) fn check_is_same_node(&self, role: MachineRole, file: Option<&Path>) -> Result<()> {
         let mut lines = self.unit.lines();
         let arguments = lines.find_map(|line| line.split_once(" --foreground"));
         let config = arguments.map_or("", |(_, config)| config);
-        let installed = NodeRole::of_unit(&self.unit).unwrap_or(role);
+        let installed = role_of_unit(&self.unit).unwrap_or(role);
         ensure!(
             installed == role && config == config_argument(file),
             "the service of this machine runs `kontiki {}{config}`: use that command. To give it another role or configuration file, run `kontiki down{config}` first, which stops its pods",
-            installed.subcommand()
+            subcommand(installed)
         );
         Ok(())
     }
@@ -324,7 +308,7 @@ mod tests {
     fn paths_are_quoted_and_another_node_is_recognized() {
         let config = Path::new("/a \"b\"/100%/$c.yaml");
         let program = Path::new("/usr/bin/kontiki");
-        let text = unit_text(program, NodeRole::Worker, Some(config), Path::new("/d"));
+        let text = unit_text(program, MachineRole::Worker, Some(config), Path::new("/d"));
         let want =
             r#"ExecStart="/usr/bin/kontiki" agent --foreground --config "/a \"b\"/100%%/$$c.yaml""#;
         assert!(text.lines().any(|line| line == want), "{text}");
@@ -334,7 +318,7 @@ mod tests {
             was_running: true,
         };
         let is_same = |role, file| installed.check_is_same_node(role, file).is_ok();
-        assert!(is_same(NodeRole::Worker, Some(config)));
-        assert!(!is_same(NodeRole::Worker, None) && !is_same(NodeRole::Master, Some(config)));
+        assert!(is_same(MachineRole::Worker, Some(config)));
+        assert!(!is_same(MachineRole::Worker, None) && !is_same(MachineRole::Master, Some(config)));
     }
 }

@@ -90,14 +90,8 @@ async fn is_initialized(
         .find(|o| kontiki_api::object::name(&o.object) == marker)
         .expect("the marker is one of the objects");
     let name = kontiki_api::object::name(&marker.object);
-    match client
-        .get::<Value>(marker.resource, marker.namespace, name)
-        .await
-    {
-        Ok(_) => Ok(true),
-        Err(e) if e.is_not_found() => Ok(false),
-        Err(e) => Err(e),
-    }
+    let found = client.get_opt::<Value>(marker.resource, marker.namespace, name);
+    Ok(found.await?.is_some())
 }
 
 async fn apply_one(client: &Client, object: &BootstrapObject) -> Result<(), CallError> {

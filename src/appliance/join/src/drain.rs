@@ -6,7 +6,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_LEFT_ANNOTATION};
 use kontiki_api::{ObjectMeta, Reason, view};
 use kontiki_json::json;
-use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
+use kontiki_reconcile::{CallError, Client, ListParams, PatchKind, if_exists};
 
 /// How often remaining pods are listed, and evictions retried that a disruption budget did not
 /// allow.
@@ -98,12 +98,9 @@ pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result
     let cordon = json!({"spec": {"unschedulable": true}});
     let nodes = known::nodes();
     // The empty strings are the namespace and the subresource.
-    match client
-        .patch(nodes, ("", node), "", PatchKind::Merge, &cordon)
-        .await
-    {
-        Err(e) if e.is_not_found() => return Ok(()),
-        other => other.map(drop)?,
+    let cordoned = client.patch(nodes, ("", node), "", PatchKind::Merge, &cordon);
+    if if_exists(cordoned.await)?.is_none() {
+        return Ok(());
     }
     let start = tokio::time::Instant::now();
     let mut logged_count = 0;
@@ -203,12 +200,9 @@ pub async fn request_deletion(
     let patch = json!({"metadata": {"annotations": {NODE_LEFT_ANNOTATION: "true"}}});
     let start = tokio::time::Instant::now();
     loop {
-        match client
-            .patch(known::nodes(), ("", node), "", PatchKind::Merge, &patch)
-            .await
-        {
-            Err(e) if e.is_not_found() => return Ok(true),
-            other => other.map(drop)?,
+        let marked = client.patch(known::nodes(), ("", node), "", PatchKind::Merge, &patch);
+        if if_exists(marked.await)?.is_none() {
+            return Ok(true);
         }
         if start.elapsed() >= timeout {
             return Ok(false);

@@ -83,16 +83,10 @@ pub fn start(
         tracing::warn!(path = %certificate.path.display(), error = error_chain(&*e), "a certificate is not usable, requesting a new one");
         current = None;
     }
-    let token = tasks.token().clone();
-    tasks.spawn(
-        format!("certificate {:?}", certificate.purpose),
-        async move {
-            tokio::select! {
-                () = token.cancelled() => {}
-                () = rotate(&certificate, &client, &*clock, current) => {}
-            }
-        },
-    );
+    let name = format!("certificate {:?}", certificate.purpose);
+    tasks.spawn_until_cancelled(name, async move {
+        rotate(&certificate, &client, &*clock, current).await;
+    });
     Ok(())
 }
 

@@ -114,6 +114,15 @@ impl MachineRole {
     pub fn runs_pods(self) -> bool {
         self != MachineRole::Master
     }
+
+    /// The role in words, for messages.
+    pub fn description(self) -> &'static str {
+        match self {
+            MachineRole::Master => "master",
+            MachineRole::Worker => "worker",
+            MachineRole::MasterWorker => "master and worker",
+        }
+    }
 }
 
 /// The cluster that a machine belongs to.

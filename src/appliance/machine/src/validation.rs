@@ -503,24 +503,15 @@ fn validate_registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorLi
             );
         }
     }
-    for (is_set, is_other_set, missing) in [
-        (
-            registry.username.is_some(),
-            registry.password.is_some(),
-            "password",
-        ),
-        (
-            registry.password.is_some(),
-            registry.username.is_some(),
-            "username",
-        ),
-    ] {
-        if is_set && !is_other_set {
-            errors.add(
-                format!("{path}.{missing}"),
-                "required: user name and password must be set together",
-            );
-        }
+    if registry.username.is_some() != registry.password.is_some() {
+        let missing = match registry.username {
+            Some(_) => "password",
+            None => "username",
+        };
+        errors.add(
+            format!("{path}.{missing}"),
+            "required: user name and password must be set together",
+        );
     }
     if let Some(ca) = &registry.ca {
         errors.check_certificate(format!("{path}.ca"), ca);

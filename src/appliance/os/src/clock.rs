@@ -40,10 +40,7 @@ pub fn keep_synced(servers: Vec<String>, tasks: &Tasks) {
                 } else {
                     retry.next_delay()
                 };
-                tokio::select! {
-                    () = token.cancelled() => {}
-                    () = tokio::time::sleep(wait) => {}
-                }
+                token.run_until_cancelled(tokio::time::sleep(wait)).await;
             }
         }
     });

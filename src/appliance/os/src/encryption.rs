@@ -184,10 +184,8 @@ pub async fn unlock(key: &str) -> Result<(), EncryptionError> {
     let device = LOCKED_DISK.lock().clone().filter(|_| !is_active());
     let device = device.ok_or(EncryptionError::NotLocked)?;
     let device = device.to_string_lossy();
-    let (key, check) = (
-        key.trim(),
-        ["open", "--test-passphrase", "--key-file=-", &device],
-    );
+    let key = key.trim();
+    let check = ["open", "--test-passphrase", "--key-file=-", &device];
     CRYPTSETUP.run(&check, key.as_bytes()).await?;
     let sealed = seal(&device, key).await;
     open(&device, STATE, Some(key)).await?;

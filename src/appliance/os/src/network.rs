@@ -105,10 +105,7 @@ impl NetworkManager {
                 tasks.spawn_restarting(format!("dhcp {}", link.0), move || {
                     let (manager, client, token) = (manager.clone(), client.clone(), token.clone());
                     async move {
-                        tokio::select! {
-                            () = token.cancelled() => {}
-                            () = manager.run_dhcp(&client) => {}
-                        }
+                        token.run_until_cancelled(manager.run_dhcp(&client)).await;
                     }
                 });
             }

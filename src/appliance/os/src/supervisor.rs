@@ -123,10 +123,7 @@ pub async fn supervise(
         if started_at.elapsed() > BACKOFF_RESET_AFTER {
             backoff.reset();
         }
-        tokio::select! {
-            () = token.cancelled() => {}
-            () = sleep(backoff.next_delay()) => {}
-        }
+        token.run_until_cancelled(sleep(backoff.next_delay())).await;
     }
 }
 

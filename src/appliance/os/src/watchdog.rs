@@ -22,10 +22,9 @@ pub fn feed(tasks: &Tasks) {
             if let Err(e) = watchdog.write_all(b".").await {
                 tracing::warn!(error = %e, "cannot feed the watchdog");
             }
-            tokio::select! {
-                () = token.cancelled() => {}
-                () = tokio::time::sleep(FEED_INTERVAL) => {}
-            }
+            token
+                .run_until_cancelled(tokio::time::sleep(FEED_INTERVAL))
+                .await;
         }
         // `V` disarms the watchdog: an orderly shutdown may take longer than its timeout.
         let _result = watchdog.write_all(b"V").await;

@@ -9,7 +9,7 @@ use std::path::Path;
 use kontiki_cluster::{API_VERSION, Addon, addons};
 use kontiki_json::json;
 use kontiki_machine::launch::ADDONS_DIR;
-use kontiki_reconcile::{CallError, Client, DeleteOptions};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, if_exists};
 use sha2::{Digest, Sha256};
 
 use crate::dirs::UpdaterDirs;
@@ -59,10 +59,7 @@ pub(crate) async fn sync(
                 continue;
             }
         };
-        let present = match client.get::<Addon>(addons(), "", name).await {
-            Err(e) if e.is_not_found() => None,
-            found => Some(found?),
-        };
+        let present = client.get_opt::<Addon>(addons(), "", name).await?;
         let hash = format!("{:x}", Sha256::digest(text));
         let is_new = synced
             .get(name)
@@ -93,13 +90,8 @@ pub(crate) async fn sync(
         synced.insert(name.clone(), hash);
     }
     for name in synced.keys().filter(|name| !files.contains_key(*name)) {
-        match client
-            .delete(addons(), "", name, &DeleteOptions::default())
-            .await
-        {
-            Err(e) if e.is_not_found() => {}
-            deleted => deleted?,
-        }
+        let options = DeleteOptions::default();
+        if_exists(client.delete(addons(), "", name, &options).await)?;
     }
     synced.retain(|name, _| files.contains_key(name));
     ignored.extend(

@@ -164,9 +164,9 @@ impl Updater {
 }
 
 async fn register(client: &Client, name: &str) -> Result<(), CallError> {
-    match client.get::<Machine>(machines(), "", name).await {
-        Err(e) if e.is_not_found() => {}
-        found => return found.map(drop),
+    let found = client.get_opt::<Machine>(machines(), "", name).await?;
+    if found.is_some() {
+        return Ok(());
     }
     let machine = json!({"apiVersion": API_VERSION, "kind": "Machine", "metadata": {"name": name}});
     client.create(machines(), "", &machine).await.map(drop)
@@ -219,10 +219,8 @@ impl Agent {
             a.has_same_effect(&running.assignment) && a.version == program_version()
         };
         if let Some(assigned) = &machine.status.assigned {
-            if let Some(user) = assigned
-                .awaited_user
-                .as_ref()
-                .filter(|_| is_current(assigned))
+            if let Some(user) = &assigned.awaited_user
+                && is_current(assigned)
             {
                 node.await_user(user);
             }

@@ -106,10 +106,8 @@ impl UpdaterDirs {
     }
 
     pub(crate) fn write(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
-        let (path, text) = (
-            self.cluster().join(name),
-            serde_json::to_string_pretty(value)?,
-        );
+        let path = self.cluster().join(name);
+        let text = serde_json::to_string_pretty(value)?;
         let written = kontiki_pki::files::write(&path, &text, ReadableBy::Owner);
         written.map_err(|e| io::Error::other(kontiki_base::error_chain(&e)))
     }

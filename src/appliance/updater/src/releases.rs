@@ -223,10 +223,8 @@ pub(crate) async fn prepare_reboot(dirs: &UpdaterDirs, version: &str) -> Result<
     let write = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let dir = dirs.releases().join(version);
         let [_, other] = launcher::slot_names().ok_or(bootloader::UpgradeError::NoSlots)?;
-        let (manifest, signature) = (
-            fs::read(dir.join(MANIFEST_FILE))?,
-            fs::read_to_string(dir.join(SIGNATURE_FILE))?,
-        );
+        let manifest = fs::read(dir.join(MANIFEST_FILE))?;
+        let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
         launcher::record_slot(dirs, other, None)?;
         let mut upgrade = OsUpgrade::begin(&manifest, &signature, true)?;
         let mut chunk = vec![0; 1 << 20];

@@ -137,10 +137,8 @@ impl Inventory {
 }
 
 async fn list(ReportArgs { access, format }: &ReportArgs, out: &mut dyn Write) -> Result<()> {
-    let (ca, inventory) = (
-        upgrade::config(access).await?.status.ca,
-        Inventory::read(access).await?,
-    );
+    let ca = upgrade::config(access).await?.status.ca;
+    let inventory = Inventory::read(access).await?;
     if !format.is_text() {
         let entry = |(place, c)| json!({"where": place, "revoked": inventory.revoked.contains(&c), "certificate": c});
         let certificates = Vec::from_iter(inventory.certificates().into_iter().map(entry));

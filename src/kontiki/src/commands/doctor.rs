@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use futures::StreamExt;
 use kontiki_cli::report::ProblemFound;
+use kontiki_cli::{api_client, raw};
 use kontiki_client::{RestClient, percent_encode};
 use kontiki_cluster::{Machine, machines, some_of};
+use kontiki_machine::MachineRole;
 use kontiki_membership::MembershipRecord;
-use kontiki_reconcile::{Client, ListParams};
+use kontiki_reconcile::ListParams;
 use serde::de::DeserializeOwned;
 
 use super::cluster_access::ClusterAccess;
 use super::output;
 use crate::args::DoctorArgs;
-use crate::diagnostics::{Check, Severity, host};
-use crate::service::NodeRole;
+use crate::diagnostics::{Check, Severity, failure, host, warning};
 
 const CONCURRENT_MACHINES_MAX: usize = 16;
 
@@ -31,7 +31,7 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
     client: &RestClient,
     part: &str,
 ) -> Result<BTreeMap<String, Result<T>>> {
-    let all = Client::new(std::sync::Arc::new(client.clone()), "kontiki")
+    let all = api_client(client)
         .list::<Machine>(machines(), ListParams::default())
         .await;
     let all = all.context("cannot list the machines")?;
@@ -43,12 +43,8 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
             None => format!("/api/v1/nodes/{name}/proxy/diagnostics/{part}"),
         };
         let answer = async {
-            Ok(serde_json::from_slice(
-                &client
-                    .request_raw(http::Method::GET, &path, "", Bytes::new())
-                    .await?
-                    .body,
-            )?)
+            let answer = raw::get(client, &path).await?;
+            Ok(serde_json::from_slice(&answer.body)?)
         };
         (machine.metadata.name, answer.await)
     });
@@ -65,40 +61,22 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
 /// # Errors
 /// The Machines cannot be listed.
 pub(super) async fn check_cluster(access: &ClusterAccess) -> Result<Checks> {
-    let silent = |e| {
-        vec![Check::new(
-            "answer",
-            Err((Severity::Failed, format!("{e:#}"))),
-        )]
-    };
+    let silent = |e| vec![Check::new("answer", failure(format!("{e:#}")))];
     let answers = ask_machines(&access.connect()?, "checks").await?;
     let mut checks: Checks = answers
         .into_iter()
         .map(|(name, answer)| (name, answer.unwrap_or_else(silent)))
         .collect();
-    let conditions = super::upgrade::config(access)
-        .await?
-        .status
-        .conditions
-        .into_iter();
-    checks
-        .entry("cluster".into())
-        .or_default()
-        .extend(conditions.map(|c| {
-            let severity = if c.kind == "Healthy" {
-                Severity::Failed
-            } else {
-                Severity::Warning
-            };
-            Check::new(
-                &c.kind,
-                if c.status == "True" {
-                    Ok(c.message)
-                } else {
-                    Err((severity, c.message))
-                },
-            )
-        }));
+    let config = super::upgrade::config(access).await?;
+    let of_cluster = checks.entry("cluster".into()).or_default();
+    for condition in config.status.conditions {
+        let found = match (&*condition.status, &*condition.kind) {
+            ("True", _) => Ok(condition.message),
+            (_, "Healthy") => failure(condition.message),
+            _ => warning(condition.message),
+        };
+        of_cluster.push(Check::new(&condition.kind, found));
+    }
     Ok(checks)
 }
 
@@ -146,16 +124,14 @@ pub(super) async fn run(args: DoctorArgs) -> Result<()> {
         check_cluster(&access).await?
     } else {
         let role = match args.host.as_deref() {
-            Some("server") => NodeRole::Master,
-            Some("worker") => NodeRole::Worker,
-            _ => NodeRole::MasterAndWorker,
+            Some("server") => MachineRole::Master,
+            Some("worker") => MachineRole::Worker,
+            _ => MachineRole::MasterWorker,
         };
         let (_, config) = super::config_with_cluster_defaults(args.node).await?;
         let is_installed = MembershipRecord::read(&config.data_dir)?.is_some();
-        Checks::from([(
-            config.node_name.clone(),
-            host::check(role, &config, is_installed).await,
-        )])
+        let found = host::check(role, &config, is_installed).await;
+        Checks::from([(config.node_name, found)])
     };
     args.format
         .print(&checks, || table(&checks), &mut output::stdout())?;

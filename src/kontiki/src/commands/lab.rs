@@ -15,6 +15,7 @@ use kontiki_cli::report::OutputFormat;
 use kontiki_lab::{DiskDamage, Lab, LabNodeStatus, LabStatus, TrafficDirection};
 
 use crate::commands::fake_nodes::FakeNodesArgs;
+use crate::commands::output;
 
 /// How long `start` and `heal` wait for nodes to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,10 +29,21 @@ pub(crate) enum LabCommand {
     /// requests; the lab stays
     Demo(DirArgs),
     /// Prints the nodes, their readiness and their faults
-    Status(StatusArgs),
+    Status {
+        #[command(flatten)]
+        dir: DirArgs,
+        #[command(flatten)]
+        format: OutputFormat,
+    },
     /// Simulates a simultaneous power failure of nodes; writes that were not synced to disk are
     /// lost
-    Kill(NodesArgs),
+    Kill {
+        #[command(flatten)]
+        dir: DirArgs,
+        /// The nodes, as master-1
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
     /// Starts a killed node; after a wipe it joins the cluster again
     Start(NodeArgs),
     /// Restarts a node's program with SIGTERM
@@ -45,19 +57,50 @@ pub(crate) enum LabCommand {
     /// Drops the packets between a node and the others; clients outside of the lab still reach it
     Cut(CutArgs),
     /// Delays writes to a node's disk
-    SlowDisk(SlowDiskArgs),
+    SlowDisk {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// The longest delay of a write, as 200ms or 2s
+        #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = latency)]
+        latency: Duration,
+    },
     /// Fills a node's disk
     FillDisk(NodeArgs),
     /// Copies a node's disk, for `damage-disk --kind rollback`
     CopyDisk(NodeArgs),
     /// Kills a master, and damages its disk; `start` or `heal` starts it again
-    DamageDisk(DamageDiskArgs),
+    DamageDisk {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// Halves the write-ahead log, overwrites bytes of the table files or of their manifest,
+        /// halves the key files, or puts the last copy of the disk back
+        #[arg(long, value_name = "wal|table|manifest|keys|rollback", value_parser = damage)]
+        kind: DiskDamage,
+    },
     /// Sets the clock of a node's program ahead or back; the first use restarts the program
-    SetClock(SetClockArgs),
+    SetClock {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// The difference to the real time, as 400d or -2h
+        #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = offset_seconds)]
+        offset: i64,
+    },
     /// Removes all faults of a node, or of all nodes, and starts killed nodes
-    Heal(HealArgs),
+    Heal {
+        #[command(flatten)]
+        dir: DirArgs,
+        /// The node [default: all]
+        #[arg(value_name = "NODE")]
+        node: Option<String>,
+    },
     /// Runs a command in a node
-    Exec(ExecArgs),
+    Exec {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// The command and its arguments [default: a shell]
+        #[arg(value_name = "COMMAND", last = true)]
+        command: Vec<String>,
+    },
     /// Stops the lab, and removes its files
     Down(DirArgs),
     /// Runs the supervisor of a lab
@@ -112,25 +155,6 @@ pub(crate) struct UpArgs {
     ip_families: DualStack<IpFamily>,
 }
 
-/// Options of `lab status`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct StatusArgs {
-    #[command(flatten)]
-    dir: DirArgs,
-    #[command(flatten)]
-    format: OutputFormat,
-}
-
-/// Options with several nodes.
-#[derive(Debug, clap::Args)]
-pub(crate) struct NodesArgs {
-    #[command(flatten)]
-    dir: DirArgs,
-    /// The nodes, as master-1
-    #[arg(value_name = "NODE", required = true)]
-    nodes: Vec<String>,
-}
-
 /// Options with one node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
@@ -152,57 +176,6 @@ pub(crate) struct CutArgs {
     /// The packets to drop: to the node, from the node, or both
     #[arg(long, value_name = "in|out|both", default_value = "both", value_parser = direction)]
     direction: TrafficDirection,
-}
-
-/// Options of `lab slow-disk`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct SlowDiskArgs {
-    #[command(flatten)]
-    node: NodeArgs,
-    /// The longest delay of a write, as 200ms or 2s
-    #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = latency)]
-    latency: Duration,
-}
-
-/// Options of `lab damage-disk`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct DamageDiskArgs {
-    #[command(flatten)]
-    node: NodeArgs,
-    /// Halves the write-ahead log, overwrites bytes of the table files or of their manifest, halves
-    /// the key files, or puts the last copy of the disk back
-    #[arg(long, value_name = "wal|table|manifest|keys|rollback", value_parser = damage)]
-    kind: DiskDamage,
-}
-
-/// Options of `lab set-clock`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct SetClockArgs {
-    #[command(flatten)]
-    node: NodeArgs,
-    /// The difference to the real time, as 400d or -2h
-    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = offset_seconds)]
-    offset: i64,
-}
-
-/// Options of `lab heal`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct HealArgs {
-    #[command(flatten)]
-    dir: DirArgs,
-    /// The node [default: all]
-    #[arg(value_name = "NODE")]
-    node: Option<String>,
-}
-
-/// Options of `lab exec`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ExecArgs {
-    #[command(flatten)]
-    node: NodeArgs,
-    /// The command and its arguments [default: a shell]
-    #[arg(value_name = "COMMAND", last = true)]
-    command: Vec<String>,
 }
 
 fn direction(text: &str) -> Result<TrafficDirection, String> {
@@ -248,8 +221,11 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
     match command {
         LabCommand::Up(u) => up(&u),
         LabCommand::Demo(d) => demo::run(&d.dir).await,
-        LabCommand::Status(s) => status(&s),
-        LabCommand::Kill(n) => Ok(Lab::open(&n.dir.dir)?.kill(&n.nodes)?),
+        LabCommand::Status { dir, format } => {
+            let status = Lab::open(&dir.dir)?.status()?;
+            format.print(&status, || node_table(&status), &mut output::stdout())
+        }
+        LabCommand::Kill { dir, nodes } => Ok(Lab::open(&dir.dir)?.kill(&nodes)?),
         LabCommand::Start(n) => {
             let lab = open_lab(&n)?;
             lab.start(&n.node)?;
@@ -262,17 +238,23 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
         LabCommand::Cut(c) => {
             Ok(open_lab(&c.node)?.partition(&c.node.node, &c.from, c.direction)?)
         }
-        LabCommand::SlowDisk(s) => Ok(open_lab(&s.node)?.slow_disk(&s.node.node, s.latency)?),
+        LabCommand::SlowDisk { node, latency } => {
+            Ok(open_lab(&node)?.slow_disk(&node.node, latency)?)
+        }
         LabCommand::FillDisk(n) => Ok(open_lab(&n)?.fill_disk(&n.node)?),
         LabCommand::CopyDisk(n) => Ok(open_lab(&n)?.copy_disk(&n.node)?),
-        LabCommand::DamageDisk(d) => Ok(open_lab(&d.node)?.damage_disk(&d.node.node, d.kind)?),
-        LabCommand::SetClock(c) => Ok(open_lab(&c.node)?.set_clock(&c.node.node, c.offset)?),
-        LabCommand::Heal(h) => {
-            let lab = Lab::open(&h.dir.dir)?;
-            lab.heal(h.node.as_deref())?;
-            Ok(lab.wait_ready(h.node.as_deref(), READY_TIMEOUT)?)
+        LabCommand::DamageDisk { node, kind } => {
+            Ok(open_lab(&node)?.damage_disk(&node.node, kind)?)
         }
-        LabCommand::Exec(e) => exec(&e),
+        LabCommand::SetClock { node, offset } => {
+            Ok(open_lab(&node)?.set_clock(&node.node, offset)?)
+        }
+        LabCommand::Heal { dir, node } => {
+            let lab = Lab::open(&dir.dir)?;
+            lab.heal(node.as_deref())?;
+            Ok(lab.wait_ready(node.as_deref(), READY_TIMEOUT)?)
+        }
+        LabCommand::Exec { node, command } => exec(&node, &command),
         LabCommand::Down(d) => Ok(kontiki_lab::down(&d.dir)?),
         LabCommand::Supervise(d) => {
             logging::init("info", logging::LogFormat::Text)?;
@@ -299,10 +281,10 @@ fn up(args: &UpArgs) -> Result<()> {
         load_balancer_pool: args.load_balancer_pool,
         ip_families: args.ip_families,
     };
-    let mut out = crate::commands::output::stdout();
+    let mut out = output::stdout();
     let status = kontiki_lab::up(&options, &mut |line| {
         // The lab is started even if the output is closed.
-        let _closed = writeln!(crate::commands::output::stdout(), "{line}");
+        let _closed = writeln!(output::stdout(), "{line}");
     })?;
     chown_to_sudo_user(&status.kubeconfig);
     write!(out, "{}", node_table(&status))?;
@@ -330,15 +312,6 @@ fn chown_to_sudo_user(kubeconfig: &str) {
         // If it fails, only root can use the kubeconfig.
         let _result = std::os::unix::fs::chown(kubeconfig, Some(uid), Some(gid));
     }
-}
-
-fn status(args: &StatusArgs) -> Result<()> {
-    let status = Lab::open(&args.dir.dir)?.status()?;
-    args.format.print(
-        &status,
-        || node_table(&status),
-        &mut crate::commands::output::stdout(),
-    )
 }
 
 fn node_table(status: &LabStatus) -> String {
@@ -371,15 +344,13 @@ fn role(node: &LabNodeStatus) -> String {
     }
 }
 
-fn exec(args: &ExecArgs) -> Result<()> {
-    let pid = open_lab(&args.node)?
-        .init_pid_on_host(&args.node.node)?
-        .to_string();
+fn exec(node: &NodeArgs, command: &[String]) -> Result<()> {
+    let pid = open_lab(node)?.init_pid_on_host(&node.node)?.to_string();
     let shell = ["/bin/sh".to_owned()];
-    let command = if args.command.is_empty() {
+    let command = if command.is_empty() {
         &shell[..]
     } else {
-        &args.command
+        command
     };
     let mut nsenter = Command::new("nsenter");
     nsenter.args(["-t", &pid, "-m", "-u", "-i", "-n", "-p", "--"]);

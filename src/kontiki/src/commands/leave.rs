@@ -1,6 +1,5 @@
 //! `kontiki leave`: removes a worker from its cluster, and its files from the machine.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -8,7 +7,6 @@ use kontiki_base::error_chain;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_join::drain::{self, DrainOptions};
 use kontiki_membership::DiskState;
-use kontiki_reconcile::Client;
 
 use crate::args;
 use crate::commands::down::{self, KeptFiles};
@@ -40,9 +38,8 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &KontikiConfig) -> Res
     };
     args.confirmation
         .ask("this worker's pods are evicted, and its data is deleted")?;
-    // `kontiki` is the field manager of the client's writes.
     let remote = joined.rest_client(ConnectionTimeouts::default())?;
-    let client = Client::new(Arc::new(remote), "kontiki");
+    let client = kontiki_cli::api_client(&remote);
     let options = DrainOptions {
         timeout,
         force: args.force,

@@ -38,30 +38,22 @@ pub(crate) enum MachineCommand {
     /// Creates new tokens for the machines that terraform adds or replaces
     Renew(renew::RenewArgs),
     /// Validates machine configs, and prints all errors
-    Validate(MachineValidate),
+    Validate {
+        /// The machine configs
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+    },
     /// Prints the differences between two machine configs, and how they take effect
-    Diff(MachineDiff),
+    Diff {
+        /// The current machine config
+        #[arg(value_name = "OLD")]
+        old: PathBuf,
+        /// The new machine config
+        #[arg(value_name = "NEW")]
+        new: PathBuf,
+    },
     #[command(flatten)]
     Remote(remote::RemoteCommand),
-}
-
-/// Options of `machine validate`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct MachineValidate {
-    /// The machine configs
-    #[arg(value_name = "FILE", required = true)]
-    files: Vec<PathBuf>,
-}
-
-/// Options of `machine diff`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct MachineDiff {
-    /// The current machine config
-    #[arg(value_name = "OLD")]
-    old: PathBuf,
-    /// The new machine config
-    #[arg(value_name = "NEW")]
-    new: PathBuf,
 }
 
 /// Runs a subcommand.
@@ -77,9 +69,9 @@ pub(crate) async fn run(command: &MachineCommand) -> Result<()> {
         MachineCommand::Bootstrap(b) => return bootstrap::run(b, &mut out).await,
         MachineCommand::Restore(r) => return bootstrap::restore(r, &mut out).await,
         MachineCommand::Renew(r) => return renew::run(r, &mut out).await,
-        MachineCommand::Validate(v) => validate(&v.files)?,
-        MachineCommand::Diff(d) => {
-            describe_changes(&read_machine_config(&d.old)?, &read_machine_config(&d.new)?)?
+        MachineCommand::Validate { files } => validate(files)?,
+        MachineCommand::Diff { old, new } => {
+            describe_changes(&read_machine_config(old)?, &read_machine_config(new)?)?
         }
         MachineCommand::Remote(r) => return remote::run(r, &mut out).await,
     };

@@ -1,7 +1,6 @@
 //! The standard output of commands. If the reader of the pipe closes it, as `head` does, the
 //! command exits without an error message.
 
-use std::fmt;
 use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -14,16 +13,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 pub(crate) struct Output(io::Stdout);
 
 /// The cause of write errors after the reader has closed the pipe.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the output is closed")]
 struct Closed;
-
-impl fmt::Display for Closed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the output is closed")
-    }
-}
-
-impl std::error::Error for Closed {}
 
 pub(crate) fn stdout() -> Output {
     Output(io::stdout())

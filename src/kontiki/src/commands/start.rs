@@ -8,14 +8,13 @@ mod saved_options;
 use std::io::Write;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_cli::status::{self, StatusChecks};
 use kontiki_client::ConnectionTimeouts;
+use kontiki_machine::MachineRole;
 use kontiki_membership::MembershipRecord;
-use kontiki_reconcile::Client;
 use kontiki_updater::{Applied, UpdaterDirs, launcher};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
@@ -29,7 +28,7 @@ use crate::declared_node::{self, DeclaredNode, RestartRequested};
 use crate::host_check;
 use crate::lifecycle;
 use crate::run_dir_lock::RunDirLock;
-use crate::service::{self, InstalledService, NodeRole, ServiceState};
+use crate::service::{self, InstalledService, ServiceState};
 use crate::worker::agent::JoinedWorker;
 use saved_options::ConfigFileChange;
 
@@ -47,7 +46,7 @@ const PAUSE_FACTOR: u32 = 8;
 
 /// A command that starts a node.
 pub(crate) struct NodeStart {
-    pub(crate) role: NodeRole,
+    pub(crate) role: MachineRole,
     pub(crate) join: Option<JoinArgs>,
     pub(crate) is_foreground: bool,
     /// The options on the command line.
@@ -220,11 +219,7 @@ impl NodeStart {
     fn print_next_steps(&self, config: &KontikiConfig, change: &ConfigFileChange) -> Result<()> {
         let out = &mut output::stdout();
         let name = &config.node_name;
-        let role = match self.role {
-            NodeRole::MasterAndWorker => "master and worker",
-            NodeRole::Master => "master",
-            NodeRole::Worker => "worker",
-        };
+        let role = self.role.description();
         writeln!(out, "{name} is ready as {role}, and starts at every boot.")?;
         if !change.is_empty() {
             writeln!(out, "The options are saved in {}.", change.path().display())?;
@@ -314,7 +309,7 @@ async fn wait_for_failure() -> anyhow::Error {
     }
 }
 
-async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+async fn wait_until_ready(role: MachineRole, config: &KontikiConfig) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
     loop {
@@ -333,7 +328,7 @@ async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> 
 }
 
 /// Checks this machine only: the failure of another one is no reason to wait.
-async fn check_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+async fn check_ready(role: MachineRole, config: &KontikiConfig) -> Result<()> {
     ensure!(
         service::state().await? == ServiceState::Ready,
         "it is still starting, which can wait for the masters"
@@ -350,7 +345,7 @@ async fn check_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
         status::check(&client, checks).await?;
     }
     if role.runs_pods() {
-        let api = Client::new(Arc::new(client), "kontiki");
+        let api = kontiki_cli::api_client(&client);
         let reason = status::why_node_is_not_ready(&api, &config.node_name).await?;
         if let Some(reason) = reason.filter(|_| config.pod_network.is_some()) {
             bail!("the Node is NotReady: {reason}");

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use kontiki_api::catalogue::{self, known};
@@ -110,24 +109,16 @@ pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
                     BTreeMap::new()
                 });
                 // A node must not choose the paths in the archive.
-                files.extend(own.into_iter().map(|(file, text)| {
-                    (
-                        format!(
-                            "machines/{machine}/{}",
-                            file.replace("..", "").replace('/', "")
-                        ),
-                        text,
-                    )
-                }));
+                for (file, text) in own {
+                    let file = file.replace("..", "").replace('/', "");
+                    files.insert(format!("machines/{machine}/{file}"), text);
+                }
             }
         }
         Err(e) => missing.push(format!("{e:#}")),
     }
     for (file, path) in paths {
-        match client
-            .request_raw(http::Method::GET, &path, "", Bytes::new())
-            .await
-        {
+        match kontiki_cli::raw::get(&client, &path).await {
             Ok(answer) => {
                 drop(files.insert(file, String::from_utf8_lossy(&answer.body).into_owned()));
             }
@@ -152,10 +143,8 @@ pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
     );
 
     let dir = format!("kontiki-support-{}", now.strftime("%Y%m%d-%H%M%S"));
-    let (mut archive, redact) = (
-        tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default())),
-        redactor.finish()?,
-    );
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
+    let redact = redactor.finish()?;
     files.values_mut().for_each(|text| *text = redact(text));
     for (file, mut objects) in lists {
         redaction::redact_messages(&mut objects, &redact);

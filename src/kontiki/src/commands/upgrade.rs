@@ -3,13 +3,12 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use kontiki_api::conditions;
 use kontiki_cli::report::{OutputFormat, ProblemFound};
+use kontiki_cli::{api_client, raw};
 use kontiki_client::percent_encode;
 use kontiki_cluster::{
     CLUSTER_NAME, ClusterConfig, Machine, RETRY_ANNOTATION, UP_TO_DATE, UpgradePlan,
@@ -188,20 +187,16 @@ fn steps(format: OutputFormat) -> Box<dyn Write> {
 
 /// A client for the API.
 pub(super) fn client(access: &ClusterAccess) -> Result<Client> {
-    Ok(Client::new(Arc::new(access.connect()?), "kontiki"))
+    Ok(api_client(&access.connect()?))
 }
 
 /// The ClusterConfig.
 pub(super) async fn config(access: &ClusterAccess) -> Result<ClusterConfig> {
-    match client(access)?
-        .get(cluster_configs(), "", CLUSTER_NAME)
-        .await
-    {
-        Err(e) if e.is_not_found() => bail!(
-            "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers"
-        ),
-        found => found.context("cannot read the ClusterConfig"),
-    }
+    let client = client(access)?;
+    let found = client.get_opt(cluster_configs(), "", CLUSTER_NAME).await;
+    found.context("cannot read the ClusterConfig")?.context(
+        "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers",
+    )
 }
 
 async fn patch(access: &ClusterAccess, patch: &Value) -> Result<ClusterConfig> {
@@ -221,10 +216,8 @@ async fn patch(access: &ClusterAccess, patch: &Value) -> Result<ClusterConfig> {
 async fn push(access: &ClusterAccess, dir: &Path, out: &mut dyn Write) -> Result<String> {
     let release = ReleaseFiles::read(dir)
         .with_context(|| format!("{} is not a whole release", dir.display()))?;
-    let (version, architecture) = (
-        release.manifest.version.to_string(),
-        release.manifest.architecture.clone(),
-    );
+    let version = release.manifest.version.to_string();
+    let architecture = release.manifest.architecture.clone();
     let progress = output::progress("sending the release");
     ImageClient(access.connect()?)
         .push_release(release)
@@ -248,13 +241,9 @@ async fn plan(args: &ReleaseArgs, format: OutputFormat, out: &mut dyn Write) -> 
         "{:?} is neither a version such as 0.2.0 nor a directory",
         args.release
     );
-    let (path, client) = (
-        format!("/kontiki/v1/upgrade-plan/{}", percent_encode(&version)),
-        args.access.connect()?,
-    );
-    let answer = client
-        .request_raw(http::Method::GET, &path, "", Bytes::new())
-        .await;
+    let path = format!("/kontiki/v1/upgrade-plan/{}", percent_encode(&version));
+    let client = args.access.connect()?;
+    let answer = raw::get(&client, &path).await;
     let plan: UpgradePlan =
         serde_json::from_slice(&answer.context("cannot check the upgrade")?.body)?;
     let rows = plan.checks.iter().map(|check| match check.result.clone() {

@@ -1,7 +1,6 @@
 //! `kontiki why`: prints a master's explanation of an object.
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use console::style;
 use kontiki_cli::report::{ProblemFound, printable};
 use kontiki_client::percent_encode;
@@ -75,10 +74,7 @@ pub(super) async fn run(args: &WhyArgs) -> Result<()> {
     ]
     .map(|v| percent_encode(v.map_or("", String::as_str)));
     let path = format!("/kontiki/v1/why?object={object}&namespace={namespace}&from={from}");
-    let answer = access
-        .connect()?
-        .request_raw(http::Method::GET, &path, "", Bytes::new())
-        .await?;
+    let answer = kontiki_cli::raw::get(&access.connect()?, &path).await?;
     let explanation: Explanation =
         serde_json::from_slice(&answer.body).context("the answer is no explanation")?;
     format.print(

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_base::Tasks;
+use kontiki_cli::raw;
 use kontiki_client::RestClient;
 use kontiki_cluster::{BackupReport, MachineCertificate, Observed, Profile, SeenClient};
-use kontiki_machine::MachineRole;
 use kontiki_operator::RecordStore;
 use kontiki_pki::{CertificateSummary, files};
 use kontiki_pushedimages::ImageClient;
@@ -23,7 +22,6 @@ use tokio::time::timeout;
 use super::DeclaredNode;
 use crate::config::documents::read_file;
 use crate::config::host_facts::HostFacts;
-use crate::service::NodeRole;
 
 const MASTER_CERTIFICATES: [&str; 8] = [
     "apiserver.crt",
@@ -75,9 +73,7 @@ impl NodeParts {
         id: &str,
     ) -> Result<Profile, CallError> {
         let path = format!("/kontiki/v1/worker-profiles/{id}");
-        let answer = client
-            .request_raw(http::Method::GET, &path, "", Bytes::new())
-            .await?;
+        let answer = raw::get(client, &path).await?;
         serde_json::from_slice(&answer.body).map_err(|e| CallError::Malformed(e.to_string()))
     }
 }
@@ -90,11 +86,7 @@ impl DeclaredNode {
         }
         let updater = Updater {
             name: self.config.node_name.clone(),
-            role: match self.role {
-                NodeRole::MasterAndWorker => MachineRole::MasterWorker,
-                NodeRole::Master => MachineRole::Master,
-                NodeRole::Worker => MachineRole::Worker,
-            },
+            role: self.role,
             state: self.state.clone(),
             api: parts.api.clone(),
             masters: ImageClient(parts.masters.clone()),
@@ -108,10 +100,8 @@ impl DeclaredNode {
     /// The clients of the last report, with those that have connected since. Nodes are left out
     /// unless they have the old CA: their Machines have their certificates.
     fn clients(&self, reported: &[SeenClient]) -> Vec<SeenClient> {
-        let (now, generation) = (
-            Timestamp::now(),
-            self.state.running().profile.trust.generation,
-        );
+        let now = Timestamp::now();
+        let generation = self.state.running().profile.trust.generation;
         let is_known = |new: &SeenClient| {
             let is_same = |old: &&SeenClient| {
                 (&old.address, &old.certificate) == (&new.address, &new.certificate)
@@ -186,10 +176,7 @@ impl RunningNode for ReportingNode {
 
     async fn check_health(&self) -> Result<Option<String>, CallError> {
         let (node, config) = (&self.0, &self.0.config);
-        self.1
-            .own_client
-            .request_raw(http::Method::GET, "/readyz", "", Bytes::new())
-            .await?;
+        raw::get(&self.1.own_client, "/readyz").await?;
         // A master that reaches only itself is cut off from workers and administrators.
         let address = SocketAddr::new(config.advertise_address, config.secure_port);
         if node.role.is_master()

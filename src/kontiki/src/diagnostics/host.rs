@@ -11,13 +11,13 @@ use hickory_proto::rr::{Name, RecordType};
 use kontiki_base::{CancellationToken, HasIpFamily, Tasks, error_chain};
 use kontiki_host::HostNetwork;
 use kontiki_host::command::HostProgram;
+use kontiki_machine::MachineRole;
 use kontiki_network::{NetworkMode, host_firewall};
 use tokio::net::UdpSocket;
 
-use super::Severity::{Failed, Warning};
-use super::{Check, Found};
+use super::Severity::Failed;
+use super::{Check, Found, failure, warning};
 use crate::config::KontikiConfig;
-use crate::service::NodeRole;
 use crate::{host_check, version, worker};
 
 const KERNEL_MIN: (u32, u32) = (5, 10);
@@ -31,7 +31,7 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `is_installed` leaves out what holds only before the node's first start.
 pub(crate) async fn check(
-    role: NodeRole,
+    role: MachineRole,
     config: &KontikiConfig,
     is_installed: bool,
 ) -> Vec<Check> {
@@ -43,28 +43,17 @@ pub(crate) async fn check(
         ("disk", disk.unwrap_or_else(|e| Err(failed(e.into())))),
     ];
     if !is_installed {
-        found.push((
-            "ports",
-            host_check::check_ports(role, config)
-                .map(|()| "free".into())
-                .map_err(failed),
-        ));
+        let ports = host_check::check_ports(role, config);
+        found.push(("ports", ports.map(|()| "free".into()).map_err(failed)));
     }
     if role.runs_pods() {
         let programs = host_check::check_software(role, config).await;
+        let programs = programs.map(|()| "installed".into()).map_err(failed);
+        let controllers = read("/sys/fs/cgroup/cgroup.controllers");
         found.extend([
-            (
-                "programs",
-                programs.map(|()| "installed".into()).map_err(failed),
-            ),
+            ("programs", programs),
             ("kernel", kernel(config)),
-            (
-                "cgroups",
-                cgroups(
-                    &read("/sys/fs/cgroup/cgroup.controllers"),
-                    &read("/proc/cgroups"),
-                ),
-            ),
+            ("cgroups", cgroups(&controllers, &read("/proc/cgroups"))),
             ("upstream DNS", upstream_dns(&config.resolv_conf).await),
         ]);
     }
@@ -89,17 +78,12 @@ fn kernel(config: &KontikiConfig) -> Found {
     let mut numbers = release
         .split(['.', '-'])
         .map(|n| n.parse::<u32>().unwrap_or_default());
-    if (
-        numbers.next().unwrap_or_default(),
-        numbers.next().unwrap_or_default(),
-    ) < KERNEL_MIN
-    {
-        return Err((
-            Warning,
-            format!(
-                "{release} is older than {}.{}; install a newer kernel",
-                KERNEL_MIN.0, KERNEL_MIN.1
-            ),
+    let major = numbers.next().unwrap_or_default();
+    let minor = numbers.next().unwrap_or_default();
+    if (major, minor) < KERNEL_MIN {
+        return warning(format!(
+            "{release} is older than {}.{}; install a newer kernel",
+            KERNEL_MIN.0, KERNEL_MIN.1
         ));
     }
     let mut needed = vec![
@@ -130,13 +114,11 @@ fn kernel(config: &KontikiConfig) -> Found {
     let missing = Vec::from_iter(needed.iter().map(|(module, _)| *module)).join(", ");
     match (missing.is_empty(), known.is_empty()) {
         (true, _) => Ok(format!("{release}, with all modules")),
-        (false, true) => Err((
-            Warning,
-            format!("{release} has no list of its modules, so it may lack {missing}"),
+        (false, true) => warning(format!(
+            "{release} has no list of its modules, so it may lack {missing}"
         )),
-        (false, false) => Err((
-            Failed,
-            format!("{release} lacks {missing}; install its extra modules, or a standard kernel"),
+        (false, false) => failure(format!(
+            "{release} lacks {missing}; install its extra modules, or a standard kernel"
         )),
     }
 }
@@ -153,17 +135,12 @@ fn cgroups(unified: &str, all: &str) -> Found {
         .into_iter()
         .find(|name| !is_enabled(name))
     {
-        Some(name) => Err((
-            Failed,
-            format!(
-                "the controller {name} is off; add cgroup_enable={name} to the kernel's command line"
-            ),
+        Some(name) => failure(format!(
+            "the controller {name} is off; add cgroup_enable={name} to the kernel's command line"
         )),
-        None if unified.trim().is_empty() => Err((
-            Warning,
-            "v1, without swap and pressure metrics; systemd.unified_cgroup_hierarchy=1 turns v2 on"
-                .into(),
-        )),
+        None if unified.trim().is_empty() => warning(
+            "v1, without swap and pressure metrics; systemd.unified_cgroup_hierarchy=1 turns v2 on",
+        ),
         None => Ok("v2".into()),
     }
 }
@@ -175,9 +152,8 @@ async fn clock() -> Found {
         .parse()
         .is_ok_and(|built: jiff::Timestamp| now < built)
     {
-        return Err((
-            Failed,
-            format!("it shows {now:.0}, which is before this program was built; set it"),
+        return failure(format!(
+            "it shows {now:.0}, which is before this program was built; set it"
         ));
     }
     let timedatectl = HostProgram {
@@ -188,10 +164,9 @@ async fn clock() -> Found {
         .run(&["show", "--value", "--property=NTPSynchronized"], b"")
         .await
     {
-        Ok(answer) if answer.starts_with(b"no") => Err((
-            Warning,
-            "it is not synchronized; install systemd-timesyncd or chrony".into(),
-        )),
+        Ok(answer) if answer.starts_with(b"no") => {
+            warning("it is not synchronized; install systemd-timesyncd or chrony")
+        }
         Ok(_) => Ok("synchronized".into()),
         Err(_) => Ok(format!(
             "{now:.0}; without systemd, it is not known whether it is synchronized"
@@ -214,20 +189,17 @@ fn disk(data_dir: &Path, is_master: bool) -> Found {
         times.push(start.elapsed());
     }
     times.sort();
-    let (time, usage) = (
-        times[times.len() * 9 / 10],
-        rustix::fs::statvfs(dir).map_err(|e| failed(e.into()))?,
-    );
+    let time = times[times.len() * 9 / 10];
+    let usage = rustix::fs::statvfs(dir).map_err(|e| failed(e.into()))?;
     let free = usage.f_bavail * 100 / usage.f_blocks.max(1);
     let text = format!(
         "{} has {free} % free, and 9 of 10 fsyncs take at most {time:.1?}",
         dir.display()
     );
     match (free < FREE_PERCENT_MIN, is_master && time > FSYNC_SLOW) {
-        (true, _) => Err((Warning, format!("{text}; free space, or enlarge it"))),
-        (_, true) => Err((
-            Warning,
-            format!("{text}; each write to the API waits for one, so give masters an SSD"),
+        (true, _) => warning(format!("{text}; free space, or enlarge it")),
+        (_, true) => warning(format!(
+            "{text}; each write to the API waits for one, so give masters an SSD"
         )),
         _ => Ok(text),
     }
@@ -236,8 +208,9 @@ fn disk(data_dir: &Path, is_master: bool) -> Found {
 async fn firewall(config: &KontikiConfig) -> Found {
     for pods in config.cluster_cidr {
         match host_firewall::blocking_problem(pods, &config.pod_bridge).await {
-            Ok(problem) => problem.map_or(Ok(()), |problem| Err((Failed, problem)))?,
-            Err(e) => return Err((Warning, format!("it cannot be read: {}", error_chain(&e)))),
+            Ok(None) => {}
+            Ok(Some(problem)) => return failure(problem),
+            Err(e) => return warning(format!("it cannot be read: {}", error_chain(&e))),
         }
     }
     Ok("no table of nftables drops the packets of pods".into())
@@ -262,10 +235,8 @@ pub(super) async fn query(server: IpAddr, name: &str, kind: RecordType) -> anyho
     let mut request = Message::query();
     request.metadata.recursion_desired = true;
     request.add_query(Query::query(Name::from_ascii(name)?, kind));
-    let (socket, mut response) = (
-        UdpSocket::bind((server.family().unspecified(), 0)).await?,
-        [0; 1500],
-    );
+    let socket = UdpSocket::bind((server.family().unspecified(), 0)).await?;
+    let mut response = [0; 1500];
     socket.connect(SocketAddr::new(server, 53)).await?;
     socket.send(&request.to_vec()?).await?;
     let length = tokio::time::timeout(DNS_TIMEOUT, socket.recv(&mut response)).await??;
@@ -275,40 +246,23 @@ pub(super) async fn query(server: IpAddr, name: &str, kind: RecordType) -> anyho
 async fn upstream_dns(resolv_conf: &Path) -> Found {
     let text = read(resolv_conf);
     let servers = Vec::from_iter(text.lines().filter_map(|line| {
-        line.strip_prefix("nameserver")?
-            .trim()
-            .parse::<IpAddr>()
-            .ok()
+        let address = line.strip_prefix("nameserver")?;
+        address.trim().parse::<IpAddr>().ok()
     }));
-    let answers = futures::future::join_all(
-        servers
-            .iter()
-            .map(|server| query(*server, ".", RecordType::SOA)),
-    )
-    .await;
-    let silent = Vec::from_iter(
-        servers
-            .iter()
-            .zip(answers)
-            .filter(|(_, answer)| answer.is_err())
-            .map(|(server, _)| server.to_string()),
-    );
+    let queries = servers.iter().map(|s| query(*s, ".", RecordType::SOA));
+    let answers = futures::future::join_all(queries).await;
+    let silent = servers.iter().zip(answers).filter(|(_, a)| a.is_err());
+    let silent = Vec::from_iter(silent.map(|(server, _)| server.to_string()));
     match (servers.len(), silent.len()) {
-        (0, _) => Err((
-            Warning,
-            format!(
-                "{} has no name server, so pods resolve only names of the cluster",
-                resolv_conf.display()
-            ),
+        (0, _) => warning(format!(
+            "{} has no name server, so pods resolve only names of the cluster",
+            resolv_conf.display()
         )),
         (all, 0) => Ok(format!("{all} of {all} name servers answer")),
-        _ => Err((
-            Warning,
-            format!(
-                "no answer from {} of {}; pods need them for names outside of the cluster",
-                silent.join(", "),
-                resolv_conf.display()
-            ),
+        _ => warning(format!(
+            "no answer from {} of {}; pods need them for names outside of the cluster",
+            silent.join(", "),
+            resolv_conf.display()
         )),
     }
 }
@@ -316,6 +270,7 @@ async fn upstream_dns(resolv_conf: &Path) -> Found {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnostics::Severity::Warning;
 
     #[test]
     fn a_missing_cgroup_controller_fails() {

@@ -1,33 +1,32 @@
 //! The checks of a machine with the rest of its cluster: clock, DNS, and packets to each node.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::StreamExt;
 use hickory_proto::rr::RecordType;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_cli::{api_client, raw};
 use kontiki_client::RestClient;
 use kontiki_cluster::some_of;
 use kontiki_host::links::vxlan_link_address;
 use kontiki_host::neighbours::ping::ping;
+use kontiki_machine::MachineRole;
 use kontiki_network::node_view::MTU_ANNOTATION;
 use kontiki_network::{NetworkMode, TUNNEL_PORT};
 use kontiki_networkpolicy::views::PeerNodeView;
-use kontiki_reconcile::{Client, ListParams};
+use kontiki_reconcile::ListParams;
 
-use super::Severity::{Failed, Warning};
-use super::{Check, Found, host};
+use super::Severity::Failed;
+use super::{Check, Found, failure, host, warning};
 use crate::config::KontikiConfig;
-use crate::service::NodeRole;
 
 /// The header `Date` has whole seconds.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 3;
 const CONCURRENT_PINGS_MAX: usize = 256;
 
 pub(super) async fn check(
-    role: NodeRole,
+    role: MachineRole,
     config: &KontikiConfig,
     masters: &RestClient,
 ) -> Vec<Check> {
@@ -44,9 +43,7 @@ pub(super) async fn check(
 
 async fn clock_skew(masters: &RestClient) -> Found {
     let before = Timestamp::now();
-    let answer = masters
-        .request_raw(http::Method::GET, "/version", "", Bytes::new())
-        .await;
+    let answer = raw::get(masters, "/version").await;
     let time = answer
         .map_err(|e| (Failed, format!("no master answers: {e}")))?
         .server_time
@@ -57,21 +54,16 @@ async fn clock_skew(masters: &RestClient) -> Found {
         .as_secs();
     match skew.abs() <= CLOCK_SKEW_SECONDS_MAX {
         true => Ok(format!("at most {CLOCK_SKEW_SECONDS_MAX} s")),
-        false => Err((
-            Failed,
-            format!(
-                "this clock is {skew:+} s from that of {}; synchronize both",
-                masters.current_master()
-            ),
+        false => failure(format!(
+            "this clock is {skew:+} s from that of {}; synchronize both",
+            masters.current_master()
         )),
     }
 }
 
 async fn cluster_dns(config: &KontikiConfig) -> Found {
-    let (server, name) = (
-        config.cluster_dns,
-        format!("kubernetes.default.svc.{}.", config.cluster_domain),
-    );
+    let server = config.cluster_dns;
+    let name = format!("kubernetes.default.svc.{}.", config.cluster_domain);
     let kind = if config.api_service_ip().is_ipv4() {
         RecordType::A
     } else {
@@ -79,13 +71,10 @@ async fn cluster_dns(config: &KontikiConfig) -> Found {
     };
     match host::query(server, &name, kind).await {
         Ok(true) => Ok(format!("{server} answers")),
-        Ok(false) => Err((Failed, format!("{server} does not know {name}"))),
-        Err(e) => Err((
-            Failed,
-            format!(
-                "{server} does not answer ({e}); `kontiki why node/{}` may say why",
-                config.node_name
-            ),
+        Ok(false) => failure(format!("{server} does not know {name}")),
+        Err(e) => failure(format!(
+            "{server} does not answer ({e}); `kontiki why node/{}` may say why",
+            config.node_name
         )),
     }
 }
@@ -97,7 +86,7 @@ pub(super) async fn traffic(
     masters: &RestClient,
     only: Option<&str>,
 ) -> Found {
-    let nodes = Client::new(Arc::new(masters.clone()), "kontiki")
+    let nodes = api_client(masters)
         .list::<PeerNodeView>(known::nodes(), ListParams::default())
         .await;
     let nodes = nodes.map_err(|e| (Failed, format!("the nodes cannot be listed: {e}")))?;
@@ -106,29 +95,22 @@ pub(super) async fn traffic(
         .partition(|node| node.metadata.name == config.node_name);
     others.retain(|node| only.is_none_or(|name| name == node.metadata.name));
     let mtu = |node: &PeerNodeView| {
-        node.metadata
-            .annotations
-            .get(MTU_ANNOTATION)?
-            .parse::<usize>()
-            .ok()
+        let mtu = node.metadata.annotations.get(MTU_ANNOTATION)?;
+        mtu.parse::<usize>().ok()
     };
     let has_tunnel = config
         .pod_network
         .is_some_and(|network| network.mode != NetworkMode::HostGw);
     let mut targets: Vec<(String, IpAddr, usize)> = Vec::new();
-    for (node, family) in others.iter().flat_map(|node| {
-        config
-            .cluster_cidr
-            .families()
-            .into_iter()
-            .map(move |family| (node, family))
-    }) {
-        let address = match has_tunnel {
-            true => node.pod_range(family).map(vxlan_link_address),
-            false => node.addresses(family).next(),
-        };
-        let bytes = own.first().and_then(mtu).min(mtu(node)).unwrap_or_default();
-        targets.extend(address.map(|address| (node.metadata.name.clone(), address, bytes)));
+    for node in &others {
+        for family in config.cluster_cidr.families() {
+            let address = match has_tunnel {
+                true => node.pod_range(family).map(vxlan_link_address),
+                false => node.addresses(family).next(),
+            };
+            let bytes = own.first().and_then(mtu).min(mtu(node)).unwrap_or_default();
+            targets.extend(address.map(|address| (node.metadata.name.clone(), address, bytes)));
+        }
     }
     let results = futures::stream::iter(targets).map(|(name, address, bytes)| async move {
         match tokio::join!(ping(address, bytes), ping(address, 0)) {
@@ -142,28 +124,18 @@ pub(super) async fn traffic(
         .collect()
         .await;
     let names = |is_small_answered| {
-        Some(some_of(
-            problems
-                .iter()
-                .filter(|(_, small)| *small == is_small_answered)
-                .map(|(name, _)| name),
-            ", ",
-        ))
-        .filter(|n| !n.is_empty())
+        let nodes = problems
+            .iter()
+            .filter(|(_, small)| *small == is_small_answered);
+        Some(some_of(nodes.map(|(name, _)| name), ", ")).filter(|n| !n.is_empty())
     };
     match (names(false), names(true)) {
-        (Some(names), _) if has_tunnel => Err((
-            Failed,
-            format!(
-                "no answer from {names} through the pod network; open UDP port {TUNNEL_PORT} between the nodes"
-            ),
+        (Some(names), _) if has_tunnel => failure(format!(
+            "no answer from {names} through the pod network; open UDP port {TUNNEL_PORT} between the nodes"
         )),
-        (Some(names), _) => Err((Warning, format!("no answer to a ping from {names}"))),
-        (None, Some(names)) => Err((
-            Failed,
-            format!(
-                "large packets to {names} are lost, and small ones arrive; lower podNetworkMtu to what the path carries"
-            ),
+        (Some(names), _) => warning(format!("no answer to a ping from {names}")),
+        (None, Some(names)) => failure(format!(
+            "large packets to {names} are lost, and small ones arrive; lower podNetworkMtu to what the path carries"
         )),
         (None, None) if has_tunnel => Ok(format!(
             "{} other nodes answer through the pod network, with full packets",

@@ -2,15 +2,13 @@
 //! node image.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
+use kontiki_cli::{api_client, raw};
 use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
 use kontiki_machine::MachineRole;
 use kontiki_os::console::{self, Console};
-use kontiki_reconcile::Client;
 use kontiki_updater::Applied;
 
 use crate::certificates::{SUPER_ADMIN_KUBECONFIG, local_url};
@@ -69,12 +67,10 @@ async fn check(role: MachineRole, remote: &mut Option<(RestClient, String)>) -> 
         }
     };
     if !role.runs_pods() {
-        // The request has no content type and no body.
-        api.request_raw(http::Method::GET, "/readyz", "", Bytes::new())
-            .await?;
+        raw::get(api, "/readyz").await?;
         return Ok(());
     }
-    let client = Client::new(Arc::new(api.clone()), "kontiki");
+    let client = api_client(api);
     match kontiki_cli::status::node_problem(&client, node, true).await? {
         Some(problem) => bail!(problem),
         None => Ok(()),

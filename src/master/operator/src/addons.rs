@@ -17,7 +17,7 @@ use kontiki_json::{Value, json};
 use kontiki_model::metadata;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
-    PatchKind, Reconciler, Selection, WorkQueue,
+    PatchKind, Reconciler, Selection, WorkQueue, if_exists,
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -47,7 +47,6 @@ type Downloads = Vec<(AddonManifest, Arc<str>)>;
 struct AddonController {
     addons: Informer<Addon>,
     client: Client,
-    api: Arc<dyn Api>,
     events: EventRecorder,
     /// The UIDs of Addons that were deleted with `--cascade=orphan`. The garbage collector removes
     /// that finalizer at once.
@@ -86,34 +85,25 @@ impl Kinds {
         let served = catalogue::all().iter().chain(self.1.iter().copied());
         let mut served =
             served.filter(|r| (r.group, r.kind) == (group, kind) && r.has_verb("patch"));
-        served
-            .find(|r| any_version || r.version == version)
-            .or_else(|| {
-                let spec = self
-                    .0
-                    .iter()
-                    .map(|d| &d.spec)
-                    .find(|s| s.group == group && s.names["kind"] == kind)?;
-                let version = spec
-                    .versions
-                    .iter()
-                    .find(|v| v.served && (any_version || v.name == version))?;
-                let api_version = format!("{group}/{}", version.name);
-                Some(interned::custom_resource(
-                    &api_version,
-                    text(&spec.names, &["plural"]),
-                    kind,
-                    spec.scope == "Namespaced",
-                ))
-            })
+        if let Some(resource) = served.find(|r| any_version || r.version == version) {
+            return Some(resource);
+        }
+        let mut specs = self.0.iter().map(|d| &d.spec);
+        let spec = specs.find(|s| s.group == group && s.names["kind"] == kind)?;
+        let mut versions = spec.versions.iter();
+        let version = versions.find(|v| v.served && (any_version || v.name == version))?;
+        Some(interned::custom_resource(
+            &format!("{group}/{}", version.name),
+            text(&spec.names, &["plural"]),
+            kind,
+            spec.scope == "Namespaced",
+        ))
     }
 }
 
 pub(crate) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
-    let (informer, queue) = (
-        Informer::<Addon>::start(tasks, api, addons(), Selection::default()),
-        WorkQueue::default(),
-    );
+    let informer = Informer::<Addon>::start(tasks, api, addons(), Selection::default());
+    let queue = WorkQueue::default();
     let (changed, orphaning) = (queue.clone(), Arc::<Mutex<HashSet<String>>>::default());
     let seen = orphaning.clone();
     informer.add_event_handler(move |event| {
@@ -129,7 +119,6 @@ pub(crate) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
     let controller = AddonController {
         addons: informer,
         events: EventRecorder::start(tasks, client.clone(), COMPONENT, "", Arc::new(SystemClock)),
-        api: api.clone(),
         orphaning,
         client,
         downloads: Mutex::default(),
@@ -149,17 +138,14 @@ impl Reconciler<String> for AddonController {
             self.downloads.lock().remove(key);
             return Ok(Action::AwaitChange);
         };
-        let (is_deleting, has_finalizer) = (
-            addon.metadata.is_deleting(),
-            addon.metadata.finalizers.iter().any(|f| f == FINALIZER),
-        );
+        let is_deleting = addon.metadata.is_deleting();
+        let has_finalizer = addon.metadata.finalizers.iter().any(|f| f == FINALIZER);
         if is_deleting && !has_finalizer {
             return Ok(Action::AwaitChange);
         }
         if !has_finalizer {
-            self.addons.cache_write_response(
-                &set_finalizer(&self.client, addons(), &addon.metadata, (FINALIZER, true)).await?,
-            );
+            let patched = set_finalizer(&self.client, addons(), &addon.metadata, (FINALIZER, true));
+            self.addons.cache_write_response(&patched.await?);
         }
         let is_orphaning = addon.metadata.finalizers.iter().any(|f| f == "orphan")
             || self.orphaning.lock().contains(&addon.metadata.uid);
@@ -182,16 +168,13 @@ impl Reconciler<String> for AddonController {
             "observedGeneration".into(),
             addon.metadata.generation.into(),
         );
-        let (mut all, about) = (
-            addon.status.conditions.clone(),
-            ObjectRef::new(addons(), &addon.metadata),
-        );
+        let mut all = addon.status.conditions.clone();
+        let about = ObjectRef::new(addons(), &addon.metadata);
         match (conditions::set(&mut all, condition), &result) {
-            (true, Ok(())) => self.events.normal(
-                about,
-                "Applied",
-                format!("{} objects are applied", inventory.len()),
-            ),
+            (true, Ok(())) => {
+                let message = format!("{} objects are applied", inventory.len());
+                self.events.normal(about, "Applied", message);
+            }
             (true, Err(why)) => self.events.warning(about, "ApplyFailed", why),
             (false, _) => {}
         }
@@ -208,31 +191,19 @@ impl Reconciler<String> for AddonController {
 impl AddonController {
     async fn patch_status(&self, name: &str, status: Value) -> Result<(), CallError> {
         let patch = Value::from_iter([("status", status)]);
-        self.addons.cache_write_response(
-            &self
-                .client
-                .patch(addons(), ("", name), "status", PatchKind::Merge, &patch)
-                .await?,
-        );
+        let client = &self.client;
+        let patched = client.patch(addons(), ("", name), "status", PatchKind::Merge, &patch);
+        self.addons.cache_write_response(&patched.await?);
         Ok(())
     }
 
     /// All objects of the manifests; none for an Addon that is being deleted.
     async fn objects(&self, addon: &Addon) -> Result<Vec<Value>, String> {
-        let known = self
-            .downloads
-            .lock()
-            .get(&addon.metadata.name)
-            .cloned()
-            .unwrap_or_default();
+        let name = &addon.metadata.name;
+        let known = self.downloads.lock().get(name).cloned().unwrap_or_default();
         let (mut objects, mut downloads) = (Vec::new(), Vec::new());
-        for (index, manifest) in addon
-            .spec
-            .manifests
-            .iter()
-            .enumerate()
-            .filter(|_| !addon.metadata.is_deleting())
-        {
+        let manifests = addon.spec.manifests.iter().enumerate();
+        for (index, manifest) in manifests.filter(|_| !addon.metadata.is_deleting()) {
             let documents = match (&manifest.inline, known.iter().find(|(m, _)| m == manifest)) {
                 (Some(inline), _) => Arc::from(inline.as_str()),
                 (None, Some((_, text))) => text.clone(),
@@ -252,16 +223,11 @@ impl AddonController {
             objects.extend(
                 parse_manifests(&documents).map_err(|e| format!("spec.manifests[{index}]: {e}"))?,
             );
-            downloads.extend(
-                manifest
-                    .inline
-                    .is_none()
-                    .then(|| (manifest.clone(), documents)),
-            );
+            if manifest.inline.is_none() {
+                downloads.push((manifest.clone(), documents));
+            }
         }
-        self.downloads
-            .lock()
-            .insert(addon.metadata.name.clone(), downloads);
+        self.downloads.lock().insert(name.clone(), downloads);
         Ok(objects)
     }
 
@@ -277,19 +243,14 @@ impl AddonController {
         };
         let crds = catalogue::by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions")
             .expect("it is in the catalogue");
-        let own = objects
-            .iter()
-            .filter(|o| o["kind"] == crds.kind)
-            .filter_map(|o| Definition::deserialize(o).ok());
-        let mut kinds = Kinds(
-            own.collect(),
-            self.client.api().extension_resources().resources,
-        );
-        kinds.0.extend(
-            self.client
-                .list::<Definition>(crds, ListParams::default())
-                .await?,
-        );
+        let own = objects.iter().filter(|o| o["kind"] == crds.kind);
+        let mut definitions: Vec<_> = own
+            .filter_map(|o| Definition::deserialize(o).ok())
+            .collect();
+        let extensions = self.client.api().extension_resources().resources;
+        let installed: Vec<Definition> = self.client.list(crds, ListParams::default()).await?;
+        definitions.extend(installed);
+        let kinds = Kinds(definitions, extensions);
         let others: Vec<AddonObject> = self
             .addons
             .list()
@@ -320,17 +281,10 @@ impl AddonController {
                 name: name(object).into(),
                 existed_before: false,
             };
-            entry.existed_before = match inventory
-                .iter()
-                .chain(&others)
-                .find(|known| known.is_same(&entry))
-            {
+            let mut recorded = inventory.iter().chain(&others);
+            entry.existed_before = match recorded.find(|known| known.is_same(&entry)) {
                 Some(known) => known.existed_before,
-                None => !self
-                    .client
-                    .get::<Value>(resource, namespace, &entry.name)
-                    .await
-                    .is_err_and(|e| e.is_not_found()),
+                None => !self.is_missing(resource, &entry).await,
             };
             wanted.push((resource, entry, object));
         }
@@ -348,17 +302,12 @@ impl AddonController {
         // Addons that share an object each keep their fields.
         let mut manager = format!("kontiki-addon/{}", addon.metadata.name);
         manager.truncate(MANAGER_LENGTH_MAX);
-        let applier = Client::new(self.api.clone(), interned::text(&manager));
+        let applier = Client::new(self.client.api().clone(), interned::text(&manager));
         for (index, (resource, entry, object)) in wanted.iter().enumerate() {
             if let Err(error) = apply(&applier, resource, entry, object).await {
                 // An object of such a name that appears later is not the Addon's.
                 for (resource, entry, _) in &wanted[index..] {
-                    if self
-                        .client
-                        .get::<Value>(resource, &entry.namespace, &entry.name)
-                        .await
-                        .is_err_and(|e| e.is_not_found())
-                    {
+                    if self.is_missing(resource, entry).await {
                         inventory.retain(|known| !known.is_same(entry));
                     }
                 }
@@ -371,11 +320,8 @@ impl AddonController {
         let is_kept = |entry: &&AddonObject| {
             !addon.spec.prune
                 || entry.existed_before
-                || wanted
-                    .iter()
-                    .map(|(_, e, _)| e)
-                    .chain(&others)
-                    .any(|e| e.is_same(entry))
+                || wanted.iter().any(|(_, e, _)| e.is_same(entry))
+                || others.iter().any(|e| e.is_same(entry))
         };
         // A Namespace goes last, and stays with the objects that stay in it.
         let mut used_namespaces = HashSet::new();
@@ -405,36 +351,35 @@ impl AddonController {
         Ok(Ok(()))
     }
 
+    async fn is_missing(&self, resource: &'static Resource, entry: &AddonObject) -> bool {
+        let found = self
+            .client
+            .get_opt::<Value>(resource, &entry.namespace, &entry.name);
+        matches!(found.await, Ok(None))
+    }
+
     /// Returns whether the object is gone.
     async fn prune(&self, kinds: &Kinds, entry: &AddonObject) -> Result<bool, CallError> {
         let Some(resource) = kinds.find(&entry.api_version, &entry.kind, true) else {
             return Ok(true);
         };
-        let delete = async {
-            let object: Value = self
-                .client
-                .get(resource, &entry.namespace, &entry.name)
-                .await?;
-            if metadata(&object)
-                .annotations()
-                .entry(PRUNE_ANNOTATION)
-                .get()
-                == "false"
-            {
-                return Ok(false);
-            }
-            let options = DeleteOptions {
-                propagation_policy: Some("Background"),
-                ..DeleteOptions::for_uid(kontiki_api::object::uid(&object))
-            };
-            self.client
-                .delete(resource, &entry.namespace, &entry.name, &options)
-                .await
-                .map(|()| true)
+        let (client, namespace, name) = (&self.client, &entry.namespace, &entry.name);
+        let Some(object) = client.get_opt::<Value>(resource, namespace, name).await? else {
+            return Ok(true);
         };
-        delete
-            .await
-            .or_else(|e| e.is_not_found().then_some(true).ok_or(e))
+        let prunes = metadata(&object)
+            .annotations()
+            .entry(PRUNE_ANNOTATION)
+            .get();
+        if prunes == "false" {
+            return Ok(false);
+        }
+        let options = DeleteOptions {
+            propagation_policy: Some("Background"),
+            ..DeleteOptions::for_uid(kontiki_api::object::uid(&object))
+        };
+        if_exists(client.delete(resource, namespace, name, &options).await)?;
+        Ok(true)
     }
 }
 

@@ -12,8 +12,7 @@ use kontiki_pki::bootstrap::{
 };
 use kontiki_pki::rotation::Validity;
 use kontiki_pki::{ClusterKeys, RotationPhase, ca, kubeconfig};
-use kontiki_reconcile::{CallError, Client, PatchKind};
-use kontiki_reconcile::{DeleteOptions, ListParams};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind, if_exists};
 
 use crate::record::{RotationRequest, internal};
 
@@ -29,14 +28,11 @@ pub(crate) fn automatic_request(keys: &ClusterKeys, now: Timestamp) -> Option<Ro
     let trusted = ca::split_bundle(&keys.trust().ca_pem).ok()?;
     let validity = Validity::from_pem(trusted.last()?).ok()?;
     let remaining = validity.not_after.duration_since(now);
+    let lifetime = validity.not_after.duration_since(validity.not_before);
     let retires = match keys.rotation_phase() {
         // Far beyond the end, it is the clock that is wrong.
         _ if remaining < -ROTATE_BEFORE => return None,
-        None if remaining
-            < ROTATE_BEFORE.min(validity.not_after.duration_since(validity.not_before) / 5) =>
-        {
-            false
-        }
+        None if remaining < ROTATE_BEFORE.min(lifetime / 5) => false,
         Some(RotationPhase::Issuing) if remaining.is_negative() => true,
         _ => return None,
     };
@@ -67,20 +63,11 @@ pub(crate) async fn delete_bootstrap_tokens(client: &Client) -> Result<(), CallE
         field_selector: format!("type={SECRET_TYPE}"),
         ..ListParams::default()
     };
+    let options = DeleteOptions::default();
     for token in client.list::<Value>(known::secrets(), tokens).await? {
         let name = kontiki_api::object::name(&token);
-        match client
-            .delete(
-                known::secrets(),
-                "kube-system",
-                name,
-                &DeleteOptions::default(),
-            )
-            .await
-        {
-            Err(e) if e.is_not_found() => {}
-            deleted => deleted?,
-        }
+        let deleted = client.delete(known::secrets(), "kube-system", name, &options);
+        if_exists(deleted.await)?;
     }
     Ok(())
 }
@@ -88,10 +75,10 @@ pub(crate) async fn delete_bootstrap_tokens(client: &Client) -> Result<(), CallE
 /// Puts the CAs into the ConfigMap `cluster-info`.
 pub(crate) async fn publish(client: &Client, keys: &ClusterKeys) -> Result<(), CallError> {
     let key @ (namespace, name) = (CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME);
-    let info: Value = match client.get(known::configmaps(), namespace, name).await {
+    let found = client.get_opt::<Value>(known::configmaps(), namespace, name);
+    let Some(info) = found.await? else {
         // The next start of a master creates it.
-        Err(e) if e.is_not_found() => return Ok(()),
-        found => found?,
+        return Ok(());
     };
     let entry = |key| ConfigMap::of(&info).data().entry(key).get();
     let published =

@@ -34,7 +34,7 @@ use kontiki_reconcile::{
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::machines::{self, FINALIZER, KnownMachine};
+use crate::machines::{self, FINALIZER, KnownMachine, merge_patch, set_finalizer};
 use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
 use crate::record::{ClusterState, Record, internal};
@@ -138,22 +138,14 @@ impl ClusterController {
             }
             sleep(delay).await;
         }
+        let node = &operator.parts.node_name;
+        let clock = Arc::new(SystemClock);
+        let all = Selection::default;
         let controller = ClusterController {
-            events: EventRecorder::start(
-                tasks,
-                client.clone(),
-                COMPONENT,
-                &operator.parts.node_name,
-                Arc::new(SystemClock),
-            ),
-            configs: Informer::start(tasks, api, cluster_configs(), Selection::default()),
-            machines: Informer::start(
-                tasks,
-                api,
-                kontiki_cluster::machines(),
-                Selection::default(),
-            ),
-            nodes: informers.get(known::nodes(), Selection::default(), tasks.token()),
+            events: EventRecorder::start(tasks, client.clone(), COMPONENT, node, clock),
+            configs: Informer::start(tasks, api, cluster_configs(), all()),
+            machines: Informer::start(tasks, api, kontiki_cluster::machines(), all()),
+            nodes: informers.get(known::nodes(), all(), tasks.token()),
             metrics: ClusterMetrics::new(&operator.parts.metrics),
             operator,
             client,
@@ -217,19 +209,14 @@ impl ClusterController {
 
     /// Returns whether a machine is changing.
     async fn pass(&mut self) -> Result<bool, CallError> {
-        let operator = self.operator.clone();
-        let mut record = operator
-            .parts
-            .records
-            .read()
-            .await?
-            .ok_or_else(|| internal("the cluster's record is gone"))?;
+        let record = self.operator.parts.records.read().await?;
+        let mut record = record.ok_or_else(|| internal("the cluster's record is gone"))?;
         let config = self.config(&mut record).await?;
         self.publish(&record).await?;
         let known = machines::combine(
             self.machines.list(),
             |name| self.nodes.get("", name),
-            &operator.members().await?,
+            &self.operator.members().await?,
         );
         let stolen = self.replace_stolen_keys(&mut record, &config).await?;
         let blocked = self
@@ -261,11 +248,9 @@ impl ClusterController {
         let by_name: HashMap<&str, &MachinePlan> =
             states.iter().map(|s| &*s.name).zip(&plans).collect();
         for machine in &known {
+            let plan = by_name.get(&*machine.name).copied();
             // One Machine that cannot be written does not hold up the others.
-            match self
-                .update_machine(machine, by_name.get(&*machine.name).copied(), &record)
-                .await
-            {
+            match self.update_machine(machine, plan, &record).await {
                 Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
                 Err(e) => tracing::warn!(
                     machine = machine.name,
@@ -294,10 +279,7 @@ impl ClusterController {
     async fn config(&self, record: &mut Record) -> Result<Arc<ClusterConfig>, CallError> {
         let records = &self.operator.parts.records;
         if self.configs.get("", CLUSTER_NAME).is_none() {
-            let state = record
-                .rollout
-                .as_ref()
-                .map_or(&record.current, |r| &r.target);
+            let state = record.target();
             let mut config = json!({"apiVersion": API_VERSION, "kind": "ClusterConfig", "metadata": {"name": CLUSTER_NAME}, "spec": state.settings});
             config["spec"]["version"] = state.version.clone().into();
             self.configs
@@ -306,20 +288,11 @@ impl ClusterController {
         if record.cluster != records.store.cluster_id() {
             record.adopt_restored(records.store.cluster_id(), &self.own_settings);
             let address = record.current.settings.get("api.virtualIP");
-            if self
-                .configs
-                .get("", CLUSTER_NAME)
-                .is_some_and(|c| c.spec.settings.get("api.virtualIP") != address)
-            {
+            let config = self.configs.get("", CLUSTER_NAME);
+            if config.is_some_and(|c| c.spec.settings.get("api.virtualIP") != address) {
                 let author = json!({kontiki_api::own_kinds::AUTHOR_ANNOTATION: null});
                 let patch = json!({"metadata": {"annotations": author}, "spec": {"api": {"virtualIP": address}}});
-                let patched = self.client.patch(
-                    cluster_configs(),
-                    ("", CLUSTER_NAME),
-                    "",
-                    PatchKind::Merge,
-                    &patch,
-                );
+                let patched = merge_patch(&self.client, cluster_configs(), CLUSTER_NAME, &patch);
                 self.configs.cache_write_response(&patched.await?);
             }
             records.write(record).await?;
@@ -342,16 +315,11 @@ impl ClusterController {
                 definitions::bundle().apply(self.client.api()).await?;
             }
             let is_needed = |version: &str| !is_older(version, &record.finalized);
-            self.operator
-                .parts
-                .images
-                .retain_releases(is_needed)
-                .await
-                .map_err(CallError::Refused)?;
-            if record.current.keys.trust().generation > 1
-                || record.current.keys.rotation_phase().is_some()
-            {
-                ca_rotation::publish(&self.client, &record.current.keys).await?;
+            let retained = self.operator.parts.images.retain_releases(is_needed);
+            retained.await.map_err(CallError::Refused)?;
+            let keys = &record.current.keys;
+            if keys.trust().generation > 1 || keys.rotation_phase().is_some() {
+                ca_rotation::publish(&self.client, keys).await?;
             }
             self.published = state;
         }
@@ -363,15 +331,10 @@ impl ClusterController {
         let (mut states, mut gates) = (Vec::new(), HashMap::new());
         for machine in machines {
             let mut state = machine.state();
-            let has_confirmed = state
-                .observed
-                .as_ref()
-                .zip(state.assigned.as_ref())
-                .is_some_and(|(o, a)| o.runs(a));
-            let is_cordoned = machine
-                .node
-                .as_ref()
-                .is_some_and(|node| machines::is_cordoned_for_reboot(node));
+            let has_confirmed =
+                matches!((&state.observed, &state.assigned), (Some(o), Some(a)) if o.runs(a));
+            let node = machine.node.as_deref();
+            let is_cordoned = node.is_some_and(machines::is_cordoned_for_reboot);
             if is_cordoned {
                 state.drain = match drain::evict_pods(&self.client, &machine.name, false).await {
                     Ok(pods) if pods.is_empty() => DrainState::Drained,
@@ -383,10 +346,8 @@ impl ClusterController {
                 state.assigned.clone(),
                 [has_confirmed, state.is_available, is_cordoned],
             );
-            let same = self
-                .gates
-                .remove(&machine.name)
-                .filter(|(before, _)| *before == inputs);
+            let last = self.gates.remove(&machine.name);
+            let same = last.filter(|(before, _)| *before == inputs);
             let gate = same.unwrap_or((inputs, Instant::now()));
             state.unchanged_for = gate.1.elapsed();
             gates.insert(machine.name.clone(), gate);
@@ -402,15 +363,14 @@ impl ClusterController {
         plan: Option<&MachinePlan>,
         record: &Record,
     ) -> Result<(), CallError> {
-        let (Some(object), resource, now) = (
-            &machine.object,
-            kontiki_cluster::machines(),
-            Timestamp::now(),
-        ) else {
+        let Some(object) = &machine.object else {
             return Ok(());
         };
-        let has_finalizer = object.metadata.finalizers.iter().any(|f| f == FINALIZER);
-        let about = || ObjectRef::new(resource, &object.metadata);
+        let (resource, metadata) = (kontiki_cluster::machines(), &object.metadata);
+        let (client, name) = (&self.client, machine.name.as_str());
+        let now = Timestamp::now();
+        let has_finalizer = metadata.finalizers.iter().any(|f| f == FINALIZER);
+        let about = || ObjectRef::new(resource, metadata);
         let mut change = plan.map_or(Some(("Absent", String::new())), |plan| {
             status::obstacle(&plan.progress)
         });
@@ -418,8 +378,7 @@ impl ClusterController {
             if !has_finalizer {
                 return Ok(());
             }
-            let Some(step) =
-                machines::remove(&self.operator, &self.client, machine, object).await?
+            let Some(step) = machines::remove(&self.operator, client, machine, object).await?
             else {
                 self.events.normal(about(), "Removed", "the machine has left the cluster, and its certificates are revoked; `kontiki reset` empties it");
                 return Ok(());
@@ -427,40 +386,18 @@ impl ClusterController {
             change = Some(("Removing", step));
         } else if machine.is_abandoned(now) {
             // Without the finalizer it is not revoked, so a node whose Node was deleted can return.
-            machines::set_finalizer(&self.client, resource, &object.metadata, (FINALIZER, false))
-                .await?;
-            return self
-                .client
-                .delete(
-                    resource,
-                    "",
-                    &machine.name,
-                    &DeleteOptions::for_uid(&object.metadata.uid),
-                )
-                .await;
+            set_finalizer(client, resource, metadata, (FINALIZER, false)).await?;
+            let options = DeleteOptions::for_uid(&metadata.uid);
+            return client.delete(resource, "", name, &options).await;
         } else if !has_finalizer {
-            let patched = machines::set_finalizer(
-                &self.client,
-                resource,
-                &object.metadata,
-                (FINALIZER, true),
-            );
+            let patched = set_finalizer(client, resource, metadata, (FINALIZER, true));
             self.machines.cache_write_response(&patched.await?);
         }
-        if let Some((node, plan)) = machine
-            .node
-            .as_ref()
-            .zip(plan)
-            .filter(|(node, plan)| machines::is_cordoned_for_reboot(node) != plan.is_cordoned)
+        if let (Some(node), Some(plan)) = (&machine.node, plan)
+            && machines::is_cordoned_for_reboot(node) != plan.is_cordoned
         {
             let patch = machines::cordon_patch(node, plan.is_cordoned);
-            let patched = self.client.patch(
-                known::nodes(),
-                ("", &machine.name),
-                "",
-                PatchKind::Merge,
-                &patch,
-            );
+            let patched = merge_patch(client, known::nodes(), name, &patch);
             self.nodes.cache_write_response(&patched.await?);
         }
         let mut new = MachineStatus {
@@ -479,19 +416,9 @@ impl ClusterController {
             self.events.warning(about(), "ChangeFailed", why);
         }
         if new != object.status {
-            let fields = json!(new)
-                .as_object()
-                .cloned()
-                .unwrap_or_default()
-                .into_iter();
-            let patch: Vec<Value> = fields.map(|(field, value)| json!({"op": "add", "path": format!("/status/{field}"), "value": value})).collect();
-            let patched = self.client.patch(
-                resource,
-                ("", &machine.name),
-                "status",
-                PatchKind::Json,
-                &patch,
-            );
+            let fields = json!(new).as_object().cloned().unwrap_or_default();
+            let patch: Vec<Value> = fields.into_iter().map(|(field, value)| json!({"op": "add", "path": format!("/status/{field}"), "value": value})).collect();
+            let patched = client.patch(resource, ("", name), "status", PatchKind::Json, &patch);
             self.machines.cache_write_response(&patched.await?);
         }
         Ok(())
@@ -558,24 +485,13 @@ impl ClusterController {
     /// Deletes the Revocations whose certificates have expired.
     async fn clean_up(&mut self) -> Result<(), CallError> {
         if Instant::now() >= self.next_clean_up {
-            let resource = kontiki_cluster::revocations();
-            for object in self
-                .client
-                .list::<RevocationObject>(resource, ListParams::default())
-                .await?
-            {
-                if object
-                    .spec
-                    .expires
-                    .is_some_and(|time| time < Timestamp::now())
-                {
-                    self.client
-                        .delete(
-                            resource,
-                            "",
-                            &object.metadata.name,
-                            &DeleteOptions::for_uid(&object.metadata.uid),
-                        )
+            let (client, resource) = (&self.client, kontiki_cluster::revocations());
+            let all: Vec<RevocationObject> = client.list(resource, ListParams::default()).await?;
+            for RevocationObject { metadata, spec } in all {
+                if spec.expires.is_some_and(|time| time < Timestamp::now()) {
+                    let options = DeleteOptions::for_uid(&metadata.uid);
+                    client
+                        .delete(resource, "", &metadata.name, &options)
                         .await?;
                 }
             }
@@ -587,16 +503,8 @@ impl ClusterController {
 
 /// `None` if this master, which leads, has the virtual IP that it should have.
 fn virtual_ip_problem(record: &Record) -> Option<String> {
-    let state = record
-        .rollout
-        .as_ref()
-        .map_or(&record.current, |r| &r.target);
-    let address: IpAddr = state
-        .settings
-        .get("api.virtualIP")?
-        .as_str()?
-        .parse()
-        .ok()?;
+    let address = record.target().settings.get("api.virtualIP")?;
+    let address: IpAddr = address.as_str()?.parse().ok()?;
     std::net::UdpSocket::bind((address, 0)).err()?;
     Some(format!(
         "the leader does not have the virtual IP {address}, which may be in use or on another link; its log says why"
@@ -604,10 +512,7 @@ fn virtual_ip_problem(record: &Record) -> Option<String> {
 }
 
 fn goal(record: &Record, config: &ClusterConfig) -> Goal {
-    let state = record
-        .rollout
-        .as_ref()
-        .map_or(&record.current, |r| &r.target);
+    let state = record.target();
     Goal {
         version: state.version.clone(),
         master_profile: state.master_profile.clone(),

@@ -51,19 +51,13 @@ async fn copy(
             .build();
         let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector);
         let response = timeout(SILENCE_MAX, client.get(uri.clone())).await??;
-        if let Some(location) = response
-            .headers()
-            .get(http::header::LOCATION)
-            .filter(|_| response.status().is_redirection())
+        if response.status().is_redirection()
+            && let Some(location) = response.headers().get(http::header::LOCATION)
         {
-            let (mut next, before) = (
-                location.to_str()?.parse::<Uri>()?.into_parts(),
-                uri.into_parts(),
-            );
-            (next.scheme, next.authority) = (
-                next.scheme.or(before.scheme),
-                next.authority.or(before.authority),
-            );
+            let mut next = location.to_str()?.parse::<Uri>()?.into_parts();
+            let before = uri.into_parts();
+            next.scheme = next.scheme.or(before.scheme);
+            next.authority = next.authority.or(before.authority);
             uri = Uri::from_parts(next)?;
             continue;
         }

@@ -8,16 +8,12 @@ use kontiki_apiserver::server::custom_endpoints::{
 use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, Machine, cluster_configs, some_of};
 use kontiki_json::{Value, json};
 use kontiki_pki::RotationPhase;
-use kontiki_reconcile::{CallError, PatchKind};
+use kontiki_reconcile::CallError;
 
 use crate::machines;
 use crate::operator::Operator;
-use crate::record::{Record, RotationRequest};
+use crate::record::{Record, RotationRequest, refusal};
 use crate::upgrade::Upgrade;
-
-fn refusal(reason: Reason, why: impl Into<String>) -> CallError {
-    CallError::Refused(ApiError::new(reason, why))
-}
 
 #[async_trait]
 impl CustomEndpoints for Operator {
@@ -40,10 +36,8 @@ impl Operator {
                 .map(|(_, value)| value.as_str())
         };
         let records = &self.parts.records;
-        match (
-            call.method.as_str(),
-            &call.path.split('/').collect::<Vec<_>>()[..],
-        ) {
+        let segments: Vec<&str> = call.path.split('/').collect();
+        match (call.method.as_str(), &segments[..]) {
             ("GET", ["worker-profiles", "current"]) => {
                 Ok(json!(records.first_profile(None).await?))
             }
@@ -81,13 +75,9 @@ impl Operator {
     }
 
     async fn record(&self) -> Result<Record, CallError> {
-        let missing = || {
-            refusal(
-                Reason::Conflict,
-                "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers",
-            )
-        };
-        self.parts.records.read().await?.ok_or_else(missing)
+        let why = "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers";
+        let record = self.parts.records.read().await?;
+        record.ok_or_else(|| refusal(Reason::Conflict, why))
     }
 
     /// Returns the generation of the CA that the rotation brings.
@@ -98,11 +88,8 @@ impl Operator {
         user: &str,
     ) -> Result<Value, CallError> {
         let ((client, _), mut record) = (self.started()?, self.record().await?);
-        let (phase, issuing) = (
-            record.current.keys.rotation_phase(),
-            record.current.keys.trust().generation,
-        );
-        let is_issuing = phase == Some(RotationPhase::Issuing);
+        let issuing = record.current.keys.trust().generation;
+        let is_issuing = record.current.keys.rotation_phase() == Some(RotationPhase::Issuing);
         if request.retires && !is_issuing {
             return Err(refusal(
                 Reason::Conflict,
@@ -112,7 +99,7 @@ impl Operator {
         let machines = machines::list(self, client).await?;
         let mut masters = machines.iter().filter(|m| m.member.is_some());
         if let Some(master) = masters
-            .find(|m| !m.state().is_available || m.observed().is_none())
+            .find(|m| !m.is_available() || m.observed().is_none())
             .filter(|_| record.rotation.is_none())
         {
             let why = format!(
@@ -152,15 +139,7 @@ impl Operator {
             let note = format!("{user} at {}", jiff::Timestamp::now());
             let patch =
                 json!({"metadata": {"annotations": {"kontiki.dev/ca-rotation-asked-by": note}}});
-            client
-                .patch(
-                    cluster_configs(),
-                    ("", CLUSTER_NAME),
-                    "",
-                    PatchKind::Merge,
-                    &patch,
-                )
-                .await?;
+            machines::merge_patch(client, cluster_configs(), CLUSTER_NAME, &patch).await?;
         }
         Ok(json!({"generation": issuing + u32::from(!is_issuing)}))
     }

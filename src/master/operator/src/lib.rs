@@ -43,13 +43,9 @@ pub fn start(
     let (operator, api, group) = (operator.clone(), api.clone(), tasks.clone());
     let informers = informers.clone();
     tasks.spawn_restarting("cluster", move || {
-        let (operator, settings, api, group) = (
-            operator.clone(),
-            own_settings.clone(),
-            api.clone(),
-            group.child(),
-        );
-        let informers = informers.clone();
+        let (operator, api, informers) = (operator.clone(), api.clone(), informers.clone());
+        let settings = own_settings.clone();
+        let group = group.child();
         async move {
             let _stop_with_task = group.token().clone().drop_guard();
             let run = async {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::{ObjectMeta, Resource};
 use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember};
 use kontiki_cluster::{API_VERSION, Machine, RETRY_ANNOTATION, RaftStatus, machines, revocations};
 use kontiki_join::drain;
@@ -41,11 +41,8 @@ pub(crate) fn is_cordoned_for_reboot(node: &Node) -> bool {
 
 /// The patch that begins or ends the drain for a reboot.
 pub(crate) fn cordon_patch(node: &Node, is_cordoned: bool) -> Value {
-    let was_cordoned = node
-        .metadata
-        .annotations
-        .get(CORDON_ANNOTATION)
-        .is_some_and(|value| value == "true");
+    let before = node.metadata.annotations.get(CORDON_ANNOTATION);
+    let was_cordoned = before.is_some_and(|value| value == "true");
     let annotation = is_cordoned.then(|| node.spec.unschedulable.to_string());
     json!({"metadata": {"annotations": {CORDON_ANNOTATION: annotation}}, "spec": {"unschedulable": is_cordoned || was_cordoned}})
 }
@@ -91,21 +88,11 @@ pub(crate) async fn list(
     operator: &Operator,
     client: &Client,
 ) -> Result<Vec<KnownMachine>, CallError> {
-    let objects = client
-        .list::<Arc<Machine>>(machines(), ListParams::default())
-        .await?;
-    let nodes = client
-        .list::<Arc<Node>>(known::nodes(), ListParams::default())
-        .await?;
-    let nodes: BTreeMap<&str, _> = nodes
-        .iter()
-        .map(|node| (&*node.metadata.name, node))
-        .collect();
-    Ok(combine(
-        objects,
-        |name| nodes.get(name).copied().cloned(),
-        &operator.members().await?,
-    ))
+    let objects = client.list(machines(), ListParams::default()).await?;
+    let nodes: Vec<Arc<Node>> = client.list(known::nodes(), ListParams::default()).await?;
+    let nodes: BTreeMap<&str, _> = nodes.iter().map(|n| (&*n.metadata.name, n)).collect();
+    let node = |name: &str| nodes.get(name).copied().cloned();
+    Ok(combine(objects, node, &operator.members().await?))
 }
 
 impl KnownMachine {
@@ -132,39 +119,33 @@ impl KnownMachine {
 
     /// The reason and the message of its condition `Ready`, unless it is ready.
     pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
-        let was_master = self
-            .observed()
-            .and_then(|o| o.role)
-            .is_some_and(kontiki_machine::MachineRole::is_master);
+        let role = self.observed().and_then(|o| o.role);
+        let was_master = role.is_some_and(kontiki_machine::MachineRole::is_master);
         match (&self.member, &self.node) {
             (None, None) => return Some(("Absent", "it has not joined, or has left".into())),
             (None, _) if was_master => {
                 return Some(("NotMember", "it was removed from the masters".into()));
             }
-            (Some(member), _) => {
-                if let Some(problem) = member_problem(member) {
-                    return Some((
-                        if member.healthy {
-                            "Unhealthy"
-                        } else {
-                            "Unreachable"
-                        },
-                        problem,
-                    ));
-                }
-            }
+            (Some(member), _) => match member_problem(member) {
+                Some(problem) if member.healthy => return Some(("Unhealthy", problem)),
+                Some(problem) => return Some(("Unreachable", problem)),
+                None => {}
+            },
             _ => {}
         }
+        let name = &self.name;
         match readiness(self.node.as_ref()?) {
             ("True", _) => None,
-            ("False", why) => Some((
-                "NotReady",
-                format!("the Node {} is not ready: {why}", self.name),
-            )),
-            _ => Some((
-                "Unreachable",
-                format!("the Node {} does not report", self.name),
-            )),
+            ("False", why) => Some(("NotReady", format!("the Node {name} is not ready: {why}"))),
+            _ => Some(("Unreachable", format!("the Node {name} does not report"))),
+        }
+    }
+
+    /// Whether it runs: a master follows the log, and a worker reports.
+    pub(crate) fn is_available(&self) -> bool {
+        match &self.member {
+            Some(m) => member_problem(m).is_none() && m.lag.is_some_and(|lag| lag < LAG_MAX),
+            None => matches!(self.problem(), None | Some(("NotReady", _))),
         }
     }
 
@@ -191,14 +172,7 @@ impl KnownMachine {
                 is_voter: m.role == MemberRole::Voter,
             }),
             has_node: self.node.is_some(),
-            is_available: match &self.member {
-                Some(member) => {
-                    member_problem(member).is_none() && member.lag.is_some_and(|lag| lag < LAG_MAX)
-                }
-                None => self
-                    .problem()
-                    .is_none_or(|(reason, _)| reason == "NotReady"),
-            },
+            is_available: self.is_available(),
             observed: self.observed().cloned(),
             assigned: object.and_then(|m| m.status.assigned.clone()),
             own_options: object.map(|m| m.spec.options.clone()).unwrap_or_default(),
@@ -214,13 +188,9 @@ impl KnownMachine {
     /// with options of its own was declared, and stays.
     pub(crate) fn is_abandoned(&self, now: Timestamp) -> bool {
         let is_old = |c: &Condition| {
-            let since = c
-                .last_transition_time
-                .as_ref()
-                .and_then(|t| t.parse::<Timestamp>().ok());
-            c.reason == "Absent"
-                && since
-                    .is_some_and(|since| now.duration_since(since) > SignedDuration::from_mins(10))
+            let since = c.last_transition_time.as_ref();
+            let age = since.and_then(|t| Some(now.duration_since(t.parse().ok()?)));
+            c.reason == "Absent" && age.is_some_and(|age| age > SignedDuration::from_mins(10))
         };
         let is_unused = |m: &Arc<Machine>| {
             m.spec.options.is_empty()
@@ -230,24 +200,29 @@ impl KnownMachine {
     }
 }
 
+/// Sends a merge patch to a cluster-scoped object.
+pub(crate) async fn merge_patch(
+    client: &Client,
+    resource: &'static Resource,
+    name: &str,
+    patch: &Value,
+) -> Result<Value, CallError> {
+    let patched = client.patch(resource, ("", name), "", PatchKind::Merge, patch);
+    patched.await
+}
+
 /// Adds or removes the finalizer.
 pub(crate) async fn set_finalizer(
     client: &Client,
-    resource: &'static kontiki_api::Resource,
+    resource: &'static Resource,
     metadata: &ObjectMeta,
     (name, is_set): (&str, bool),
 ) -> Result<Value, CallError> {
-    let mut finalizers: Vec<&str> = metadata
-        .finalizers
-        .iter()
-        .map(String::as_str)
-        .filter(|f| *f != name)
-        .collect();
+    let mut finalizers: Vec<&str> = metadata.finalizers.iter().map(String::as_str).collect();
+    finalizers.retain(|f| *f != name);
     finalizers.extend(is_set.then_some(name));
     let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": metadata.resource_version}});
-    client
-        .patch(resource, ("", &metadata.name), "", PatchKind::Merge, &patch)
-        .await
+    merge_patch(client, resource, &metadata.name, &patch).await
 }
 
 /// Takes the next step in the removal of a machine. Returns what it waits for, or `None` when the
@@ -260,16 +235,12 @@ pub(crate) async fn remove(
 ) -> Result<Option<String>, CallError> {
     let (name, store) = (&machine.name, &operator.parts.records.store);
     // The pods of a node that does not run never terminate; they go with the Node.
-    if let Some(node) = machine
-        .node
-        .as_ref()
-        .filter(|node| readiness(node).0 != "Unknown")
+    if let Some(node) = &machine.node
+        && readiness(node).0 != "Unknown"
     {
         if !node.spec.unschedulable {
             let cordon = json!({"spec": {"unschedulable": true}});
-            client
-                .patch(known::nodes(), ("", name), "", PatchKind::Merge, &cordon)
-                .await?;
+            merge_patch(client, known::nodes(), name, &cordon).await?;
         }
         let pods = drain::evict_pods(client, name, true).await?;
         if !pods.is_empty() {

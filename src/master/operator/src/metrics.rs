@@ -42,34 +42,19 @@ impl ClusterMetrics {
         self.clear();
         let set = |gauges: &Gauges, labels, value| _ = gauges.get_or_create(&labels).set(value);
         for c in &status.conditions {
-            set(
-                &self.conditions,
-                vec![("type", c.kind.clone()), ("reason", c.reason.clone())],
-                (c.status == "True").into(),
-            );
+            let labels = vec![("type", c.kind.clone()), ("reason", c.reason.clone())];
+            set(&self.conditions, labels, (c.status == "True").into());
         }
-        set(
-            &self.expirations,
-            vec![("certificate", "ca".into())],
-            status.ca.not_after.as_second(),
-        );
+        let labels = vec![("certificate", "ca".into())];
+        set(&self.expirations, labels, status.ca.not_after.as_second());
         for machine in machines.iter().filter(|m| m.takes_part()) {
             let label = ("machine", machine.name.clone());
-            set(
-                &self.machines,
-                vec![label.clone()],
-                machine.problem().is_none().into(),
-            );
-            if let Some(first) = machine.observed().and_then(|o| {
-                o.certificates
-                    .iter()
-                    .min_by_key(|c| c.certificate.not_after)
-            }) {
-                set(
-                    &self.expirations,
-                    vec![("certificate", "own".into()), label],
-                    first.certificate.not_after.as_second(),
-                );
+            let is_ready = machine.problem().is_none();
+            set(&self.machines, vec![label.clone()], is_ready.into());
+            let certificates = machine.observed().into_iter().flat_map(|o| &o.certificates);
+            if let Some(first) = certificates.map(|c| c.certificate.not_after).min() {
+                let labels = vec![("certificate", "own".into()), label];
+                set(&self.expirations, labels, first.as_second());
             }
         }
     }

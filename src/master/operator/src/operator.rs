@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use kontiki_api::{ApiError, Reason};
+use kontiki_api::Reason;
 use kontiki_apiserver::storage::encryption::EncryptedStore;
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_endpoints::PushedImages;
@@ -13,7 +13,7 @@ use kontiki_raft::MemberStatus;
 use kontiki_reconcile::{Api, CallError, Client};
 use kontiki_snapshot::schedule::SnapshotSchedule;
 
-use crate::record::{RecordStore, internal};
+use crate::record::{RecordStore, internal, refusal};
 
 /// The source of Events, and the field manager.
 pub(crate) const COMPONENT: &str = "kontiki-operator";
@@ -61,10 +61,8 @@ impl Operator {
     }
 
     pub(crate) fn started(&self) -> Result<&(Client, Arc<SnapshotSchedule>), CallError> {
-        let starting = || ApiError::new(Reason::ServiceUnavailable, "this master is starting");
-        self.started
-            .get()
-            .ok_or_else(|| CallError::Refused(starting()))
+        let starting = || refusal(Reason::ServiceUnavailable, "this master is starting");
+        self.started.get().ok_or_else(starting)
     }
 
     pub(crate) async fn members(&self) -> Result<Vec<MemberStatus>, CallError> {

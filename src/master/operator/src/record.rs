@@ -27,6 +27,11 @@ pub(crate) fn internal(why: impl std::fmt::Display) -> CallError {
     CallError::Refused(ApiError::internal(why))
 }
 
+/// A refusal by this master, as the error of a call.
+pub(crate) fn refusal(reason: Reason, why: impl Into<String>) -> CallError {
+    CallError::Refused(ApiError::new(reason, why))
+}
+
 /// All that the machines get from the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -81,20 +86,15 @@ impl ClusterState {
     }
 
     pub(crate) fn profile(&self, is_master: bool) -> Profile {
-        let settings = if is_master {
-            self.settings.clone()
+        let (id, settings) = if is_master {
+            (&self.master_profile, self.settings.clone())
         } else {
-            self.settings.for_workers()
+            (&self.worker_profile, self.settings.for_workers())
         };
         let (mut logins, secrets) = (self.logins.clone(), settings.secrets());
         logins.retain(|name, _| secrets.contains(name));
         Profile {
-            id: if is_master {
-                &self.master_profile
-            } else {
-                &self.worker_profile
-            }
-            .clone(),
+            id: id.clone(),
             settings,
             logins,
             trust: self.keys.trust(),
@@ -164,18 +164,18 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// The state that the machines should run: that of the rollout, or else the current one.
+    pub(crate) fn target(&self) -> &ClusterState {
+        self.rollout.as_ref().map_or(&self.current, |r| &r.target)
+    }
+
     /// Whether the rollout is a phase of a CA rotation.
     pub(crate) fn is_rotating(&self) -> bool {
-        self.rollout
-            .as_ref()
-            .is_some_and(|r| r.target.keys != self.current.keys)
+        self.target().keys != self.current.keys
     }
 
     pub(crate) fn changes_virtual_ip(&self) -> bool {
-        let address = |state: &ClusterState| state.settings.get("api.virtualIP").cloned();
-        self.rollout
-            .as_ref()
-            .is_some_and(|r| address(&r.target) != address(&self.current))
+        self.target().settings.get("api.virtualIP") != self.current.settings.get("api.virtualIP")
     }
 
     /// Begins another rollout, or with `None` returns the machines to the current state.
@@ -187,15 +187,10 @@ impl Record {
     /// Takes over a record from the snapshot of another cluster. That cluster may still have its
     /// virtual IP, so this one has that of the restored master.
     pub(crate) fn adopt_restored(&mut self, cluster: &str, own: &Settings) {
-        let ClusterState {
-            version,
-            mut settings,
-            logins,
-            keys,
-            ..
-        } = self.current.clone();
-        settings.set("api.virtualIP", own.get("api.virtualIP").cloned());
-        self.current = ClusterState::new(version, settings, logins, keys);
+        let mut state = self.current.clone();
+        let address = own.get("api.virtualIP").cloned();
+        state.settings.set("api.virtualIP", address);
+        self.current = ClusterState::new(state.version, state.settings, state.logins, state.keys);
         cluster.clone_into(&mut self.cluster);
         self.set_rollout(None);
     }
@@ -264,20 +259,13 @@ impl RecordStore {
                 put(cluster_version::KEY, record.finalized.clone().into_bytes()),
             ],
         };
-        match self
-            .store
-            .txn(txn)
-            .await
-            .map_err(|e| CallError::Refused(store_api_error(&e)))?
-        {
-            TxnOutcome::Committed { revision, .. } => record.revision = revision.0,
-            _ => {
-                return Err(CallError::Refused(ApiError::new(
-                    Reason::Conflict,
-                    "another change of the cluster came first; try again",
-                )));
-            }
-        }
+        let outcome = self.store.txn(txn).await;
+        let outcome = outcome.map_err(|e| CallError::Refused(store_api_error(&e)))?;
+        let TxnOutcome::Committed { revision, .. } = outcome else {
+            let why = "another change of the cluster came first; try again";
+            return Err(refusal(Reason::Conflict, why));
+        };
+        record.revision = revision.0;
         Ok(())
     }
 
@@ -287,20 +275,11 @@ impl RecordStore {
     /// There is none, or the store is unavailable.
     pub async fn profile(&self, id: &str, is_master: bool) -> Result<Profile, CallError> {
         let record = self.read().await?;
-        let states = record.iter().flat_map(|r| {
-            [&r.current]
-                .into_iter()
-                .chain(r.rollout.iter().map(|r| &r.target))
-        });
+        let states = record.iter().flat_map(|r| [&r.current, r.target()]);
         let found = states
             .map(|state| state.profile(is_master))
             .find(|profile| profile.id == id);
-        found.ok_or_else(|| {
-            CallError::Refused(ApiError::new(
-                Reason::NotFound,
-                format!("the profile {id} is not in use"),
-            ))
-        })
+        found.ok_or_else(|| refusal(Reason::NotFound, format!("the profile {id} is not in use")))
     }
 
     /// The profile for a machine that has none yet. `own` has the settings from the flags of a

@@ -15,17 +15,9 @@ fn condition(
     (reason, message): (&str, String),
     now: Timestamp,
 ) -> Condition {
-    Condition::new(
-        kind,
-        if reason == good_reason {
-            "True"
-        } else {
-            "False"
-        },
-        reason,
-        message,
-        now,
-    )
+    let is_true = reason == good_reason;
+    let status = if is_true { "True" } else { "False" };
+    Condition::new(kind, status, reason, message, now)
 }
 
 pub(crate) fn up_to_date(state: (&str, String), now: Timestamp) -> Condition {
@@ -66,19 +58,12 @@ pub(crate) fn of_machine(
     change: Option<(&str, String)>,
     now: Timestamp,
 ) -> [Condition; 3] {
-    let ignored = machine
-        .observed()
-        .map(|o| o.ignored_options.clone())
-        .unwrap_or_default();
+    let ready = machine.problem().unwrap_or(("Ready", String::new()));
+    let ignored = machine.observed().map(|o| o.ignored_options.clone());
     [
-        condition(
-            "Ready",
-            "Ready",
-            machine.problem().unwrap_or(("Ready", String::new())),
-            now,
-        ),
+        condition("Ready", "Ready", ready, now),
         up_to_date(change.unwrap_or((reason::UP_TO_DATE, String::new())), now),
-        options_agree(ignored, now),
+        options_agree(ignored.unwrap_or_default(), now),
     ]
 }
 
@@ -107,10 +92,8 @@ pub(crate) fn of_cluster(
             .as_ref()
             .is_some_and(|m| m.role == MemberRole::Voter)
     });
-    let (all, available) = (
-        voters.clone().count(),
-        voters.filter(|m| m.state().is_available).count(),
-    );
+    let all = voters.clone().count();
+    let available = voters.filter(|m| m.is_available()).count();
     let redundant = match available.saturating_sub(all / 2 + 1) {
         0 if all < 3 => (
             "TooFewMasters",
@@ -146,11 +129,10 @@ fn backed_up(machines: &[KnownMachine], now: Timestamp) -> (&'static str, String
     let reports: Vec<_> = masters
         .filter_map(|m| Some((&m.name, m.observed()?.backup.as_ref()?)))
         .collect();
-    if let Some((name, problem)) = reports
-        .iter()
-        .find_map(|(name, b)| Some((name, b.problem.as_ref()?)))
-    {
-        return ("Failing", format!("{name}: {problem}"));
+    for (name, backup) in &reports {
+        if let Some(problem) = &backup.problem {
+            return ("Failing", format!("{name}: {problem}"));
+        }
     }
     let newest = reports.iter().max_by_key(|(_, backup)| backup.time);
     match newest.map(|(name, b)| (name, b.interval_seconds, b.snapshot.as_ref().zip(b.time))) {

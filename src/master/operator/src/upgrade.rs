@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kontiki_api::catalogue;
 use kontiki_api::object::{name, namespace};
 use kontiki_base::{error_chain, files};
-use kontiki_cluster::{UpgradeCheck, UpgradePlan, is_older, some_of};
+use kontiki_cluster::{Observed, UpgradeCheck, UpgradePlan, is_older, some_of};
 use kontiki_json::Value;
 use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
 use kontiki_machine::release::{MANIFEST_FILE, PROGRAM_FILE, ReleaseManifest, SIGNATURE_FILE};
@@ -43,18 +43,26 @@ fn unless(obstacles: &[String], fine: impl Into<String>) -> Result<String, Strin
         .ok_or_else(|| some_of(obstacles, "; "))
 }
 
+async fn download_document(url: &str, name: &str) -> Result<Vec<u8>, String> {
+    let mut content = Vec::new();
+    download(&format!("{url}/{name}"), DOCUMENT_BYTES_MAX, &mut content).await?;
+    Ok(content)
+}
+
+/// The release for the architecture of a machine.
+fn release_for<'a>(releases: &'a [ReleaseManifest], of: &Observed) -> Option<&'a ReleaseManifest> {
+    releases.iter().find(|r| r.architecture == of.architecture)
+}
+
 impl Upgrade<'_> {
     fn is_rollback(&self) -> bool {
         is_older(self.version, &self.record.current.version)
     }
 
     /// The machines that run another release, with their reports.
-    fn changing(&self) -> impl Iterator<Item = (&KnownMachine, &kontiki_cluster::Observed)> {
-        let reports = self
-            .machines
-            .iter()
-            .filter(|m| m.takes_part())
-            .filter_map(|m| Some((m, m.observed()?)));
+    fn changing(&self) -> impl Iterator<Item = (&KnownMachine, &Observed)> {
+        let machines = self.machines.iter().filter(|m| m.takes_part());
+        let reports = machines.filter_map(|m| Some((m, m.observed()?)));
         reports.filter(|(_, observed)| observed.version != self.version)
     }
 
@@ -68,24 +76,16 @@ impl Upgrade<'_> {
                 result,
             });
         };
-        let lacking = self
-            .changing()
-            .filter(|(_, o)| !o.has_version(self.version));
+        let version = self.version;
+        let lacking = self.changing().filter(|(_, o)| !o.has_version(version));
         let architectures: BTreeSet<&str> = lacking.map(|(_, o)| &*o.architecture).collect();
         if architectures.is_empty() {
-            check("release", Ok(format!("all machines have {}", self.version)));
+            check("release", Ok(format!("all machines have {version}")));
         }
         for architecture in architectures {
             let found = self.find_release(architecture, &mut remote).await;
-            check(
-                "release",
-                found.clone().map(|_| {
-                    format!(
-                        "{} for {architecture} has a trusted signature",
-                        self.version
-                    )
-                }),
-            );
+            let trusted = format!("{version} for {architecture} has a trusted signature");
+            check("release", found.clone().map(|_| trusted));
             releases.extend(found);
         }
         check("versions", self.check_skew(&releases));
@@ -105,15 +105,12 @@ impl Upgrade<'_> {
             )
         });
         plan.steps.extend(order.iter().map(|(machine, observed)| {
-            let how = match (machine.state().is_available, observed.is_image()) {
+            let how = match (machine.is_available(), observed.is_image()) {
                 (false, _) => "when it is back",
                 (true, true) => "with a drain and a reboot",
                 (true, false) => "with a restart; its pods go on",
             };
-            format!(
-                "{}: {} to {}, {how}",
-                machine.name, observed.version, self.version
-            )
+            format!("{}: {} to {version}, {how}", machine.name, observed.version)
         }));
         Ok((plan, remote))
     }
@@ -144,19 +141,8 @@ impl Upgrade<'_> {
             .trim_end_matches('/')
             .replace("{version}", version)
             .replace("{architecture}", architecture);
-        let (mut manifest, mut signature) = (Vec::new(), Vec::new());
-        download(
-            &format!("{url}/{MANIFEST_FILE}"),
-            DOCUMENT_BYTES_MAX,
-            &mut manifest,
-        )
-        .await?;
-        download(
-            &format!("{url}/{SIGNATURE_FILE}"),
-            DOCUMENT_BYTES_MAX,
-            &mut signature,
-        )
-        .await?;
+        let manifest = download_document(&url, MANIFEST_FILE).await?;
+        let signature = download_document(&url, SIGNATURE_FILE).await?;
         let signed = SignedManifest {
             manifest,
             signature: String::from_utf8_lossy(&signature).into_owned(),
@@ -175,13 +161,8 @@ impl Upgrade<'_> {
             ));
         }
         for (machine, observed) in self.changing() {
-            let release = releases
-                .iter()
-                .find(|r| r.architecture == observed.architecture);
-            if let Some(required) = release
-                .map(|r| r.upgrades_from.to_string())
-                .filter(|r| is_older(&observed.version, r))
-            {
+            let required = release_for(releases, observed).map(|r| r.upgrades_from.to_string());
+            if let Some(required) = required.filter(|r| is_older(&observed.version, r)) {
                 obstacles.push(format!(
                     "{} runs {}, and the release needs {required} or later: upgrade to that first, or delete the Machine if it is lost",
                     machine.name, observed.version
@@ -196,21 +177,15 @@ impl Upgrade<'_> {
 
     fn check_disks(&self, releases: &[ReleaseManifest]) -> Result<String, String> {
         let size = |release: &ReleaseManifest, names: &[&str]| {
-            names
-                .iter()
-                .filter_map(|n| release.files.get(*n))
-                .map(|f| f.bytes)
-                .sum::<u64>()
+            let files = names.iter().filter_map(|n| release.files.get(*n));
+            files.map(|f| f.bytes).sum::<u64>()
         };
         let mut obstacles = Vec::new();
-        for (machine, observed) in self
+        let lacking = self
             .changing()
-            .filter(|(m, o)| !o.has_version(self.version) && m.state().is_available)
-        {
-            let Some(release) = releases
-                .iter()
-                .find(|r| r.architecture == observed.architecture)
-            else {
+            .filter(|(_, o)| !o.has_version(self.version));
+        for (machine, observed) in lacking.filter(|(m, _)| m.is_available()) {
+            let Some(release) = release_for(releases, observed) else {
                 continue;
             };
             let own: &[&str] = if observed.is_image() {
@@ -247,30 +222,29 @@ impl Upgrade<'_> {
     }
 
     fn check_masters(&self) -> Result<String, String> {
-        let masters: Vec<_> = self
-            .machines
-            .iter()
-            .filter_map(|m| Some((m, m.member.as_ref()?)))
-            .collect();
-        let obstacle = |&(machine, member): &(&KnownMachine, &kontiki_raft::MemberStatus)| {
+        let (mut masters, mut obstacles) = (0, Vec::new());
+        for machine in self.machines {
+            let Some(member) = &machine.member else {
+                continue;
+            };
+            masters += 1;
+            let silent = || {
+                format!(
+                    "master {} makes no report: upgrade it by hand",
+                    machine.name
+                )
+            };
             let is_silent = machine.observed().is_none();
-            member_problem(member).or_else(|| {
-                is_silent.then(|| {
-                    format!(
-                        "master {} makes no report: upgrade it by hand",
-                        machine.name
-                    )
-                })
-            })
-        };
-        let fine = match masters.len() {
+            obstacles.extend(member_problem(member).or_else(|| is_silent.then(silent)));
+        }
+        let fine = match masters {
             ..3 => {
                 "the API is away while the leader restarts, as there are fewer than three masters"
                     .to_owned()
             }
             n => format!("{n} masters are healthy, and one restarts at a time"),
         };
-        unless(&Vec::from_iter(masters.iter().filter_map(obstacle)), fine)
+        unless(&obstacles, fine)
     }
 
     /// Objects record the version in which each of their managers has last written them.
@@ -279,21 +253,15 @@ impl Upgrade<'_> {
         releases: &[ReleaseManifest],
     ) -> Result<Result<String, String>, CallError> {
         let mut obstacles = Vec::new();
-        for api in releases
-            .iter()
-            .flat_map(|r| &r.removed_apis)
-            .collect::<BTreeSet<_>>()
-        {
+        let removed: BTreeSet<&String> = releases.iter().flat_map(|r| &r.removed_apis).collect();
+        for api in removed {
             let (api_version, plural) = api.rsplit_once('/').unwrap_or_default();
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             let Some(resource) = catalogue::by_name(group, version, plural) else {
                 continue;
             };
-            for object in self
-                .client
-                .list::<Value>(resource, ListParams::default())
-                .await?
-            {
+            let objects: Vec<Value> = self.client.list(resource, ListParams::default()).await?;
+            for object in objects {
                 let mut managers = metadata(&object).managed_fields().iter();
                 if let Some(entry) = managers
                     .find(|m| m.api_version().get() == api_version && m.subresource().is_empty())
@@ -321,10 +289,7 @@ impl Upgrade<'_> {
         }
         let resource = catalogue::by_name("policy", "v1", "poddisruptionbudgets")
             .expect("it is in the catalogue");
-        let budgets = self
-            .client
-            .list::<Value>(resource, ListParams::default())
-            .await?;
+        let budgets: Vec<Value> = self.client.list(resource, ListParams::default()).await?;
 
         let blocking = budgets.iter().filter(|b| {
             let status = PodDisruptionBudget::of(b).status();
@@ -383,12 +348,8 @@ impl Upgrade<'_> {
                 .map_err(failed)?;
             download(&format!("{url}/{name}"), file.bytes, &mut to).await?;
         }
-        let added = self
-            .operator
-            .parts
-            .images
-            .add_release(ReleaseFiles::read(dir).map_err(failed)?)
-            .await;
+        let downloaded = ReleaseFiles::read(dir).map_err(failed)?;
+        let added = self.operator.parts.images.add_release(downloaded).await;
         added.map_err(|e| format!("the release at {url} cannot be used: {e}"))
     }
 }

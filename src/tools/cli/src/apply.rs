@@ -29,24 +29,19 @@ pub struct Manifest {
 /// A document is not an object of a known kind with a name; the message has its position.
 pub fn parse(text: &str) -> Result<Vec<Manifest>> {
     let mut out = Vec::new();
-    for (i, document) in yaml::parse_documents(text).enumerate() {
-        let object = document.with_context(|| format!("document {} is not valid YAML", i + 1))?;
+    for (number, document) in (1..).zip(yaml::parse_documents(text)) {
+        let object = document.with_context(|| format!("document {number} is not valid YAML"))?;
         if object.is_null() {
             continue;
         }
-        let (api_version, kind) = (
-            object::text(&object, &["apiVersion"]),
-            object::text(&object, &["kind"]),
-        );
+        let api_version = object::text(&object, &["apiVersion"]);
+        let kind = object::text(&object, &["kind"]);
         let Some(resource) = catalogue::by_api_version(api_version, kind) else {
-            bail!(
-                "document {}: there is no kind {kind:?} in version {api_version:?}",
-                i + 1
-            );
+            bail!("document {number}: there is no kind {kind:?} in version {api_version:?}");
         };
         let name = object::name(&object).to_owned();
         if name.is_empty() {
-            bail!("document {}: metadata.name is missing", i + 1);
+            bail!("document {number}: metadata.name is missing");
         }
         let namespace = match object::namespace(&object) {
             _ if !resource.namespaced => "",
@@ -71,25 +66,15 @@ pub fn parse(text: &str) -> Result<Vec<Manifest>> {
 /// documents are applied).
 pub async fn run(client: &RestClient, text: &str, out: &mut dyn Write) -> Result<()> {
     for manifest in parse(text)? {
-        let path = format!(
-            "{}?fieldManager=kontiki&force=true",
-            manifest
-                .resource
-                .path(Some(&manifest.namespace), Some(&manifest.name))
-        );
+        let (resource, name) = (manifest.resource, &manifest.name);
+        let path = resource.path(Some(&manifest.namespace), Some(name));
+        let path = format!("{path}?fieldManager=kontiki&force=true");
         let body = Bytes::from(serde_json::to_vec(&manifest.object)?);
-        let reference = format!(
-            "{}.{}/{}",
-            manifest.resource.singular, manifest.resource.group, manifest.name
-        )
-        .replace("./", "/");
+        let reference =
+            format!("{}.{}/{name}", resource.singular, resource.group).replace("./", "/");
+        let content_type = PatchKind::Apply.content_type();
         let answer = client
-            .request_raw(
-                http::Method::PATCH,
-                &path,
-                PatchKind::Apply.content_type(),
-                body,
-            )
+            .request_raw(http::Method::PATCH, &path, content_type, body)
             .await
             .with_context(|| format!("cannot apply {reference}"))?;
         let outcome = if answer.status == http::StatusCode::CREATED {

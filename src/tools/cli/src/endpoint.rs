@@ -47,6 +47,5 @@ pub(crate) fn print_response<T: DeserializeOwned>(
     out: &mut dyn Write,
 ) -> Result<()> {
     let (data, parsed): (kontiki_json::Value, T) = (parse_response(body)?, parse_response(body)?);
-    format.print(&data, || describe(&parsed), out)?;
-    Ok(())
+    format.print(&data, || describe(&parsed), out)
 }

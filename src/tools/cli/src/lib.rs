@@ -18,4 +18,14 @@ pub mod service_accounts;
 pub mod status;
 pub mod token;
 
+use std::sync::Arc;
+
+use kontiki_client::RestClient;
+use kontiki_reconcile::Client;
+
 pub use report::render_table;
+
+/// A client for objects, whose writes have the field manager `kontiki`.
+pub fn api_client(rest_client: &RestClient) -> Client {
+    Client::new(Arc::new(rest_client.clone()), "kontiki")
+}

@@ -3,7 +3,6 @@
 use std::io::Write;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use kontiki_api::Reason;
 use kontiki_client::{RestClient, percent_encode};
 use kontiki_reconcile::CallError;
@@ -22,18 +21,9 @@ struct MemberList {
     problems: Vec<String>,
 }
 
-impl MemberList {
-    fn check(&self) -> Result<()> {
-        ProblemFound::check(&self.problems)
-    }
-}
-
 /// The state of the masters for `kontiki status`, and their problems.
 pub(crate) async fn summarize(client: &RestClient) -> Result<(String, Vec<String>)> {
-    let response = client
-        .request_raw(http::Method::GET, PATH, "", Bytes::new())
-        .await;
-    let list: MemberList = match response {
+    let list: MemberList = match crate::raw::get(client, PATH).await {
         Err(CallError::Refused(e)) if e.reason() == Reason::Forbidden => {
             return Ok(("not known: this user may not list them".into(), Vec::new()));
         }
@@ -42,10 +32,8 @@ pub(crate) async fn summarize(client: &RestClient) -> Result<(String, Vec<String
         }
     };
     let healthy = list.members.iter().filter(|m| m.healthy).count();
-    Ok((
-        format!("{healthy} healthy of {}", list.members.len()),
-        list.problems,
-    ))
+    let state = format!("{healthy} healthy of {}", list.members.len());
+    Ok((state, list.problems))
 }
 
 /// A master, as the endpoint returns it.
@@ -70,13 +58,9 @@ struct MemberView {
 pub async fn list(client: &RestClient, format: OutputFormat, out: &mut dyn Write) -> Result<()> {
     let failure = "the masters cannot be listed";
     let body = endpoint::request(client, http::Method::GET, PATH, failure).await?;
-    endpoint::print_response(
-        &body,
-        format,
-        |list: &MemberList| member_table(&list.members),
-        out,
-    )?;
-    serde_json::from_slice::<MemberList>(&body)?.check()
+    let describe = |list: &MemberList| member_table(&list.members);
+    endpoint::print_response(&body, format, describe, out)?;
+    ProblemFound::check(&serde_json::from_slice::<MemberList>(&body)?.problems)
 }
 
 /// Removes a master by name or id.

@@ -124,12 +124,8 @@ pub async fn print_recovery_file(
     };
     let failure = "cannot get the recovery file";
     let body = endpoint::request(client, method, "/kontiki/v1/recovery-file", failure).await?;
-    endpoint::print_response(
-        &body,
-        OutputFormat::default(),
-        |f: &RecoveryFile| f.content.clone(),
-        out,
-    )
+    let RecoveryFile { content } = endpoint::parse_response(&body)?;
+    Ok(out.write_all(content.as_bytes())?)
 }
 
 async fn fetch_status(client: &RestClient) -> Result<Bytes> {
@@ -157,12 +153,8 @@ fn describe(status: &EncryptionStatus) -> String {
         text = "there is no key yet: a master runs a version that does not support encryption\n"
             .to_owned();
     } else {
-        let lacking_keys: Vec<&str> = status
-            .masters
-            .iter()
-            .filter(|m| !m.has_all_keys)
-            .map(|m| &*m.name)
-            .collect();
+        let lacking_keys = status.masters.iter().filter(|m| !m.has_all_keys);
+        let lacking_keys: Vec<&str> = lacking_keys.map(|m| &*m.name).collect();
         text += &match lacking_keys.as_slice() {
             [] => format!("all {} masters have the keys\n", status.masters.len()),
             names => format!(

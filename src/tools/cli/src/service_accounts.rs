@@ -104,14 +104,9 @@ pub async fn rotate_key(
 /// There is no newer key that signs, or the cluster does not respond.
 pub async fn retire_keys(client: &RestClient, out: &mut dyn Write) -> Result<()> {
     let path = format!("{PATH}/retire-keys");
-    let answer = client
-        .request_raw(http::Method::POST, &path, "", Bytes::new())
-        .await;
-    let body = answer
-        .context(
-            "retiring the keys has failed (`kontiki service-accounts status` lists the valid ones)",
-        )?
-        .body;
+    let failure =
+        "retiring the keys has failed (`kontiki service-accounts status` lists the valid ones)";
+    let body = endpoint::request(client, http::Method::POST, &path, failure).await?;
     write!(out, "{}", describe(&endpoint::parse_response(&body)?))?;
     writeln!(
         out,

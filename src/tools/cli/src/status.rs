@@ -5,15 +5,15 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::{Reason, view};
 use kontiki_client::RestClient;
 use kontiki_json::json;
 use kontiki_reconcile::views::NodeView;
-use kontiki_reconcile::{COMPONENT_FAILED, CallError, ListParams};
+use kontiki_reconcile::{COMPONENT_FAILED, CallError, Client, ListParams};
 
+use crate::raw;
 use crate::report::{OutputFormat, ProblemFound, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,14 +53,18 @@ fn why_not_ready(node: &NodeView) -> Option<&str> {
     }
 }
 
+/// The components of a node that have failed, each with its reason.
+fn failed_components(node: &NodeView) -> impl Iterator<Item = String> {
+    let conditions = node.status.conditions.iter();
+    let failed = conditions.filter(|c| c.reason == COMPONENT_FAILED);
+    failed.map(|c| format!("{}: {}", c.kind, c.message))
+}
+
 /// Why a node is not ready; `None` if it is.
 ///
 /// # Errors
 /// The Node cannot be read.
-pub async fn why_node_is_not_ready(
-    api: &kontiki_reconcile::Client,
-    name: &str,
-) -> Result<Option<String>> {
+pub async fn why_node_is_not_ready(api: &Client, name: &str) -> Result<Option<String>> {
     let node: NodeView = api.get(known::nodes(), "", name).await?;
     Ok(why_not_ready(&node).map(str::to_owned))
 }
@@ -70,25 +74,16 @@ pub async fn why_node_is_not_ready(
 /// # Errors
 /// The Node cannot be read.
 pub async fn node_problem(
-    api: &kontiki_reconcile::Client,
+    api: &Client,
     name: &str,
     needs_ready: bool,
 ) -> Result<Option<String>, CallError> {
-    let node: NodeView = match api.get(known::nodes(), "", name).await {
-        Err(e) if e.is_not_found() => return Ok(Some("the Node is not registered".into())),
-        found => found?,
+    let Some(node) = api.get_opt::<NodeView>(known::nodes(), "", name).await? else {
+        return Ok(Some("the Node is not registered".into()));
     };
-    let failed = node
-        .status
-        .conditions
-        .iter()
-        .find(|c| c.reason == COMPONENT_FAILED);
-    let not_ready = why_not_ready(&node)
-        .filter(|_| needs_ready)
-        .map(str::to_owned);
-    Ok(failed
-        .map(|c| format!("{}: {}", c.kind, c.message))
-        .or(not_ready))
+    let not_ready = why_not_ready(&node).filter(|_| needs_ready);
+    let failed = failed_components(&node).next();
+    Ok(failed.or(not_ready.map(str::to_owned)))
 }
 
 /// What `kontiki status` checks in addition to API server, scheduler and controllers.
@@ -114,8 +109,7 @@ pub async fn check(client: &RestClient, checks: StatusChecks) -> Result<()> {
 async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Result<()> {
     let now = check_server(client).await?;
     out.push(("API server", "ok".into()));
-    // `kontiki` is the field manager, which only writes would use.
-    let api = kontiki_reconcile::Client::new(std::sync::Arc::new(client.clone()), "kontiki");
+    let api = crate::api_client(client);
     for (component, lease) in LEADER_COMPONENTS {
         let lease = api.get(known::leases(), "kube-system", lease).await;
         let status = leader_component_status(lease, now).context(component)?;
@@ -139,7 +133,7 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
 }
 
 /// Adds what the ClusterConfig finds amiss beyond readiness. A cluster may have none.
-async fn read_cluster_config(api: &kontiki_reconcile::Client, out: &mut Lines) {
+async fn read_cluster_config(api: &Client, out: &mut Lines) {
     let resource = kontiki_api::interned::custom_resource(
         "kontiki.dev/v1",
         "clusterconfigs",
@@ -163,7 +157,7 @@ async fn read_cluster_config(api: &kontiki_reconcile::Client, out: &mut Lines) {
 
 /// Adds the nodes and the number of pods, and fails unless all nodes and their components are
 /// ready.
-async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut Lines) -> Result<()> {
+async fn check_nodes(api: &Client, out: &mut Lines) -> Result<()> {
     let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();
     for node in &nodes {
@@ -179,13 +173,7 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut Lines) -> Result
         if !is_ready {
             not_ready.push(format!("{}: {why}", node.metadata.name));
         }
-        let failed = node
-            .status
-            .conditions
-            .iter()
-            .filter(|c| c.reason == COMPONENT_FAILED);
-        not_ready
-            .extend(failed.map(|c| format!("{}: {}: {}", node.metadata.name, c.kind, c.message)));
+        not_ready.extend(failed_components(node).map(|c| format!("{}: {c}", node.metadata.name)));
     }
     let pods: Vec<PodView> = api.list(known::pods(), ListParams::default()).await?;
     let running = pods.iter().filter(|p| p.status.phase == "Running").count();
@@ -201,13 +189,7 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut Lines) -> Result
 
 /// Checks `/readyz`, and returns the time of the server.
 async fn check_server(client: &RestClient) -> Result<Timestamp> {
-    // The content type is empty, because there is no body.
-    let get = async |path: String| {
-        client
-            .request_raw(http::Method::GET, &path, "", Bytes::new())
-            .await
-    };
-    let refused = match get("/readyz".into()).await {
+    let refused = match raw::get(client, "/readyz").await {
         Ok(ready) => return Ok(ready.server_time.unwrap_or_else(Timestamp::now)),
         Err(CallError::Refused(e)) => e.to_string(),
         Err(e) => return Err(e).context("no master answers"),
@@ -216,7 +198,7 @@ async fn check_server(client: &RestClient) -> Result<Timestamp> {
     for check in failed_checks(&refused) {
         // The combined `/readyz` response omits the reasons, so each failed check is requested
         // separately.
-        failed.push(match get(format!("/readyz/{check}")).await {
+        failed.push(match raw::get(client, &format!("/readyz/{check}")).await {
             Err(CallError::Refused(e)) if e.code() == 500 => {
                 let text = e.to_string();
                 let why = text.rsplit_once("internal server error: ");
@@ -285,25 +267,16 @@ pub async fn wait_until_ready(
             Err(e) => Err(e),
         };
         if result.is_ok() || start.elapsed() >= timeout {
-            let parts = Vec::from_iter(
-                lines
-                    .iter()
-                    .map(|(name, state)| json!({"name": name, "state": state})),
-            );
+            let parts = lines
+                .iter()
+                .map(|(name, state)| json!({"name": name, "state": state}));
+            let parts = Vec::from_iter(parts);
             let problem = result.as_ref().err().map(|e| format!("{e:#}"));
-            let text = || {
-                lines
-                    .iter()
-                    .map(|(name, state)| {
-                        format!("{:<12} {}\n", console::style(name).bold(), printable(state))
-                    })
-                    .collect()
+            let data = json!({"ready": result.is_ok(), "problem": problem, "parts": parts});
+            let line = |(name, state): &(&str, String)| {
+                format!("{:<12} {}\n", console::style(name).bold(), printable(state))
             };
-            format.print(
-                &json!({"ready": result.is_ok(), "problem": problem, "parts": parts}),
-                text,
-                out,
-            )?;
+            format.print(&data, || lines.iter().map(line).collect(), out)?;
             return result;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -15,11 +14,11 @@ use kontiki_client::RestClient;
 use kontiki_json::{Value, json};
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
-use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, if_exists};
 use serde::Deserialize;
 
-use crate::duration;
 use crate::report::OutputFormat;
+use crate::{api_client, duration};
 
 const CREATE_ATTEMPTS_MAX: usize = 5;
 
@@ -62,11 +61,6 @@ pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
         )
     })?;
     Ok((!ttl.is_zero()).then_some(ttl))
-}
-
-/// A client whose writes have the field manager `kontiki`.
-fn client(rest_client: &RestClient) -> Client {
-    Client::new(Arc::new(rest_client.clone()), "kontiki")
 }
 
 /// Creates a token and prints it.
@@ -120,7 +114,7 @@ fn join_command(master: &str, role: JoinRole, token: &BootstrapToken, pin: &str)
 pub async fn create_token(rest_client: &RestClient, spec: &TokenSpec) -> Result<BootstrapToken> {
     let token = BootstrapToken::random()?;
     let secret = token_secret(&token, spec, Timestamp::now());
-    let created = create_secret(&client(rest_client), &secret).await;
+    let created = create_secret(&api_client(rest_client), &secret).await;
     created.context("cannot create the token")?;
     Ok(token)
 }
@@ -134,18 +128,17 @@ pub async fn replace_token(
     token: &BootstrapToken,
     spec: &TokenSpec,
 ) -> Result<(), CallError> {
-    let (client, name) = (
-        client(rest_client),
-        format!("{SECRET_PREFIX}{}", token.id()),
-    );
+    let client = api_client(rest_client);
+    if_exists(delete_secret(&client, token.id()).await)?;
+    create_secret(&client, &token_secret(token, spec, Timestamp::now())).await
+}
+
+async fn delete_secret(client: &Client, token_id: &str) -> Result<(), CallError> {
+    let name = format!("{SECRET_PREFIX}{token_id}");
     let options = DeleteOptions::default();
-    match client
+    client
         .delete(known::secrets(), NAMESPACE, &name, &options)
         .await
-    {
-        Err(e) if !e.is_not_found() => Err(e),
-        _ => create_secret(&client, &token_secret(token, spec, Timestamp::now())).await,
-    }
 }
 
 /// A token is often needed right after the leader was lost, when the outcome of a write can be
@@ -177,18 +170,13 @@ pub fn token_secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) ->
     if let Some(ttl) = spec.ttl {
         let ttl = SignedDuration::try_from(ttl).unwrap_or(SignedDuration::MAX);
         let end = now.saturating_add(ttl).unwrap_or(Timestamp::MAX);
-        data["expiration"] = rfc3339(end).into();
+        data["expiration"] = kontiki_api::object::time_text(end).into();
     }
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE,
         "metadata": {"name": format!("{SECRET_PREFIX}{}", token.id()), "namespace": NAMESPACE},
         "stringData": data,
     })
-}
-
-/// RFC 3339 with seconds, as in `metav1.Time`.
-fn rfc3339(time: Timestamp) -> String {
-    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 #[derive(Deserialize)]
@@ -220,7 +208,7 @@ pub async fn list(
         field_selector: format!("type={SECRET_TYPE}"),
         ..ListParams::default()
     };
-    let secrets: Vec<SecretView> = client(rest_client)
+    let secrets: Vec<SecretView> = api_client(rest_client)
         .list(known::secrets(), params)
         .await
         .context("the tokens cannot be listed")?;
@@ -282,7 +270,7 @@ pub async fn delete(
     tokens: &[String],
     out: &mut dyn Write,
 ) -> Result<()> {
-    let client = client(rest_client);
+    let client = api_client(rest_client);
     for text in tokens {
         let id = match BootstrapToken::parse(text) {
             Some(t) => t.id().to_owned(),
@@ -293,16 +281,8 @@ pub async fn delete(
                 )
             }
         };
-        let name = format!("{SECRET_PREFIX}{id}");
-        client
-            .delete(
-                known::secrets(),
-                NAMESPACE,
-                &name,
-                &DeleteOptions::default(),
-            )
-            .await
-            .with_context(|| format!("token {id} is not deleted"))?;
+        let deleted = delete_secret(&client, &id).await;
+        deleted.with_context(|| format!("token {id} is not deleted"))?;
         writeln!(out, "token {id} deleted")?;
     }
     Ok(())

@@ -105,6 +105,10 @@ impl Finding {
         }
     }
 
+    pub(crate) fn is_cause(&self) -> bool {
+        self.verdict == Verdict::Cause
+    }
+
     pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> Finding {
         Finding {
             remedy: remedy.into(),
@@ -229,14 +233,8 @@ impl Inquiry {
         namespace: &str,
         name: &str,
     ) -> Result<T, ApiError> {
-        let found = self
-            .client
-            .get(
-                resource,
-                if resource.namespaced { namespace } else { "" },
-                name,
-            )
-            .await;
+        let namespace = if resource.namespaced { namespace } else { "" };
+        let found = self.client.get(resource, namespace, name).await;
         found.map_err(|e| {
             e.api_error()
                 .cloned()
@@ -252,10 +250,7 @@ impl Inquiry {
         name: &str,
     ) -> Outcome<Option<T>> {
         self.check_time()?;
-        match self.client.get(resource, namespace, name).await {
-            Err(e) if e.is_not_found() => Ok(None),
-            found => Ok(Some(found?)),
-        }
+        Ok(self.client.get_opt(resource, namespace, name).await?)
     }
 
     pub(crate) async fn list<T: DeserializeOwned>(
@@ -329,32 +324,21 @@ impl Inquiry {
             )
         };
         let finding = match outcome {
-            Err(finding) if finding.verdict == Verdict::Cause => finding,
-            _ => self
-                .confirm_ready_pods()
-                .await
-                .and(outcome)
-                .err()
-                .unwrap_or(no_fault),
+            Err(finding) if finding.is_cause() => finding,
+            _ => {
+                let confirmed = self.confirm_ready_pods().await;
+                confirmed.and(outcome).err().unwrap_or(no_fault)
+            }
         };
-        if let Some(last) = self
-            .chain
-            .last()
-            .filter(|_| finding.verdict != Verdict::Cause)
-        {
-            let events = self
-                .events(&last.namespace, &last.uid)
-                .await
-                .unwrap_or_default();
-            let recent = events
+        if let Some(last) = self.chain.last().filter(|_| !finding.is_cause()) {
+            let events = self.events(&last.namespace, &last.uid).await;
+            let events = events.unwrap_or_default();
+            let notes = events
                 .iter()
-                .filter(|e| e.is_warning() && Timestamp::now().duration_since(e.time()) < RECENT);
-            self.notes.extend(
-                recent
-                    .filter(|e| !finding.message.contains(&e.message))
-                    .take(NOTES_MAX)
-                    .map(|e| format!("recent warning {}: {}", e.reason, e.message)),
-            );
+                .filter(|e| e.is_warning() && Timestamp::now().duration_since(e.time()) < RECENT)
+                .filter(|e| !finding.message.contains(&e.message))
+                .map(|e| format!("recent warning {}: {}", e.reason, e.message));
+            self.notes.extend(notes.take(NOTES_MAX));
         }
         Explanation {
             chain: self.chain,

@@ -21,7 +21,7 @@ mod workload;
 
 use std::sync::Arc;
 
-use kontiki_api::{ApiError, Reason, Resource, catalogue, interned};
+use kontiki_api::{ApiError, Resource, catalogue, interned};
 use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_networkpolicy::views::PodView;
@@ -99,19 +99,15 @@ pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<V
     let object: Value = inquiry.require(resource, namespace, name).await?;
     let client: Option<Value> = match parameter("from") {
         Some(_) if !matches!(resource.kind, "Service" | "Pod") => {
-            return Err(ApiError::new(
-                Reason::BadRequest,
+            return Err(ApiError::bad_request(
                 "--from applies to a Service or a pod",
             ));
         }
         Some(from) => {
             let from = from.strip_prefix("pod/").unwrap_or(from);
             let (namespace, name) = from.split_once('/').unwrap_or((namespace, from));
-            Some(
-                inquiry
-                    .require(catalogue::known::pods(), namespace, name)
-                    .await?,
-            )
+            let pods = catalogue::known::pods();
+            Some(inquiry.require(pods, namespace, name).await?)
         }
         None => None,
     };

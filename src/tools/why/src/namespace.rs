@@ -43,11 +43,8 @@ pub(crate) async fn explain(
             inquiry.chain.pop();
         }
     }
-    pod::explain_any(
-        inquiry,
-        &inquiry.list::<Pod>(known::pods(), name, "").await?,
-    )
-    .await?;
+    let pods: Vec<Pod> = inquiry.list(known::pods(), name, "").await?;
+    pod::explain_any(inquiry, &pods).await?;
     if let Some(text) = message("NamespaceDeletionDiscoveryFailure") {
         let remedy = "Repair or delete the APIService that `kubectl get apiservices` shows as not available.";
         return Err(Finding::cause(
@@ -62,12 +59,8 @@ pub(crate) async fn explain(
         ));
     }
     own_finalizer?;
-    match namespace
-        .spec
-        .finalizers
-        .iter()
-        .find(|finalizer| *finalizer != "kubernetes")
-    {
+    let mut finalizers = namespace.spec.finalizers.iter();
+    match finalizers.find(|finalizer| *finalizer != "kubernetes") {
         Some(finalizer) => Err(Finding::cause(
             format!("the namespace stays until the finalizer {finalizer} is removed from its spec"),
             "Check the controller that has set it. If it is gone for good, remove the finalizer through the subresource finalize.",

@@ -6,24 +6,25 @@ use kontiki_reconcile::COMPONENT_FAILED;
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::views::Node;
 
+const ASK_DOCTOR: &str =
+    "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.";
+
 pub(crate) fn is_ready(node: &Node) -> bool {
     conditions::is_true(&node.status.conditions, "Ready")
+}
+
+fn state(node: &Node) -> &'static str {
+    if is_ready(node) {
+        "is ready"
+    } else {
+        "is not ready"
+    }
 }
 
 /// With `is_subject`, also finds what keeps new pods away.
 pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> Outcome {
     let name = &node.metadata.name;
-    inquiry.enter(
-        "Node",
-        &node.metadata,
-        if is_ready(node) {
-            "is ready"
-        } else {
-            "is not ready"
-        },
-    )?;
-    let doctor =
-        "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.";
+    inquiry.enter("Node", &node.metadata, state(node))?;
     let ready = conditions::find(&node.status.conditions, "Ready");
     if ready.is_none_or(|c| c.status == "Unknown") {
         return Err(Finding::cause(
@@ -41,19 +42,14 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
             || c.kind == "FirewallBlocksPods";
         c.status == "True" && (is_known || c.reason == COMPONENT_FAILED)
     };
-    if let Some(condition) = node
-        .status
-        .conditions
-        .iter()
-        .find(is_problem)
-        .or(ready.filter(|c| c.status != "True"))
-    {
+    let problem = node.status.conditions.iter().find(is_problem);
+    if let Some(condition) = problem.or(ready.filter(|c| c.status != "True")) {
         let remedy = match &*condition.kind {
             "DiskPressure" => "Free space on its disk, or enlarge it.",
             "MemoryPressure" | "PIDPressure" => {
                 "Move pods away, or give those without limits some."
             }
-            _ => doctor,
+            _ => ASK_DOCTOR,
         };
         return Err(Finding::cause(
             format!(
@@ -86,12 +82,8 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
 
 /// A lost node looks ready for most of a minute.
 pub(crate) async fn confirm(inquiry: &Inquiry, name: &str) -> Outcome {
-    let health = inquiry
-        .client
-        .api()
-        .get_from_kubelet(name, "/healthz")
-        .await;
-    match inquiry::silence(&health) {
+    let health = inquiry.client.api().get_from_kubelet(name, "/healthz");
+    match inquiry::silence(&health.await) {
         Some(error) => Err(Finding::unknown(format!(
             "the node {name} looks ready, but does not answer the master and may be down: {error}"
         ))
@@ -102,30 +94,12 @@ pub(crate) async fn confirm(inquiry: &Inquiry, name: &str) -> Outcome {
 
 /// The leader has written what is wrong into the conditions.
 pub(crate) fn explain_machine(inquiry: &mut Inquiry, machine: &Node) -> Outcome {
-    let state = if is_ready(machine) {
-        "is ready"
-    } else {
-        "is not ready"
-    };
-    let finalizer = inquiry.enter("Machine", &machine.metadata, state);
-    match machine
-        .status
-        .conditions
-        .iter()
-        .find(|c| c.status != "True")
-    {
-        Some(c)
-            if matches!(
-                &*c.reason,
-                "Staging" | "Pending" | "Draining" | "Changing" | "Removing"
-            ) =>
-        {
-            Err(Finding::waiting(c.message.clone()))
-        }
-        Some(c) => Err(Finding::cause(
-            c.message.clone(),
-            "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.",
-        )),
+    const UNDER_WAY: [&str; 5] = ["Staging", "Pending", "Draining", "Changing", "Removing"];
+    let finalizer = inquiry.enter("Machine", &machine.metadata, state(machine));
+    let mut conditions = machine.status.conditions.iter();
+    match conditions.find(|c| c.status != "True") {
+        Some(c) if UNDER_WAY.contains(&&*c.reason) => Err(Finding::waiting(&c.message)),
+        Some(c) => Err(Finding::cause(&c.message, ASK_DOCTOR)),
         None => finalizer,
     }
 }

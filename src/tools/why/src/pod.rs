@@ -28,19 +28,12 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
         check_node(inquiry, pod).await?;
     }
     if let Some(end) = &metadata.deletion_timestamp {
-        return Err(
-            match end
-                .parse::<Timestamp>()
-                .is_ok_and(|end| end > Timestamp::now())
-            {
-                true => Finding::waiting(format!(
-                    "its containers have until {end} to stop (terminationGracePeriodSeconds)"
-                )),
-                false => {
-                    Finding::unknown("its grace period is over, and its node has not removed it")
-                }
-            },
-        );
+        return Err(match end.parse::<Timestamp>() {
+            Ok(time) if time > Timestamp::now() => Finding::waiting(format!(
+                "its containers have until {end} to stop (terminationGracePeriodSeconds)"
+            )),
+            _ => Finding::unknown("its grace period is over, and its node has not removed it"),
+        });
     }
     if status.phase == "Succeeded" {
         return Ok(());
@@ -67,29 +60,21 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
         .chain(&status.container_statuses)
     {
         match explain_container(inquiry, pod, container, &events).await {
-            Err(finding) if finding.verdict == inquiry::Verdict::Cause => return Err(finding),
+            Err(finding) if finding.is_cause() => return Err(finding),
             other => waiting = waiting.or(other.err()),
         }
     }
+    waiting.map_or(Ok(()), Err)?;
+    let containers = || status.container_statuses.iter();
     match conditions::find(&status.conditions, "Ready") {
-        _ if waiting.is_some() => waiting.map_or(Ok(()), Err),
         _ if pod.is_ready() => Ok(()),
         Some(c) if c.reason == "ReadinessGatesNotReady" => Err(Finding::cause(
             format!("a readiness gate is closed: {}", c.message),
             "Check the controller that sets this condition, or remove the gate from the template.",
         )),
-        _ if status
-            .container_statuses
-            .iter()
-            .any(|c| c.state.terminated.is_some()) =>
-        {
-            let running = Vec::from_iter(
-                status
-                    .container_statuses
-                    .iter()
-                    .filter(|c| c.state.running.is_some())
-                    .map(|c| c.name.as_str()),
-            );
+        _ if containers().any(|c| c.state.terminated.is_some()) => {
+            let running = containers().filter(|c| c.state.running.is_some());
+            let running = Vec::from_iter(running.map(|c| c.name.as_str()));
             Err(Finding::waiting(format!(
                 "a container has completed, and the pod ends only when {} does too",
                 running.join(", ")
@@ -163,20 +148,12 @@ async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
 }
 
 async fn check_claims(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    let claims = known::persistentvolumeclaims();
     for name in pod.claims() {
-        let claim = inquiry
-            .get(
-                known::persistentvolumeclaims(),
-                &pod.metadata.namespace,
-                &name,
-            )
-            .await?;
-        let claim = claim.ok_or_else(|| {
-            Finding::cause(
-                format!("the PersistentVolumeClaim {name} does not exist"),
-                CREATE_IT,
-            )
-        })?;
+        let Some(claim) = inquiry.get(claims, &pod.metadata.namespace, &name).await? else {
+            let message = format!("the PersistentVolumeClaim {name} does not exist");
+            return Err(Finding::cause(message, CREATE_IT));
+        };
         storage::explain(inquiry, &claim).await?;
         inquiry.chain.pop();
     }
@@ -194,37 +171,26 @@ fn explain_set_up(events: &[Event]) -> Finding {
                 | "FailedToRetrieveImagePullSecret"
         )
     };
-    match events.iter().find(is_relevant) {
-        Some(e)
-            if matches!(
-                &*e.reason,
-                "FailedMount" | "FailedAttachVolume" | "FailedMapVolume"
-            ) =>
-        {
-            let is_missing = e.message.contains("not found") || e.message.contains("non-existent");
-            Finding::cause(
-                format!("a volume is not ready: {}", e.message),
-                if is_missing {
-                    CREATE_IT
-                } else {
-                    "Correct the volume that the message names."
-                },
-            )
+    let Some(e) = events.iter().find(is_relevant) else {
+        return Finding::waiting("its node has not started the pod yet");
+    };
+    match &*e.reason {
+        "FailedMount" | "FailedAttachVolume" | "FailedMapVolume" => {
+            let remedy = if e.message.contains("not found") || e.message.contains("non-existent") {
+                CREATE_IT
+            } else {
+                "Correct the volume that the message names."
+            };
+            Finding::cause(format!("a volume is not ready: {}", e.message), remedy)
         }
-        Some(e)
-            if matches!(
-                &*e.reason,
-                "FailedCreatePodSandBox" | "NetworkNotReady" | "FailedPrepareDynamicResources"
-            ) =>
-        {
+        "FailedCreatePodSandBox" | "NetworkNotReady" | "FailedPrepareDynamicResources" => {
             Finding::cause(
                 format!("the node cannot set the pod up: {}", e.message),
                 "Correct what the message names; `kontiki doctor` checks the nodes.",
             )
         }
-        Some(e) if e.is_warning() => Finding::unknown("the pod has not started"),
-        Some(e) => Finding::waiting(format!("the pod is starting: {}", e.message)),
-        None => Finding::waiting("its node has not started the pod yet"),
+        _ if e.is_warning() => Finding::unknown("the pod has not started"),
+        _ => Finding::waiting(format!("the pod is starting: {}", e.message)),
     }
 }
 
@@ -235,11 +201,8 @@ async fn explain_container(
     events: &[Event],
 ) -> Outcome {
     let (name, state) = (&status.name, &status.state);
-    let is_init = pod
-        .spec
-        .init_containers
-        .iter()
-        .any(|c| c.name == *name && c.restart_policy != "Always");
+    let mut init_containers = pod.spec.init_containers.iter();
+    let is_init = init_containers.any(|c| c.name == *name && c.restart_policy != "Always");
     let own = || events.iter().filter(|e| e.is_about_container(name));
     if let Some(end) = &state.terminated {
         let is_done = end.exit_code == 0 && (is_init || pod.spec.restart_policy != "Always");
@@ -304,12 +267,8 @@ async fn explain_container(
             )
         }
         ("" | "ContainerCreating" | "PodInitializing", _) => {
-            let has_started = pod
-                .status
-                .init_container_statuses
-                .iter()
-                .any(|c| c.state.waiting.is_none() || c.restart_count > 0);
-            if has_started {
+            let mut init_containers = pod.status.init_container_statuses.iter();
+            if init_containers.any(|c| c.state.waiting.is_none() || c.restart_count > 0) {
                 Finding::waiting(format!("the container {name} waits for its turn"))
             } else {
                 explain_set_up(events)
@@ -357,14 +316,9 @@ async fn explain_end(
         e.is_about_container(name) && e.reason == "Killing" && e.message.contains(" probe")
     };
     let last_kill = events.iter().find(is_probe_kill);
-    let probe = events
-        .iter()
-        .filter(during)
-        .find(|e| e.reason == "Unhealthy" && !e.message.starts_with("Readiness"));
-    let hook = events
-        .iter()
-        .filter(during)
-        .find(|e| e.reason == "FailedPostStartHook");
+    let of_run = || events.iter().filter(during);
+    let probe = of_run().find(|e| e.reason == "Unhealthy" && !e.message.starts_with("Readiness"));
+    let hook = of_run().find(|e| e.reason == "FailedPostStartHook");
     let container = pod.containers().find(|c| c.name == *name);
     if end.reason.ends_with("Unknown") {
         return Finding::unknown(format!(
@@ -402,25 +356,16 @@ async fn explain_end(
     }
     // The kubelet serves the log of a container that waits for its restart as the current one.
     let is_previous = status.state.running.is_some();
-    let log = inquiry
-        .client
-        .api()
-        .tail_log(
-            (&pod.metadata.namespace, &pod.metadata.name),
-            name,
-            is_previous,
-            LOG_LINES,
-        )
-        .await;
-    inquiry.notes.extend(
-        log.unwrap_or_default()
-            .lines()
-            .map(|line| format!("log of {name}: {line}")),
-    );
-    inquiry.notes.extend(
-        Some(format!("termination message: {}", end.message.trim()))
-            .filter(|_| !end.message.is_empty()),
-    );
+    let key = (&*pod.metadata.namespace, &*pod.metadata.name);
+    let api = inquiry.client.api();
+    let log = api.tail_log(key, name, is_previous, LOG_LINES).await;
+    for line in log.unwrap_or_default().lines() {
+        inquiry.notes.push(format!("log of {name}: {line}"));
+    }
+    if !end.message.is_empty() {
+        let note = format!("termination message: {}", end.message.trim());
+        inquiry.notes.push(note);
+    }
     let logs = format!(
         "`kubectl logs {} -c {name}{}`",
         inquiry::arguments(&pod.metadata),
@@ -442,9 +387,8 @@ async fn explain_end(
             "Give it a command that keeps running, or use a Job.",
         ),
         // Events of the kubelet may have been dropped.
-        137 | 143 => Finding::unknown(format!(
-            "the container {name} has ended with the exit code {}, which mostly stands for a signal",
-            end.exit_code
+        code @ (137 | 143) => Finding::unknown(format!(
+            "the container {name} has ended with the exit code {code}, which mostly stands for a signal"
         ))
         .with_remedy(logs),
         code => Finding::cause(
@@ -458,17 +402,12 @@ async fn explain_end(
 pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome {
     const PODS_MAX: usize = 8;
     pods.iter().for_each(|pod| inquiry.rely_on(pod));
-    let restarts = |pod: &Pod| {
-        pod.status
-            .container_statuses
-            .iter()
-            .map(|c| c.restart_count)
-            .sum::<u32>()
+    let is_suspect = |pod: &&Pod| {
+        let mut containers = pod.status.container_statuses.iter();
+        let has_restarted = containers.any(|c| c.restart_count > 0);
+        pod.status.phase != "Succeeded" && (!pod.is_ready() || has_restarted)
     };
-    let mut suspects =
-        Vec::from_iter(pods.iter().filter(|pod| {
-            pod.status.phase != "Succeeded" && (!pod.is_ready() || restarts(pod) > 0)
-        }));
+    let mut suspects = Vec::from_iter(pods.iter().filter(is_suspect));
     suspects.sort_by_key(|pod| {
         (
             pod.metadata.is_deleting(),
@@ -480,7 +419,7 @@ pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome 
     let (length, mut first) = (inquiry.chain.len(), None);
     for pod in suspects.into_iter().take(PODS_MAX) {
         match explain(inquiry, pod).await {
-            Err(finding) if finding.verdict == inquiry::Verdict::Cause => return Err(finding),
+            Err(finding) if finding.is_cause() => return Err(finding),
             outcome => {
                 let links = inquiry.chain.split_off(length);
                 first = first.or(outcome.err().map(|finding| (links, finding)));

@@ -6,8 +6,8 @@ use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLL
 use kontiki_api::{ObjectMeta, interned};
 use kontiki_networkpolicy::verdict::ConnectionSource;
 
-use crate::inquiry::{Finding, Inquiry, Outcome, Verdict, resource};
-use crate::service::{self, Service};
+use crate::inquiry::{Finding, Inquiry, Outcome, resource};
+use crate::service::{self, Service, ServicePort};
 use crate::views::{ConditionsStatus, Metadata, Object, views};
 
 views! {
@@ -37,13 +37,9 @@ pub(crate) async fn explain_ingress(
         .get("kubernetes.io/ingress.class")
         .unwrap_or(&spec.ingress_class_name);
     inquiry.enter("Ingress", metadata, format!("has the class {class_name:?}"))?;
-    let classes = inquiry
-        .list::<Object<ClassSpec, ConditionsStatus>>(
-            resource("networking.k8s.io", "ingressclasses"),
-            "",
-            "",
-        )
-        .await;
+    let classes = resource("networking.k8s.io", "ingressclasses");
+    let classes: Outcome<Vec<Object<ClassSpec, ConditionsStatus>>> =
+        inquiry.list(classes, "", "").await;
     let is_class = |class: &ObjectMeta| match class_name.is_empty() {
         true => class
             .annotations
@@ -67,36 +63,20 @@ pub(crate) async fn explain_ingress(
         Ok(Some(class)) => class.spec.controller == GATEWAY_CONTROLLER_NAME,
         Err(_) => class_name == "kontiki",
     };
-    let paths = spec
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.http.paths)
-        .map(|path| &path.backend);
+    let paths = spec.rules.iter().flat_map(|rule| &rule.http.paths);
     let backends = paths
+        .map(|path| &path.backend)
         .chain(&spec.default_backend)
-        .filter_map(|backend| backend.service.clone());
-    let backends = backends
-        .map(|backend| (metadata.namespace.clone(), backend))
+        .filter_map(|backend| Some((metadata.namespace.clone(), backend.service.clone()?)))
         .collect();
     let outcome = explain_backends(inquiry, backends, is_built_in).await;
-    if outcome
-        .as_ref()
-        .is_err_and(|finding| finding.verdict == Verdict::Cause)
-    {
+    if outcome.as_ref().is_err_and(Finding::is_cause) {
         return outcome;
     }
-    for name in spec
-        .tls
-        .iter()
-        .map(|tls| &tls.secret_name)
-        .filter(|name| !name.is_empty())
-    {
-        if matches!(
-            inquiry
-                .get::<Metadata>(known::secrets(), &metadata.namespace, name)
-                .await,
-            Ok(None)
-        ) {
+    let secrets = spec.tls.iter().map(|tls| &tls.secret_name);
+    for name in secrets.filter(|name| !name.is_empty()) {
+        let secret = inquiry.get::<Metadata>(known::secrets(), &metadata.namespace, name);
+        if matches!(secret.await, Ok(None)) {
             let message = format!(
                 "the Secret {name} with the certificate does not exist, so clients get another certificate"
             );
@@ -127,51 +107,26 @@ pub(crate) async fn explain_http_route(
     inquiry: &mut Inquiry,
     route: &Object<RouteSpec, RouteStatus>,
 ) -> Outcome {
-    let Object {
-        metadata,
-        spec,
-        status,
-    } = route;
-    inquiry.enter(
-        "HTTPRoute",
-        metadata,
-        format!(
-            "is served by {} of {} parents",
-            status.parents.len(),
-            spec.parent_refs.len()
-        ),
-    )?;
-    let namespace = |reference: &Reference| {
-        reference
-            .namespace
-            .as_ref()
-            .unwrap_or(&metadata.namespace)
-            .clone()
-    };
+    let (metadata, spec, status) = (&route.metadata, &route.spec, &route.status);
+    let (served, all) = (status.parents.len(), spec.parent_refs.len());
+    let state = format!("is served by {served} of {all} parents");
+    inquiry.enter("HTTPRoute", metadata, state)?;
+    let namespace = |r: &Reference| r.namespace.as_ref().unwrap_or(&metadata.namespace).clone();
     let gateways =
         interned::custom_resource("gateway.networking.k8s.io/v1", "gateways", "Gateway", true);
-    for parent in spec
-        .parent_refs
-        .iter()
-        .filter(|parent| parent.kind == "Gateway")
-    {
-        let Ok(gateway) = inquiry
-            .get::<Object<ClassSpec, ConditionsStatus>>(gateways, &namespace(parent), &parent.name)
-            .await
-        else {
-            continue;
+    for parent in spec.parent_refs.iter().filter(|p| p.kind == "Gateway") {
+        let (namespace, name) = (namespace(parent), &parent.name);
+        let found = inquiry.get::<Object<ClassSpec, ConditionsStatus>>(gateways, &namespace, name);
+        let gateway = match found.await {
+            Ok(Some(gateway)) => gateway,
+            Ok(None) => {
+                return Err(Finding::cause(
+                    format!("the Gateway {namespace}/{name} does not exist"),
+                    "Create it, or correct spec.parentRefs.",
+                ));
+            }
+            Err(_) => continue,
         };
-        let missing = || {
-            Finding::cause(
-                format!(
-                    "the Gateway {}/{} does not exist",
-                    namespace(parent),
-                    parent.name
-                ),
-                "Create it, or correct spec.parentRefs.",
-            )
-        };
-        let gateway = gateway.ok_or_else(missing)?;
         if let Some(c) = conditions::find(&gateway.status.conditions, "Programmed")
             .filter(|c| c.status == "False")
         {
@@ -201,16 +156,12 @@ pub(crate) async fn explain_http_route(
         .flat_map(|rule| &rule.backend_refs)
         .filter(|r| r.kind == "Service");
     let backend = |r: &Reference| {
-        (
-            namespace(r),
-            ServiceBackend {
-                name: r.name.clone(),
-                port: BackendPort {
-                    number: r.port,
-                    name: String::new(),
-                },
-            },
-        )
+        let port = BackendPort {
+            number: r.port,
+            name: String::new(),
+        };
+        let name = r.name.clone();
+        (namespace(r), ServiceBackend { name, port })
     };
     let is_built_in = status
         .parents
@@ -255,12 +206,9 @@ async fn explain_backends(
             )
         })?;
         let ports = &service.spec.ports;
-        let found = ports.iter().find(|p| {
-            if port.name.is_empty() {
-                p.port == port.number
-            } else {
-                p.name == port.name
-            }
+        let found = ports.iter().find(|p| match &*port.name {
+            "" => p.port == port.number,
+            name => p.name == name,
         });
         if found.is_none() && service.spec.r#type != "ExternalName" {
             let wanted = if port.name.is_empty() {
@@ -268,19 +216,15 @@ async fn explain_backends(
             } else {
                 port.name
             };
-            let all = Vec::from_iter(
-                ports
-                    .iter()
-                    .map(|p| format!("{} {}", p.port, p.name).trim().to_owned()),
-            )
-            .join(", ");
+            let describe = |p: &ServicePort| format!("{} {}", p.port, p.name).trim().to_owned();
+            let all = Vec::from_iter(ports.iter().map(describe)).join(", ");
             return Err(Finding::cause(
                 format!("the Service {name} has no port {wanted}, only {all}"),
                 "Correct the port of the backend.",
             ));
         }
         match service::explain(inquiry, &service, found.map(|p| p.port), source).await {
-            Err(finding) if finding.verdict == Verdict::Cause => return Err(finding),
+            Err(finding) if finding.is_cause() => return Err(finding),
             other => {
                 doubt = doubt.or(other.err().map(|f| Finding {
                     message: format!("the Service {name}: {}", f.message),

@@ -105,13 +105,8 @@ fn describe(pod: &Pod, nodes: &[Node], (count, reason): (usize, &str)) -> String
         ),
         None => node.metadata.name.clone(),
     };
-    let mut details = Vec::from_iter(
-        rejected
-            .iter()
-            .filter(|_| rejected.len() == count)
-            .take(NAMES_MAX)
-            .map(name),
-    );
+    let named = rejected.iter().filter(|_| rejected.len() == count);
+    let mut details = Vec::from_iter(named.take(NAMES_MAX).map(name));
     if !details.is_empty() && count > NAMES_MAX {
         details.push("…".into());
     }
@@ -147,11 +142,7 @@ fn conclude(pod: &Pod, nodes: &[Node], message: &str) -> Finding {
     let Some(reasons) = parse(message) else {
         return Finding::cause(format!("no node fits: {message}"), remedy);
     };
-    let parts = Vec::from_iter(
-        reasons
-            .into_iter()
-            .map(|reason| describe(pod, nodes, reason)),
-    );
+    let parts = Vec::from_iter(reasons.into_iter().map(|r| describe(pod, nodes, r)));
     let message = format!("no node fits: {}", parts.join("; "));
     // The scheduler does not say whether the pod would fit on a node that is down.
     match nodes.iter().find(|node| !node::is_ready(node)) {

@@ -43,21 +43,13 @@ pub(crate) async fn explain(
     port: Option<u16>,
     source: ConnectionSource<'_>,
 ) -> Outcome {
-    let Service {
-        metadata,
-        spec,
-        status,
-    } = service;
+    let (metadata, spec, status) = (&service.metadata, &service.spec, &service.status);
     let (namespace, selector) = (&metadata.namespace, labels_text(&spec.selector));
-    inquiry.enter(
-        "Service",
-        metadata,
-        if selector.is_empty() {
-            "has no selector".into()
-        } else {
-            format!("selects {selector}")
-        },
-    )?;
+    let state = match &*selector {
+        "" => "has no selector".to_owned(),
+        _ => format!("selects {selector}"),
+    };
+    inquiry.enter("Service", metadata, state)?;
     if spec.r#type == "ExternalName" {
         return Err(Finding::unknown(format!(
             "it is only another name for {}, which is not checked",
@@ -69,17 +61,16 @@ pub(crate) async fn explain(
         let slices: Vec<EndpointSlice> = inquiry
             .list(known::endpointslices(), namespace, &label)
             .await?;
-        return Err(
-            match slices.iter().all(|slice| slice.endpoints.is_empty()) {
-                true => Finding::cause(
-                    "the Service has no selector, and no EndpointSlice gives it addresses",
-                    "Add spec.selector, or an EndpointSlice.",
-                ),
-                false => {
-                    Finding::unknown("its addresses come from EndpointSlices, and are not checked")
-                }
-            },
-        );
+        let is_empty = slices.iter().all(|slice| slice.endpoints.is_empty());
+        return Err(match is_empty {
+            true => Finding::cause(
+                "the Service has no selector, and no EndpointSlice gives it addresses",
+                "Add spec.selector, or an EndpointSlice.",
+            ),
+            false => {
+                Finding::unknown("its addresses come from EndpointSlices, and are not checked")
+            }
+        });
     }
     let mut pods: Vec<Pod> = inquiry.list(known::pods(), namespace, &selector).await?;
     let former =
@@ -145,9 +136,7 @@ pub(crate) async fn explain(
         for (pod, number) in targets.into_iter().take(PODS_MAX) {
             match check_connection(inquiry, pod, (&port.protocol, number), source).await {
                 Ok(()) => has_good_pod = true,
-                Err(finding) if finding.verdict == inquiry::Verdict::Cause => {
-                    cause = cause.or(Some(finding));
-                }
+                Err(finding) if finding.is_cause() => cause = cause.or(Some(finding)),
                 Err(finding) => doubt = doubt.or(Some(finding)),
             }
         }
@@ -217,18 +206,13 @@ async fn explain_missing_pods(
     }
     let pods: Vec<Metadata> = inquiry.list(known::pods(), namespace, "").await?;
     let likeness = |pod: &&Metadata| {
-        let common = |(key, value): (&String, &String)| {
-            pod.metadata.labels.get(key).map_or(0, |own| {
-                if own == value {
-                    1000
-                } else {
-                    1 + own
-                        .chars()
-                        .zip(value.chars())
-                        .take_while(|(a, b)| a == b)
-                        .count()
-                }
-            })
+        let common = |(key, value): (&String, &String)| match pod.metadata.labels.get(key) {
+            None => 0,
+            Some(own) if own == value => 1000,
+            Some(own) => {
+                let pairs = own.chars().zip(value.chars());
+                1 + pairs.take_while(|(a, b)| a == b).count()
+            }
         };
         wanted.iter().map(common).sum::<usize>()
     };
@@ -299,14 +283,9 @@ async fn check_connection(
     } else {
         format!("; it declares {}", declared.join(", "))
     };
+    let api = inquiry.client.api();
     let tried = match protocol {
-        "TCP" => Some(
-            inquiry
-                .client
-                .api()
-                .accepts_connections((namespace, name), port)
-                .await,
-        ),
+        "TCP" => Some(api.accepts_connections((namespace, name), port).await),
         _ => None,
     };
     let is_silent = tried.as_ref().and_then(inquiry::silence).is_some();
@@ -344,16 +323,9 @@ async fn check_policies(
     }
     namespaces.dedup();
     let mut policies: Vec<PolicyView> = Vec::new();
+    let network_policies = resource("networking.k8s.io", "networkpolicies");
     for namespace in &namespaces {
-        policies.extend(
-            inquiry
-                .list(
-                    resource("networking.k8s.io", "networkpolicies"),
-                    namespace,
-                    "",
-                )
-                .await?,
-        );
+        policies.extend(inquiry.list(network_policies, namespace, "").await?);
     }
     if policies.is_empty() {
         return Ok(());

@@ -73,12 +73,8 @@ fn misfit(volume: &Volume, claim: &Claim) -> Option<String> {
         .claim_ref
         .as_ref()
         .filter(|c| (&c.namespace, &c.name) != own);
-    let is_selected = |labels| {
-        wants
-            .selector
-            .to_selector()
-            .is_ok_and(|s| s.matches(labels))
-    };
+    let selector = wants.selector.to_selector();
+    let is_selected = selector.is_ok_and(|s| s.matches(&volume.metadata.labels));
     Some(if volume.status.phase == "Released" {
         RELEASED.into()
     } else if let Some(other) = other {
@@ -98,7 +94,7 @@ fn misfit(volume: &Volume, claim: &Claim) -> Option<String> {
         format!("has only the access modes {}", has.access_modes.join(", "))
     } else if has.volume_mode != wants.volume_mode {
         format!("has the volumeMode {}", has.volume_mode)
-    } else if wants.volume_name.is_empty() && !is_selected(&volume.metadata.labels) {
+    } else if wants.volume_name.is_empty() && !is_selected {
         "lacks the labels that the claim selects".into()
     } else {
         return None;
@@ -107,14 +103,8 @@ fn misfit(volume: &Volume, claim: &Claim) -> Option<String> {
 
 /// For a claim that gets no new volume: checks the one that it names, or those of its class.
 async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome {
-    let (
-        name,
-        ClaimSpec {
-            storage_class_name: class,
-            volume_name,
-            ..
-        },
-    ) = (&claim.metadata.name, &claim.spec);
+    let name = &claim.metadata.name;
+    let (class, volume_name) = (&claim.spec.storage_class_name, &claim.spec.volume_name);
     let all: Vec<Volume> = inquiry.list(known::persistentvolumes(), "", "").await?;
     let (mut candidates, others): (Vec<_>, Vec<_>) =
         all.iter().partition(|volume| match &**volume_name {
@@ -123,11 +113,8 @@ async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome
         });
     candidates.sort_by_key(|volume| volume.status.phase == "Bound");
     let describe = |volume: &&Volume| {
-        Some(format!(
-            "{} {}",
-            volume.metadata.name,
-            misfit(volume, claim)?
-        ))
+        let why = misfit(volume, claim)?;
+        Some(format!("{} {why}", volume.metadata.name))
     };
     let Some(mut misfits) = candidates.iter().map(describe).collect::<Option<Vec<_>>>() else {
         return Ok(());
@@ -171,11 +158,8 @@ async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome
 /// Returns the pod whose scheduling the claim waits for, if that is all.
 pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Option<Pod>> {
     let (metadata, name) = (&claim.metadata, &claim.metadata.name);
-    inquiry.enter(
-        "PersistentVolumeClaim",
-        metadata,
-        format!("is {}", claim.status.phase),
-    )?;
+    let state = format!("is {}", claim.status.phase);
+    inquiry.enter("PersistentVolumeClaim", metadata, state)?;
     if metadata.is_deleting() {
         return Err(match first_user(inquiry, claim).await? {
             Some(pod) => Finding::cause(
@@ -196,13 +180,9 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Opt
     let warning = events
         .iter()
         .find(|e| e.is_warning() || e.reason == "FailedBinding");
-    let class = match &**class_name {
+    let class: Outcome<Option<StorageClass>> = match &**class_name {
         "" => Ok(None),
-        name => {
-            inquiry
-                .get::<StorageClass>(known::storageclasses(), "", name)
-                .await
-        }
+        name => inquiry.get(known::storageclasses(), "", name).await,
     };
     // A user of one namespace may read neither classes nor volumes. The Events of a claim without a
     // provisioner do not say why no volume fits.
@@ -214,10 +194,8 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Opt
         None => finding,
     };
     let class = class.map_err(reported)?;
-    let is_static = !volume.is_empty()
-        || class
-            .as_ref()
-            .is_none_or(|c| c.provisioner == NO_PROVISIONER);
+    let provisioner = class.as_ref().map_or(NO_PROVISIONER, |c| &c.provisioner);
+    let is_static = !volume.is_empty() || provisioner == NO_PROVISIONER;
     if is_static {
         if class.is_none() && !class_name.is_empty() {
             inquiry
@@ -237,18 +215,15 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Opt
             .annotations
             .contains_key("volume.kubernetes.io/selected-node")
     {
-        let unused = || {
-            Finding::cause(
+        return match first_user(inquiry, claim).await? {
+            None => Err(Finding::cause(
                 format!(
                     "no pod uses the claim {name}, and its class {class_name} makes a volume only for a pod"
                 ),
                 "Mount it in a pod.",
-            )
+            )),
+            pod => Ok(pod),
         };
-        return first_user(inquiry, claim)
-            .await?
-            .ok_or_else(unused)
-            .map(Some);
     }
     if is_static {
         return Err(Finding::waiting(

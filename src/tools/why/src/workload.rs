@@ -55,21 +55,17 @@ fn is_owned_by(metadata: &ObjectMeta, owner: &Workload) -> bool {
 }
 
 fn selector(workload: &Workload) -> String {
-    workload
-        .spec
-        .selector
-        .to_selector()
-        .map(|s| s.to_string())
-        .unwrap_or_default()
+    let selector = workload.spec.selector.to_selector();
+    selector.map(|s| s.to_string()).unwrap_or_default()
+}
+
+fn has_outdated_replicas(workload: &Workload) -> bool {
+    workload.status.updated_replicas < workload.spec.replicas.unwrap_or(0)
 }
 
 /// Adds a workload to the chain, and finds the settings that keep it from running.
 fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
-    let Workload {
-        metadata,
-        spec,
-        status,
-    } = workload;
+    let (metadata, spec, status) = (&workload.metadata, &workload.spec, &workload.status);
     let state = match kind {
         "CronJob" => format!("has the schedule {}", spec.schedule),
         "Job" if conditions::is_true(&status.conditions, "Complete") => "is complete".into(),
@@ -81,21 +77,15 @@ fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
         ),
     };
     inquiry.enter(kind, metadata, state)?;
-    let (subject, object) = (
-        format!("the {kind} {}", metadata.name),
-        format!("{} {}", kind.to_lowercase(), inquiry::arguments(metadata)),
-    );
+    let subject = format!("the {kind} {}", metadata.name);
+    let object = format!("{} {}", kind.to_lowercase(), inquiry::arguments(metadata));
     if spec.suspend {
         return Err(Finding::cause(
             format!("{subject} is suspended"),
             format!(r#"`kubectl patch {object} -p '{{"spec":{{"suspend":false}}}}'`"#),
         ));
     }
-    if spec.paused
-        && spec
-            .replicas
-            .is_some_and(|replicas| status.updated_replicas < replicas)
-    {
+    if spec.paused && has_outdated_replicas(workload) {
         return Err(Finding::cause(
             format!("the rollout of {subject} is paused"),
             format!("`kubectl rollout resume {object}`"),
@@ -122,14 +112,10 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Worklo
         .await?;
     children.retain(|child| is_owned_by(&child.metadata, workload));
     children.sort_by_key(|child| {
-        let revision = child
-            .metadata
-            .annotations
-            .get("deployment.kubernetes.io/revision");
-        (
-            revision.and_then(|r| r.parse::<u64>().ok()),
-            child.metadata.creation_timestamp.clone(),
-        )
+        let annotations = &child.metadata.annotations;
+        let revision = annotations.get("deployment.kubernetes.io/revision");
+        let revision = revision.and_then(|r| r.parse::<u64>().ok());
+        (revision, child.metadata.creation_timestamp.clone())
     });
     let Some(newest) = children.pop() else {
         return Err(refusal(inquiry, workload)
@@ -160,12 +146,10 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Worklo
             ));
         }
     }
-    match workload.spec.replicas {
-        Some(replicas) if workload.status.updated_replicas < replicas => {
-            Err(Finding::waiting("the rollout is under way"))
-        }
-        _ => Ok(()),
+    if has_outdated_replicas(workload) {
+        return Err(Finding::waiting("the rollout is under way"));
     }
+    Ok(())
 }
 
 /// Why the controller's last try to create something has failed, if it has.
@@ -198,11 +182,7 @@ async fn refusal(inquiry: &Inquiry, workload: &Workload) -> Outcome<Option<Findi
 }
 
 async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
-    let Workload {
-        metadata,
-        spec,
-        status,
-    } = workload;
+    let (metadata, spec, status) = (&workload.metadata, &workload.spec, &workload.status);
     if conditions::is_true(&status.conditions, "Complete") {
         return Ok(());
     }

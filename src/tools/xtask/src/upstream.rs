@@ -16,83 +16,69 @@ use anyhow::{Context, Result};
 
 use source::Source;
 
-/// A TSV file of the repository.
-struct Table {
-    path: &'static str,
-    header: &'static str,
-    /// So many columns identify a row.
-    key_columns: usize,
-    rows: Vec<String>,
-}
-
 pub(crate) fn run(tree: &str) -> Result<()> {
     let source = Source::read(Path::new(tree))?;
     let [fields, enums] = model::tables(&source)?;
     let schema = schema::tables(&source)?;
-    let table = |path, header, key_columns, rows| Table {
-        path,
-        header,
-        key_columns,
-        rows,
-    };
-    let tables = [
-        table(
-            "src/api/api/resources.tsv",
-            "group version resource subresource kind namespaced verbs",
-            4,
-            resources(&source),
-        ),
-        table(
-            "src/api/model/facts/fields.tsv",
-            "struct field type",
-            2,
-            fields,
-        ),
-        table("src/api/model/facts/enums.tsv", "enum value", 2, enums),
-        table(
-            "src/api/schema/facts/go-fields.tsv",
-            "definition property omit empty required default enum",
-            2,
-            schema.fields,
-        ),
-        table(
-            "src/api/schema/facts/list-facts.tsv",
-            "definition property list_or_map_type list_map_keys patch_strategy patch_merge_key",
-            2,
-            schema.lists,
-        ),
-        table(
-            "src/api/schema/facts/unions.tsv",
-            "definition discriminator fields",
-            1,
-            schema.unions,
-        ),
-        table(
-            "src/api/schema/facts/protobuf-fields.tsv",
-            "message field number label type",
-            2,
-            protobuf::table(&source)?,
-        ),
-        table(
-            "src/api/registry/columns.tsv",
-            "kind name type format priority description",
-            2,
-            columns::table(&source)?,
-        ),
-    ];
+    let protobuf = protobuf::table(&source)?;
+    let columns = columns::table(&source)?;
     let gates = feature_gates::updated_page(&source.root)?;
-    for Table {
-        path,
-        header,
-        key_columns,
-        rows,
-    } in tables
-    {
-        let old = std::fs::read_to_string(path).context(path)?;
-        let new = format!("{}\n{}\n", header.replace(' ', "\t"), rows.join("\n"));
-        replace(path, &old, &new, ('\t', key_columns))?;
-    }
+    write_table(
+        "src/api/api/resources.tsv",
+        "group version resource subresource kind namespaced verbs",
+        4,
+        &resources(&source),
+    )?;
+    write_table(
+        "src/api/model/facts/fields.tsv",
+        "struct field type",
+        2,
+        &fields,
+    )?;
+    write_table("src/api/model/facts/enums.tsv", "enum value", 2, &enums)?;
+    write_table(
+        "src/api/schema/facts/go-fields.tsv",
+        "definition property omit empty required default enum",
+        2,
+        &schema.fields,
+    )?;
+    write_table(
+        "src/api/schema/facts/list-facts.tsv",
+        "definition property list_or_map_type list_map_keys patch_strategy patch_merge_key",
+        2,
+        &schema.lists,
+    )?;
+    write_table(
+        "src/api/schema/facts/unions.tsv",
+        "definition discriminator fields",
+        1,
+        &schema.unions,
+    )?;
+    write_table(
+        "src/api/schema/facts/protobuf-fields.tsv",
+        "message field number label type",
+        2,
+        &protobuf,
+    )?;
+    write_table(
+        "src/api/registry/columns.tsv",
+        "kind name type format priority description",
+        2,
+        &columns,
+    )?;
     replace(feature_gates::PAGE, &gates.0, &gates.1, ('|', 2))
+}
+
+/// Writes a TSV file of the repository. So many `key_columns` identify a row.
+fn write_table(
+    path: &'static str,
+    header: &str,
+    key_columns: usize,
+    rows: &[String],
+) -> Result<()> {
+    let old = std::fs::read_to_string(path).context(path)?;
+    let new = format!("{}\n{}\n", header.replace(' ', "\t"), rows.join("\n"));
+    replace(path, &old, &new, ('\t', key_columns))
 }
 
 /// Writes a file, and prints how its rows have changed.

@@ -4,7 +4,6 @@
 //! the token. An interrupted join starts over.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -17,7 +16,7 @@ use kontiki_machine::options::Cloud;
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Identity, files};
-use kontiki_reconcile::{CallError, Client};
+use kontiki_reconcile::CallError;
 
 use super::{JoinTarget, with_cluster_settings};
 use crate::args;
@@ -68,7 +67,7 @@ pub(crate) async fn join(
         token,
         ..RestClientConfig::default()
     })?;
-    let client = Client::new(Arc::new(remote.clone()), "kontiki");
+    let client = kontiki_cli::api_client(&remote);
     let settings = match preflight::run(&remote, &client, *VERSION).await {
         Ok(configuration) => ClusterSettings::from(configuration),
         Err(PreflightError::Call(CallError::Refused(e)))

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use kontiki_base::{DualStack, IpFamily};
+use kontiki_cli::raw;
 use kontiki_cli::report::ProblemFound;
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use kontiki_lab::Lab;
@@ -27,14 +27,7 @@ const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A line for each request of the client: the pod that has answered, or `failed`.
 async fn answers(client: &RestClient) -> Result<Vec<String>> {
-    let log = client
-        .request_raw(
-            http::Method::GET,
-            "/api/v1/namespaces/default/pods/client/log",
-            "",
-            Bytes::new(),
-        )
-        .await?;
+    let log = raw::get(client, "/api/v1/namespaces/default/pods/client/log").await?;
     Ok(String::from_utf8_lossy(&log.body)
         .lines()
         .map(str::to_owned)
@@ -71,12 +64,10 @@ async fn write(client: &RestClient) -> Result<(u32, Duration)> {
     let (start, mut writes, mut slowest) = (Instant::now(), 0, Duration::ZERO);
     while start.elapsed() < Duration::from_secs(1) {
         let now = jiff::Timestamp::now();
-        let (object, sent) = (
-            format!(
-                "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: demo}}, data: {{time: '{now}'}}}}"
-            ),
-            Instant::now(),
+        let object = format!(
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: demo}}, data: {{time: '{now}'}}}}"
         );
+        let sent = Instant::now();
         while let Err(error) = kontiki_cli::apply::run(client, &object, &mut std::io::sink()).await
         {
             ensure!(sent.elapsed() < WRITE_TIME_MAX, error);
@@ -107,20 +98,15 @@ pub(super) async fn run(dir: &Path) -> Result<()> {
         load_balancer_pool: None,
         ip_families: DualStack::new(IpFamily::V4, None),
     };
-    let (progress, out) = (
-        output::progress("starting three masters and two workers"),
-        &mut output::stdout(),
-    );
+    let progress = output::progress("starting three masters and two workers");
+    let out = &mut output::stdout();
     let status = kontiki_lab::up(&options, &mut |line| progress.set_message(line.to_string()))?;
     drop(progress);
     super::chown_to_sudo_user(&status.kubeconfig);
     writeln!(out, "{}", super::node_table(&status))?;
-    let (lab, client) = (
-        Lab::open(dir)?,
-        RestClient::new(&RestClientConfig::from(Kubeconfig::read(
-            status.kubeconfig.as_ref(),
-        )?))?,
-    );
+    let lab = Lab::open(dir)?;
+    let kubeconfig = Kubeconfig::read(status.kubeconfig.as_ref())?;
+    let client = RestClient::new(&RestClientConfig::from(kubeconfig))?;
     start_sample(&client, &busybox).await?;
 
     writeln!(
@@ -129,13 +115,8 @@ pub(super) async fn run(dir: &Path) -> Result<()> {
     )?;
     writeln!(out, "SECOND  LEADER    REQUESTS  FAILED  WRITES  SLOWEST")?;
     let leader = || {
-        Ok::<_, anyhow::Error>(
-            lab.status()?
-                .nodes
-                .into_iter()
-                .find(|node| node.leader)
-                .map(|node| node.name),
-        )
+        let leader = lab.status()?.nodes.into_iter().find(|node| node.leader);
+        anyhow::Ok(leader.map(|node| node.name))
     };
     let first = answers(&client).await?.len();
     let (mut counted, mut failures) = (first, 0);

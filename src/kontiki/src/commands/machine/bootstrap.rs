@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use kontiki_api::catalogue::known;
 use kontiki_client::{Kubeconfig, RestClient};
 use kontiki_os::api::{ClientError, MachineClient};
@@ -245,8 +244,6 @@ async fn count_machines(client: &Client) -> Result<(usize, usize), CallError> {
     Ok((masters.endpoints.len(), ready.count()))
 }
 
-/// The request has no body, so its content type is empty.
 async fn readyz(remote: &RestClient) -> Result<(), CallError> {
-    let answer = remote.request_raw(http::Method::GET, "/readyz", "", Bytes::new());
-    answer.await.map(drop)
+    kontiki_cli::raw::get(remote, "/readyz").await.map(drop)
 }

@@ -233,10 +233,8 @@ fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<S
         ];
         (format!("https://{}", args.endpoint[0]), outputs)
     };
-    let (bootstrap, admin) = (
-        secrets.bootstrap_config().to_yaml(),
-        secrets.admin_kubeconfig(&server)?,
-    );
+    let bootstrap = secrets.bootstrap_config().to_yaml();
+    let admin = secrets.admin_kubeconfig(&server)?;
     outputs.extend([
         (
             BOOTSTRAP_FILE,

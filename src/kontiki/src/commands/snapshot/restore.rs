@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use kontiki_api::object::list;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
@@ -197,8 +196,7 @@ async fn ensure_cluster_is_down(config: &KontikiConfig) -> Result<()> {
 }
 
 async fn ensure_is_down(remote: &RestClient, cluster: &str) -> Result<()> {
-    // The request has no content type and no body.
-    let request = remote.request_raw(http::Method::GET, "/readyz", "", Bytes::new());
+    let request = kontiki_cli::raw::get(remote, "/readyz");
     if let Ok(Ok(answer)) = tokio::time::timeout(HEALTH_TIMEOUT, request).await
         && answer.status.is_success()
     {

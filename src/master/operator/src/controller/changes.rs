@@ -34,16 +34,28 @@ type Obstacle = Option<(&'static str, String)>;
 
 /// Identifies a spec, so that one that has failed is not tried again until it changes.
 fn request_of(config: &ClusterConfig, desired: &ClusterState) -> String {
-    let retry = config
-        .metadata
-        .annotations
-        .get(RETRY_ANNOTATION)
-        .map_or("", String::as_str);
+    let metadata = &config.metadata;
+    let retry = metadata.annotations.get(RETRY_ANNOTATION);
+    let retry = retry.map_or("", String::as_str);
     let secrets = kontiki_json::json!(desired.logins).to_string();
-    format!(
-        "{}/{}/{retry}/{secrets}",
-        config.metadata.uid, config.metadata.generation
-    )
+    format!("{}/{}/{retry}/{secrets}", metadata.uid, metadata.generation)
+}
+
+fn about(config: &ClusterConfig) -> ObjectRef {
+    ObjectRef::new(cluster_configs(), &config.metadata)
+}
+
+/// The login in a Secret; `None` unless it has both keys.
+fn login_of(secret: &Value) -> Option<Login> {
+    let value = |key| {
+        let encoded = Secret::of(secret).data().entry(key).get();
+        let decoded = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
+        Some(decoded.trim_end_matches('\n').to_owned()).filter(|value| !value.is_empty())
+    };
+    Some(Login {
+        username: value("username")?,
+        password: value("password")?.into(),
+    })
 }
 
 fn describe(record: &Record, target: &ClusterState) -> String {
@@ -62,11 +74,7 @@ fn describe(record: &Record, target: &ClusterState) -> String {
 impl ClusterController {
     fn note(&self, config: &ClusterConfig, reason: &str, message: String) {
         tracing::info!("{message}");
-        self.events.normal(
-            ObjectRef::new(cluster_configs(), &config.metadata),
-            reason,
-            message,
-        );
+        self.events.normal(about(config), reason, message);
     }
 
     /// The state that the spec asks for; the inner error says why it cannot have it.
@@ -82,43 +90,17 @@ impl ClusterController {
         }
         let mut logins = BTreeMap::new();
         for name in settings.secrets() {
-            let secret: Value = match self
-                .client
-                .get(known::secrets(), "kube-system", &name)
-                .await
-            {
-                Err(e) if e.is_not_found() => Value::Null,
-                found => found?,
-            };
-            let value = |key| {
-                let decoded = String::from_utf8(
-                    STANDARD
-                        .decode(Secret::of(&secret).data().entry(key).get())
-                        .ok()?,
-                )
-                .ok()?;
-                Some(decoded.trim_end_matches('\n').to_owned()).filter(|value| !value.is_empty())
-            };
-            let Some((username, password)) = value("username").zip(value("password")) else {
+            let secret = self.client.get_opt(known::secrets(), "kube-system", &name);
+            let Some(login) = secret.await?.as_ref().and_then(login_of) else {
                 return Ok(Err(format!(
                     "there is no Secret kube-system/{name} with the keys username and password"
                 )));
             };
-            logins.insert(
-                name,
-                Login {
-                    username,
-                    password: password.into(),
-                },
-            );
+            logins.insert(name, login);
         }
         let version = config.spec.version.as_ref().unwrap_or(&current.version);
-        Ok(Ok(ClusterState::new(
-            version.clone(),
-            settings,
-            logins,
-            current.keys.clone(),
-        )))
+        let state = ClusterState::new(version.clone(), settings, logins, current.keys.clone());
+        Ok(Ok(state))
     }
 
     /// Makes the record say what the machines should run next.
@@ -141,36 +123,27 @@ impl ClusterController {
         };
         let (operator, request) = (self.operator.clone(), request_of(config, &desired));
         let target = record.rollout.as_ref().map(|r| &r.target);
-        if target == Some(&desired)
-            || record
-                .failure
-                .as_ref()
-                .is_some_and(|f| f.request == request)
-        {
+        let failure = record.failure.as_ref();
+        if target == Some(&desired) || failure.is_some_and(|f| f.request == request) {
             return Ok(None);
         }
-        let version_so_far = &target.unwrap_or(&record.current).version;
+        let version_so_far = &record.target().version;
         let is_other_release =
             desired.version != record.current.version && desired.version != *version_so_far;
         // Machines never run three releases at a time, so a rollout is undone before another
         // release.
         if desired == record.current || is_other_release && target.is_some() {
             if let Some(target) = target {
-                self.note(
-                    config,
-                    "RolloutCancelled",
-                    format!("{} is cancelled", describe(record, target)),
-                );
+                let message = format!("{} is cancelled", describe(record, target));
+                self.note(config, "RolloutCancelled", message);
                 record.set_rollout(None);
                 self.is_settled = false;
             } else if record.failure.take().is_none() {
                 return Ok(None);
             }
             operator.parts.records.write(record).await?;
-            return Ok(
-                Some((reason::PROGRESSING, "the spec has changed".to_owned()))
-                    .filter(|_| is_other_release),
-            );
+            let obstacle = (reason::PROGRESSING, "the spec has changed".to_owned());
+            return Ok(is_other_release.then_some(obstacle));
         }
         if is_other_release
             && let Some(obstacle) = self
@@ -207,10 +180,9 @@ impl ClusterController {
         request: String,
     ) -> Result<Obstacle, CallError> {
         let is_upgrade = is_older(&record.current.version, version);
-        if let Some((_, why, _)) = self
-            .blocked
-            .as_ref()
-            .filter(|(r, _, until)| *r == request && Instant::now() < *until)
+        if let Some((blocked, why, until)) = &self.blocked
+            && *blocked == request
+            && Instant::now() < *until
         {
             return Ok(Some((reason::BLOCKED, why.clone())));
         }
@@ -255,16 +227,9 @@ impl ClusterController {
                 Ok(None)
             }
             Err((why, interval)) => {
-                if self
-                    .blocked
-                    .as_ref()
-                    .is_none_or(|(_, before, _)| *before != why)
-                {
-                    self.events.warning(
-                        ObjectRef::new(cluster_configs(), &config.metadata),
-                        "UpgradeBlocked",
-                        why.clone(),
-                    );
+                let last = self.blocked.as_ref();
+                if last.is_none_or(|(_, before, _)| *before != why) {
+                    self.events.warning(about(config), "UpgradeBlocked", &why);
                 }
                 self.blocked = Some((request, why.clone(), Instant::now() + interval));
                 Ok(Some((reason::BLOCKED, why)))
@@ -313,39 +278,24 @@ impl ClusterController {
             .or_else(|| ca_rotation::automatic_request(&record.current.keys, now));
         // Only neighbouring phases accept one another, so no master may be one behind.
         let is_current = |m: &KnownMachine| {
-            m.state().is_available
+            m.is_available()
                 && m.observed()
                     .is_some_and(|o| o.profile == record.current.master_profile)
         };
-        let Some(request) = request.filter(|r| {
-            r.is_due(now)
-                && machines
-                    .iter()
-                    .filter(|m| m.member.is_some())
-                    .all(is_current)
-        }) else {
+        let mut masters = machines.iter().filter(|m| m.member.is_some());
+        let Some(request) = request.filter(|r| r.is_due(now) && masters.all(is_current)) else {
             return Ok(());
         };
         // The stored keys must not depend on a CA that goes.
-        parts
-            .encryption
-            .rewrap_keys()
-            .await
-            .map_err(CallError::Refused)?;
-        if record.current.keys.rotation_phase() == Some(RotationPhase::Issuing) {
-            parts
-                .service_account_keys
-                .rewrap_keys()
-                .await
-                .map_err(CallError::Refused)?;
+        let rewrapped = parts.encryption.rewrap_keys().await;
+        rewrapped.map_err(CallError::Refused)?;
+        let keys = &record.current.keys;
+        if keys.rotation_phase() == Some(RotationPhase::Issuing) {
+            let rewrapped = parts.service_account_keys.rewrap_keys().await;
+            rewrapped.map_err(CallError::Refused)?;
         }
-        let target = record.current.with_keys(
-            record
-                .current
-                .keys
-                .in_next_phase(request.is_stolen)
-                .map_err(internal)?,
-        );
+        let next_keys = keys.in_next_phase(request.is_stolen).map_err(internal)?;
+        let target = record.current.with_keys(next_keys);
         let message = format!("{} begins", describe(record, &target));
         record.rotation = Some(RotationRequest {
             failure: None,
@@ -391,20 +341,14 @@ impl ClusterController {
             if let Err(why) = parts.encryption.rotate_key().await {
                 return waiting("Secrets", why);
             }
-            parts
-                .encryption
-                .replace_recovery_key()
-                .await
-                .map_err(CallError::Refused)?;
+            let replaced = parts.encryption.replace_recovery_key().await;
+            replaced.map_err(CallError::Refused)?;
             stolen.has_new_encryption_keys = true;
             record.stolen_keys = Some(stolen);
             parts.records.write(record).await?;
         }
-        if let Err(why) = parts
-            .service_account_keys
-            .replace_keys_before(stolen.retired_at)
-            .await
-        {
+        let token_keys = &parts.service_account_keys;
+        if let Err(why) = token_keys.replace_keys_before(stolen.retired_at).await {
             return waiting("tokens (`kontiki service-accounts rotate-key`)", why);
         }
         record.stolen_keys = None;
@@ -462,12 +406,9 @@ impl ClusterController {
                 }
                 record.set_rollout(None);
                 records.write(record).await?;
-                tracing::warn!("{message}; it is undone");
-                self.events.warning(
-                    ObjectRef::new(cluster_configs(), &config.metadata),
-                    "RolloutFailed",
-                    format!("{message}; it is undone"),
-                );
+                let message = format!("{message}; it is undone");
+                tracing::warn!("{message}");
+                self.events.warning(about(config), "RolloutFailed", message);
             }
         }
         Ok(true)
