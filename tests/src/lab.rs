@@ -93,7 +93,10 @@ impl TestLab {
         let args: Vec<String> = args.iter().map(|s| (*s).to_owned()).collect();
         let out = command(&self.program, &self.path(), subcommand, &args).output()?;
         if !out.status.success() {
-            bail!("{}", String::from_utf8_lossy(&out.stderr).trim());
+            match String::from_utf8_lossy(&out.stderr).trim() {
+                "" => bail!("{}: {}", out.status, String::from_utf8_lossy(&out.stdout)),
+                message => bail!("{message}"),
+            }
         }
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }

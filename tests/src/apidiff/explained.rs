@@ -38,6 +38,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("status_in_another_version", status_in_another_version),
     ("scale_in_another_version", scale_in_another_version),
     ("exact_list_of_one_name", exact_list_of_one_name),
+    ("empty_last_page", empty_last_page),
+    ("uid_in_a_scale", uid_in_a_scale),
     ("kind_in_a_status", kind_in_a_status),
     ("old_etcd", old_etcd),
     ("panics", panics),
@@ -249,10 +251,29 @@ fn exact_list_of_one_name(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn managers_of_other_groups(request: &Request, answers: &mut Answers) -> bool {
-    let managers = list(&answers.kontiki.body, &["metadata", "managedFields"]);
+    let body = &answers.kontiki.body;
+    let object = body.pointer("/rows/0/object").unwrap_or(body);
+    let managers = list(object, &["metadata", "managedFields"]);
     let is_known =
         request.path.starts_with("/apis/") && managers.iter().any(|m| m["apiVersion"] == "v1");
     skip_if(is_known && differ_only_in_managers(answers), answers)
+}
+
+fn empty_last_page(request: &Request, answers: &mut Answers) -> bool {
+    let is_token = |d: &Difference| d.signature == "metadata.continue: value only upstream";
+    let is_selected = request.query.iter().any(|q| q.contains("Selector="));
+    skip_if(
+        is_selected && answers.differences().iter().all(is_token),
+        answers,
+    )
+}
+
+fn uid_in_a_scale(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = request.method == "PATCH"
+        && request.path.starts_with("/apis/example.com/")
+        && request.path.ends_with("/scale")
+        && text(&answers.kontiki.body, &["message"]).contains("UID in precondition");
+    skip_if(is_known, answers)
 }
 
 fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
@@ -277,10 +298,10 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
 /// Another manager alone makes a write, and so another version.
 fn differ_only_in_managers(answers: &Answers) -> bool {
     let known = ["metadata.managedFields", "metadata.resourceVersion"];
-    answers
-        .differences()
-        .iter()
-        .all(|d| known.iter().any(|k| d.signature.starts_with(k)))
+    answers.differences().iter().all(|d| {
+        let signature = d.signature.trim_start_matches("rows.object.");
+        known.iter().any(|k| signature.starts_with(k))
+    })
 }
 
 fn kind_in_a_status(request: &Request, answers: &mut Answers) -> bool {
