@@ -38,6 +38,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("status_in_another_version", status_in_another_version),
     ("scale_in_another_version", scale_in_another_version),
     ("exact_list_of_one_name", exact_list_of_one_name),
+    ("dry_run_of_the_past", dry_run_of_the_past),
     ("empty_last_page", empty_last_page),
     ("uid_in_a_scale", uid_in_a_scale),
     ("kind_in_a_status", kind_in_a_status),
@@ -257,6 +258,19 @@ fn managers_of_other_groups(request: &Request, answers: &mut Answers) -> bool {
     let is_known =
         request.path.starts_with("/apis/") && managers.iter().any(|m| m["apiVersion"] == "v1");
     skip_if(is_known && differ_only_in_managers(answers), answers)
+}
+
+fn dry_run_of_the_past(request: &Request, answers: &mut Answers) -> bool {
+    let message = text(&answers.upstream.body, &["message"]);
+    let is_known = request.method == "DELETE"
+        && !request.is_write()
+        && request
+            .query
+            .join("&")
+            .contains("resourceVersion=$FIRST_VERSION")
+        && message.contains("the ResourceVersion in the precondition")
+        && answers.kontiki.is_success();
+    skip_if(is_known, answers)
 }
 
 fn empty_last_page(request: &Request, answers: &mut Answers) -> bool {

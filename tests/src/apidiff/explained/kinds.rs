@@ -27,6 +27,8 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
         "scale_of_replication_controllers",
         scale_of_replication_controllers,
     ),
+    ("sent_qos_class", sent_qos_class),
+    ("template_generation", template_generation),
     ("highest_generation", highest_generation),
     ("rule_beside_a_default", rule_beside_a_default),
     ("paths_of_warnings", paths_of_warnings),
@@ -333,6 +335,25 @@ fn scale_of_replication_controllers(request: &Request, answers: &mut Answers) ->
         && answers.upstream.is_success();
     answers.diverges |= is_known;
     is_known
+}
+
+fn sent_qos_class(request: &Request, answers: &mut Answers) -> bool {
+    let sent = &request.body["status"]["qosClass"];
+    answers.upstream.code == 201
+        && sent.is_string()
+        && answers.upstream.body["status"]["qosClass"] == *sent
+        && adopt(answers, "/status/qosClass")
+}
+
+fn template_generation(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = request.path.contains("/daemonsets")
+        && request
+            .to_string()
+            .contains("daemonset.template.generation")
+        && answers.upstream.body["message"]
+            .as_str()
+            .is_some_and(|message| message.contains("strconv.ParseInt"));
+    skip_if(is_known, answers)
 }
 
 fn highest_generation(_: &Request, answers: &mut Answers) -> bool {
