@@ -6,7 +6,7 @@
 mod kinds;
 
 use kontiki_api::object::{list, text};
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 
 use super::compare::{Answers, Difference};
 use super::request::{AGAIN, APPLY, JSON_PATCH, Request};
@@ -33,6 +33,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("many_warnings", many_warnings),
     ("repeated_owners", repeated_owners),
     ("repeated_managers", repeated_managers),
+    ("time_of_a_scaler", time_of_a_scaler),
+    ("columns_of_a_scale", columns_of_a_scale),
     ("managers_of_other_groups", managers_of_other_groups),
     ("state_before_deletion", state_before_deletion),
     ("status_in_another_version", status_in_another_version),
@@ -210,6 +212,22 @@ fn repeated_managers(_: &Request, answers: &mut Answers) -> bool {
     skip_if(is_repeated && differ_only_in_managers(answers), answers)
 }
 
+fn time_of_a_scaler(_: &Request, answers: &mut Answers) -> bool {
+    let is_known = |d: &Difference| {
+        let pointer = d.detail.split_once("/time: upstream absent");
+        let manager = pointer.and_then(|(pointer, _)| answers.upstream.body.pointer(pointer));
+        manager.is_some_and(|m| {
+            m["operation"] == "Update" && m["fieldsV1"] == json!({"f:spec": {"f:replicas": {}}})
+        })
+    };
+    skip_if(answers.differences().iter().all(is_known), answers)
+}
+
+fn columns_of_a_scale(request: &Request, answers: &mut Answers) -> bool {
+    let is_scale = request.path.contains("/widgets/") && request.path.ends_with("/scale");
+    is_scale && adopt(answers, "/columnDefinitions")
+}
+
 fn status_in_another_version(request: &Request, answers: &mut Answers) -> bool {
     let is_other = |m: &Value| {
         m["subresource"] == "status" && !request.path.contains(text(m, &["apiVersion"]))
@@ -286,6 +304,7 @@ fn uid_in_a_scale(request: &Request, answers: &mut Answers) -> bool {
     let is_known = request.method == "PATCH"
         && request.path.starts_with("/apis/example.com/")
         && request.path.ends_with("/scale")
+        && answers.upstream.is_success()
         && text(&answers.kontiki.body, &["message"]).contains("UID in precondition");
     skip_if(is_known, answers)
 }
@@ -300,7 +319,7 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
     let drops_finalizers = sent.contains("Background") || sent.contains("orphanDependents");
     let is_pod = request.method == "DELETE" && request.path.contains("/pods/");
     let is_dry_run = request.method == "DELETE"
-        && !request.is_write()
+        && (!request.is_write() || request.body["dryRun"][0] == "All")
         && answers.upstream.body["metadata"]["deletionTimestamp"].is_string()
         && answers.kontiki.body["status"] == "Success";
     skip_if(
@@ -390,16 +409,19 @@ fn zero_times(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
+    let body = &answers.upstream.body;
+    let object = body.pointer("/rows/0/object").unwrap_or(body);
     let is_known = |d: &Difference| {
-        d.signature.starts_with("metadata.managedFields: value")
-            && answers.upstream.body["metadata"]["managedFields"].is_null()
+        let signature = d.signature.trim_start_matches("rows.object.");
+        signature.starts_with("metadata.managedFields: value")
+            && object["metadata"]["managedFields"].is_null()
     };
     let sent = request.body.to_string();
     // The answer lacks the conditions if the write ignores the status.
     let has_empty_item = answers.upstream.body.to_string().contains("{}")
         || sent.contains("{}")
         || sent.contains("conditions");
-    let has_repeated_item = [&answers.upstream.body, &request.body].iter().any(|body| {
+    let has_repeated_item = [object, &request.body].iter().any(|body| {
         let finalizers = list(body, &["metadata", "finalizers"]);
         finalizers.windows(2).any(|pair| pair[0] == pair[1])
     });

@@ -350,6 +350,7 @@ fn template_generation(request: &Request, answers: &mut Answers) -> bool {
         && request
             .to_string()
             .contains("daemonset.template.generation")
+        && answers.upstream.code == 400
         && answers.upstream.body["message"]
             .as_str()
             .is_some_and(|message| message.contains("strconv.ParseInt"));
