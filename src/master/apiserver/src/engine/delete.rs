@@ -33,7 +33,7 @@ pub(crate) struct DeleteResult {
 
 /// The body of the response to a deletion.
 pub(crate) enum DeleteResponseBody {
-    /// The object in its last state.
+    /// The object in its last state. A removed one has the revision of its `DELETED` event.
     Object(bytes::Bytes),
     /// The `Status` of success.
     Status(Value),
@@ -137,9 +137,11 @@ impl Engine {
                         };
                         revision = marked_at;
                     }
-                    if !self.remove_if_unchanged(target, revision, call).await? {
+                    let removed = self.remove_if_unchanged(target, revision, call).await?;
+                    let Some(removed_at) = removed else {
                         return Ok(None);
-                    }
+                    };
+                    revision = removed_at;
                 }
                 let body = if kind.options.returns_deleted_object {
                     DeleteResponseBody::Object(encode_with_resource_version(new, revision))

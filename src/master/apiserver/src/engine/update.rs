@@ -128,8 +128,8 @@ impl Engine {
                 }
                 UpdatePlan::Put(new, extras) => put(new, extras).await?,
                 UpdatePlan::Remove(new) => {
-                    let is_removed = self.remove_if_unchanged(target, revision, call).await?;
-                    is_removed.then(|| encode_with_resource_version(new, revision))
+                    let removed = self.remove_if_unchanged(target, revision, call).await?;
+                    removed.map(|_| encode_with_resource_version(new, revision))
                 }
             };
             if let Some(object) = written {

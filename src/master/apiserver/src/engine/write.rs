@@ -166,19 +166,19 @@ impl Engine {
         Ok(served.is_ok_and(|served| served.bytes != entry.bytes()))
     }
 
-    /// Deletes an object if its revision is still `expected_revision`, and returns whether it was
-    /// deleted.
+    /// Deletes an object if its revision is still `expected_revision`, and returns the revision of
+    /// the deletion.
     pub(super) async fn remove_if_unchanged(
         &self,
         target: TargetObject<'_>,
         expected_revision: u64,
         call: &RequestContext<'_>,
-    ) -> Result<bool, ApiError> {
+    ) -> Result<Option<u64>, ApiError> {
         let extras = ExtraTxnParts::default();
         let written = self
             .write(target, None, expected_revision, extras, call)
             .await?;
-        Ok(written.into_written().is_some())
+        Ok(written.into_written())
     }
 
     async fn write(

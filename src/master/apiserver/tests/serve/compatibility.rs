@@ -261,3 +261,62 @@ async fn amounts_count_without_their_percent_sign_and_beyond_64_bits() {
         assert!(refusal.to_string().contains(cause), "{refusal}");
     }
 }
+
+#[tokio::test]
+async fn a_removed_object_is_returned_with_the_revision_of_its_deletion() {
+    let c = start_apiserver().await;
+    let pod = json!({"containers": [{"name": "c", "image": "i"}]});
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    let account = json!({"metadata": {"name": "default"}});
+    c.send_as_admin(Method::POST, accounts, account).await;
+    // A pod gets a deletionTimestamp in a write of its own; a service account does not.
+    for (plural, object) in [
+        ("pods", json!({"metadata": {"name": "a"}, "spec": pod})),
+        ("serviceaccounts", json!({"metadata": {"name": "a"}})),
+    ] {
+        let all = format!("/api/v1/namespaces/default/{plural}");
+        let created = c.send_as_admin(Method::POST, &all, object).await.json();
+        let one = format!("{all}/a");
+        let removed = c.send_as_admin(Method::DELETE, &one, json!({})).await;
+        let since = created["metadata"]["resourceVersion"].as_str();
+        let since = since.unwrap_or_else(|| panic!("{created}"));
+        let watch = format!("{all}?watch=1&timeoutSeconds=1&resourceVersion={since}");
+        let events = c.send_as_admin(Method::GET, &watch, Value::Null).await;
+        let events = String::from_utf8_lossy(&events.body);
+        let deleted = events.lines().find(|event| event.contains("DELETED"));
+        let deleted: Value = serde_json::from_str(deleted.expect("an event")).expect("JSON");
+        assert_eq!(
+            removed.json()["metadata"]["resourceVersion"],
+            deleted["object"]["metadata"]["resourceVersion"],
+            "{plural}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_field_that_changes_with_the_type_of_a_service_is_not_dropped() {
+    let c = start_apiserver().await;
+    let path = "/api/v1/namespaces/default/services";
+    let kept = json!({"name": "a", "port": 80, "nodePort": 30001});
+    let added = json!({"name": "b", "port": 81, "nodePort": 30002});
+    let spec = json!({"type": "LoadBalancer", "ports": [kept]});
+    let service = json!({"metadata": {"name": "a"}, "spec": spec});
+    c.send_as_admin(Method::POST, path, service).await;
+    let path = format!("{path}/a");
+    for (spec, field) in [
+        (
+            json!({"type": "ClusterIP", "ports": [kept, added]}),
+            "spec.ports[0].nodePort",
+        ),
+        (
+            json!({"type": "NodePort", "loadBalancerClass": ""}),
+            "spec.loadBalancerClass",
+        ),
+    ] {
+        let merge = (CONTENT_TYPE, "application/merge-patch+json");
+        let patch = json!({"spec": spec});
+        let refusal = send_with_header(&c, (Method::PATCH, &path), merge, patch).await;
+        let refusal = refusal.json();
+        assert_eq!(refusal["details"]["causes"][0]["field"], field, "{refusal}");
+    }
+}

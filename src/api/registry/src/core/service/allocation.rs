@@ -209,7 +209,10 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
             spec.allocate_load_balancer_node_ports(),
             old.allocate_load_balancer_node_ports(),
         );
-        remove_if_unchanged(spec.load_balancer_class(), old.load_balancer_class());
+        // An empty class differs from a missing one.
+        if spec.read().load_balancer_class().opt() == old.load_balancer_class().opt() {
+            spec.load_balancer_class().remove();
+        }
     }
     if needs_cluster_ip(spec.read()) {
         restore_cluster_ips(&mut spec, old);

@@ -199,11 +199,11 @@ pub(super) fn restore(spec: &mut FieldMut<'_, ServiceSpec>, old_spec: Field<'_, 
     }
 }
 
-/// Removes the node ports that the old spec already had.
+/// Removes the node ports, unless the update adds one: validation then reports them all.
 pub(super) fn release(spec: &mut FieldMut<'_, ServiceSpec>, old_spec: Field<'_, ServiceSpec>) {
     let old_ports: HashSet<i64> = traffic_ports(old_spec).collect();
-    for mut port in spec.ports().items() {
-        if node_port(port.read()).is_some_and(|n| old_ports.contains(&n)) {
+    if traffic_ports(spec.read()).all(|n| old_ports.contains(&n)) {
+        for mut port in spec.ports().items() {
             port.node_port().remove();
         }
     }
