@@ -1,5 +1,6 @@
 //! What a large cluster does when its leader is killed, or when its only master restarts.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -41,9 +42,9 @@ pub(super) fn measure_failover(
             ..admin.clone().into()
         })?);
     }
-    let count_lists = || -> Result<u64> {
-        let lists = |api| Ok(lists_of_nodes(&get(cluster, api, "/metrics")?));
-        survivors.iter().map(lists).sum()
+    let count_lists = || -> Result<_> {
+        let metrics = survivors.iter().map(|api| get(cluster, api, "/metrics"));
+        Ok(lists_by_resource(&metrics.collect::<Result<String>>()?))
     };
     let lists_before = count_lists()?;
     let sets = "/apis/apps/v1/namespaces/kube-public/replicasets";
@@ -71,10 +72,12 @@ pub(super) fn measure_failover(
         started.elapsed().as_secs_f64()
     ));
     observe_nodes(cluster, killed_at, print)?;
-    let lists = count_lists()? - lists_before;
-    print(&format!(
-        "  lists of the nodes' informers meanwhile: {lists} (goal 0)"
-    ));
+    let mut lists = count_lists()?;
+    lists.retain(|resource, count| {
+        *count -= lists_before.get(resource).unwrap_or(&0);
+        *count > 0
+    });
+    print(&format!("  lists meanwhile: {lists:?} (goal none)"));
     Ok(())
 }
 
@@ -84,23 +87,29 @@ fn get(cluster: &FakeNodeCluster, api: &RestClient, path: &str) -> Result<String
     Ok(String::from_utf8_lossy(&response.body).into_owned())
 }
 
-/// The number of lists in a master's metrics, without those that the benchmark sends.
-fn lists_of_nodes(metrics: &str) -> u64 {
-    let own = ["replicasets", "leases", "events"].map(|plural| format!("resource=\"{plural}\""));
-    count_requests(metrics, |labels| {
-        labels.contains("verb=\"LIST\"") && !own.iter().any(|label| labels.contains(label))
-    })
+/// The number of lists in masters' metrics, without those that the benchmark sends.
+fn lists_by_resource(metrics: &str) -> BTreeMap<String, u64> {
+    let mut lists = count_requests(metrics, "verb=\"LIST\"");
+    lists.retain(|resource, _| !["replicasets", "leases", "events"].contains(&resource.as_str()));
+    lists
 }
 
-fn count_requests(metrics: &str, is_selected: impl Fn(&str) -> bool) -> u64 {
+/// The number of requests with this label, by resource.
+fn count_requests(metrics: &str, label: &str) -> BTreeMap<String, u64> {
     let series = metrics.lines().filter_map(|line| {
-        line.strip_prefix("apiserver_request_total{")?
-            .rsplit_once(' ')
+        let (labels, count) = line
+            .strip_prefix("apiserver_request_total{")?
+            .rsplit_once(' ')?;
+        let (resource, _) = labels.split_once(",resource=\"")?.1.split_once('"')?;
+        labels
+            .contains(label)
+            .then_some((resource, count.parse::<u64>().ok()?))
     });
-    let selected = series.filter(|(labels, _)| is_selected(labels));
-    selected
-        .filter_map(|(_, count)| count.parse::<u64>().ok())
-        .sum()
+    let mut counts = BTreeMap::new();
+    for (resource, count) in series {
+        *counts.entry(resource.to_owned()).or_default() += count;
+    }
+    counts
 }
 
 /// Restarts the only master, so that all nodes connect at once.
@@ -113,10 +122,10 @@ pub(super) fn measure_restart(cluster: &FakeNodeCluster, print: Print<'_>) -> Re
     print(&format!("  the master restarts: ready after {took:.1} s"));
     observe_nodes(cluster, stopped_at, print)?;
     let metrics = get(cluster, &cluster.connect()?, "/metrics")?;
-    let rejected = count_requests(&metrics, |labels| labels.contains("code=\"429\""));
+    let rejected = count_requests(&metrics, "code=\"429\"");
     print(&format!(
-        "  since the start: {} lists, {rejected} requests rejected by flow control",
-        lists_of_nodes(&metrics)
+        "  since the start: lists {:?}, requests rejected with 429 {rejected:?}",
+        lists_by_resource(&metrics)
     ));
     Ok(())
 }
