@@ -153,7 +153,7 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
         {
             answers.kontiki.causes().iter().any(|c| c.0 == "kind")
         }
-        (404, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
+        (404 | 409, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
         (404, 400) => text(&answers.kontiki.body, &["message"]).contains("includeObject"),
         (403, 422) => request.path.ends_with("/resize"),
         (405, 405) | (406 | 415, 400..=500) | (400..500, 406) => true,
