@@ -80,6 +80,13 @@ pub fn manager_api_versions(object: &Value) -> BTreeSet<&str> {
 }
 
 impl WriteContext<'_> {
+    /// Whether the write keeps a manager of this version. As in upstream, those of another API
+    /// group are dropped, which happens to an Event that is written in both of its groups.
+    fn keeps(&self, api_version: &str) -> bool {
+        let [own, other] = [self.api_version, api_version].map(|v| v.split_once('/').unzip().0);
+        own == other || api_version.is_empty()
+    }
+
     fn as_manager(&self, operation: ManagerOperation, fields: FieldSet) -> Manager {
         let name = if self.manager.is_empty() {
             "unknown"
@@ -193,7 +200,12 @@ pub fn update_managed_fields(
         Some(old) => compare_objects(cursor, old, new, ctx.ignored_fields),
         None => compare_objects(cursor, &empty_object(cursor), new, ctx.ignored_fields),
     };
-    if comparison.is_empty() && live.is_some() && requested.as_ref() == live {
+    let keeps_all = |old| manager_api_versions(old).into_iter().all(|v| ctx.keeps(v));
+    if comparison.is_empty()
+        && live.is_some()
+        && requested.as_ref() == live
+        && old.is_some_and(keeps_all)
+    {
         managers::set_managed_fields(new, requested);
         return;
     }
@@ -205,6 +217,7 @@ pub fn update_managed_fields(
     if owners.is_empty() && old.is_some_and(|o| !uid(o).is_empty()) {
         return;
     }
+    owners.retain(|o| ctx.keeps(&o.api_version));
     if is_changed {
         for owner in &mut owners {
             let changes = written.or_in_version(&owner.api_version, in_other_versions);
@@ -360,9 +373,10 @@ pub async fn apply_across_versions(
     let owners = take_managers(cursor, &mut live, ctx).into_iter();
     let (previous, mut others): (Vec<_>, _) = owners.partition(|o| o.has_same_identity(&applier));
     let previous = previous.first();
+    others.retain(|o| ctx.keeps(&o.api_version));
 
     let mut object = merge(Some(cursor), Some(&live), config);
-    if let Some(previous) = previous {
+    if let Some(previous) = previous.filter(|p| ctx.keeps(&p.api_version)) {
         let versions = Versions {
             applied: (ctx.api_version, cursor),
             others: other_versions,

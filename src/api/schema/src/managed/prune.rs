@@ -23,8 +23,8 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
     /// The version that has the names of a manager's fields.
     fn of(&self, manager: &'a Manager) -> &'a str {
         match self.others.schema(&manager.api_version) {
-            Some(_) => &manager.api_version,
-            None => self.applied.0,
+            Some(_) if self.others.may_rename_fields() => &manager.api_version,
+            _ => self.applied.0,
         }
     }
 

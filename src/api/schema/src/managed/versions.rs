@@ -11,11 +11,15 @@ use super::fields::FieldSet;
 use crate::cursor::SchemaCursor;
 use crate::schema::Schema;
 
-/// The API versions of a kind whose fields may have other names than in the version of a write.
+/// The API versions of a kind whose fields may have other names or types than in that of a write.
 pub trait OtherVersions: Sync {
     /// The schema of a version, as in `autoscaling/v1`. `None` for the version of the write, and
-    /// for those that are taken to have the same fields.
+    /// for unknown ones, which are taken to have the same fields.
     fn schema(&self, api_version: &str) -> Option<&Schema>;
+
+    /// Whether a conversion may change the names of fields. If not, fields are removed in the
+    /// version of an apply, because the others may lack some.
+    fn may_rename_fields(&self) -> bool;
 
     /// Converts an object to the version of the write, or to one that has a schema. The object may
     /// lack required fields. The error says why a conversion webhook has failed.
@@ -32,6 +36,10 @@ pub(super) struct SameFields;
 impl OtherVersions for SameFields {
     fn schema(&self, _: &str) -> Option<&Schema> {
         None
+    }
+
+    fn may_rename_fields(&self) -> bool {
+        false
     }
 
     fn convert(&self, object: Value, _: &str) -> impl Future<Output = Result<Value, String>> {

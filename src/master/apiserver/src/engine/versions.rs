@@ -130,9 +130,9 @@ impl KindVersions for Engine {
     }
 }
 
-/// The versions of a kind other than that of a request, if fields may have other names there.
-/// Without a conversion webhook, those of custom resources cannot. Versions that are no longer
-/// served count, because their managers still own fields.
+/// The versions of a kind other than that of a request, in which fields may have other names, and
+/// lists other types. Versions that are no longer served count, because their managers still own
+/// fields.
 pub(super) struct ManagerVersions<'a> {
     pub(super) converter: &'a Converter,
     /// The version of the request.
@@ -165,12 +165,19 @@ impl OtherVersions for ManagerVersions<'_> {
         }
         match &self.kind.crd_converter {
             None => self.built_in(api_version).map(schemas::for_resource),
-            Some(converter) if converter.webhook.is_none() => None,
             Some(_) => Some(self.custom(api_version)?.schema.as_builtin_schema()),
         }
     }
 
+    fn may_rename_fields(&self) -> bool {
+        let converter = self.kind.crd_converter.as_ref();
+        converter.is_none_or(|converter| converter.webhook.is_some())
+    }
+
     async fn convert(&self, mut object: Value, api_version: &str) -> Result<Value, String> {
+        if !self.may_rename_fields() {
+            return Ok(object);
+        }
         if let Some(version) = self.custom(api_version) {
             let converted = self.converter.convert_to(self.kind, version, object);
             return converted.await.map_err(message);

@@ -305,6 +305,83 @@ async fn managers_own_fields_by_the_names_of_their_version() {
 }
 
 #[tokio::test]
+async fn a_list_has_the_type_that_the_version_of_its_manager_gives_it() {
+    let c = start_apiserver().await;
+    let hooks = FakeWebhookServer::start_with_alpn(&["http/1.1"]).await;
+    let mut plain = definition(&hooks, "/convert", 1);
+    plain["spec"]["conversion"].take();
+    for (i, list_type) in ["atomic", "set"].into_iter().enumerate() {
+        let schema = &mut plain["spec"]["versions"][i]["schema"]["openAPIV3Schema"];
+        schema["required"].take();
+        schema["properties"]["aliases"] = json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": list_type});
+    }
+    let fields = &mut plain["spec"]["versions"][1]["schema"]["openAPIV3Schema"]["properties"];
+    fields["ports"] = fields["aliases"].clone();
+    create_definition(&c, plain).await;
+    let apply = async |manager: &str, version: &str, mut config: Value| {
+        config["apiVersion"] = format!("example.com/{version}").into();
+        config["kind"] = "Host".into();
+        config["metadata"] = json!({"name": "a"});
+        let collection = V1.replace("/v1/", &format!("/{version}/"));
+        let line = format!("PATCH {collection}/a?fieldManager={manager}");
+        send(&c, &line, APPLY, config).await.json()
+    };
+    apply("one", "v1", json!({"aliases": ["a"]})).await;
+    let refused = apply("two", "v2", json!({"aliases": ["b"]})).await;
+    assert_eq!(refused["details"]["causes"][0]["field"], ".aliases");
+
+    // `host` and `ports` exist only in v2.
+    apply("two", "v2", json!({"host": "x", "ports": ["1", "2"]})).await;
+    let left = apply("two", "v2", json!({"host": "x", "ports": ["1"]})).await;
+    assert_eq!(left["ports"], json!(["1"]));
+    let moved = apply("one", "v2", json!({})).await;
+    assert_eq!(
+        (&moved["host"], &moved["aliases"]),
+        (&"x".into(), &Value::Null)
+    );
+
+    // The managers of a version that was removed keep their fields, and can move to another one.
+    apply("one", "v1", json!({"aliases": ["a"]})).await;
+    update_definition(&c, |spec| spec["versions"] = json!([spec["versions"][1]])).await;
+    let removed =
+        async { while c.send_as_admin(Method::GET, V1, Value::Null).await.status != 404 {} };
+    let removed = tokio::time::timeout(DEADLINE, removed).await;
+    removed.expect("v1 is gone");
+    assert_eq!(apply("two", "v2", json!({})).await["aliases"], json!(["a"]));
+    let moved = apply("one", "v2", json!({"host": "y"})).await;
+    assert_eq!(
+        (&moved["host"], &moved["aliases"]),
+        (&"y".into(), &Value::Null)
+    );
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_write_to_an_event_drops_the_managers_of_its_other_group() {
+    let c = start_apiserver().await;
+    let apply = async |manager: &str, root: &str, mut config: Value| {
+        config["kind"] = "Event".into();
+        config["metadata"] = json!({"name": "a"});
+        let line = format!("PATCH {root}/namespaces/default/events/a?fieldManager={manager}");
+        send(&c, &line, APPLY, config).await.json()
+    };
+    let event =
+        json!({"apiVersion": "v1", "involvedObject": {"namespace": "default"}, "message": "a"});
+    apply("one", "/api/v1", event).await;
+    let other = json!({"apiVersion": "events.k8s.io/v1", "note": "a"});
+    let applied = apply("two", "/apis/events.k8s.io/v1", other).await;
+    let managers = |event: &Value| {
+        let managers = event["metadata"]["managedFields"].as_array();
+        Vec::from_iter(managers.into_iter().flatten().map(|m| m["manager"].clone()))
+    };
+    assert_eq!(managers(&applied), ["two"]);
+    let path = "/api/v1/namespaces/default/events/a?fieldManager=three";
+    let patched = c.send_as_admin(Method::PATCH, path, json!({"message": "b"}));
+    assert_eq!(managers(&patched.await.json()), ["three"]);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
 async fn an_apply_keeps_what_managers_of_another_version_own() {
     let c = start_apiserver().await;
     let apply = async |manager: &str, version: &str, spec: Value| {
