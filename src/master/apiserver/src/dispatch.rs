@@ -32,7 +32,7 @@ use crate::engine::patches::Patch;
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::engine::{
     DeleteResponseBody, Engine, List, ListOptions, RequestContext, TargetObject, Watch,
-    WatchOptions, WritablePart, WriteResult,
+    WatchOptions, WritablePart, WriteResult, parse_revision,
 };
 use crate::kinds::api_services::{ApiService, METRICS_GROUP_VERSION};
 use crate::kinds::kind::Kind;
@@ -537,7 +537,7 @@ impl AuthorizedOperation<'_> {
     }
 
     async fn get(&self) -> Result<Reply, ApiError> {
-        let revision = self.query.get("resourceVersion").parse().ok();
+        let revision = parse_revision(self.query.get("resourceVersion"))?;
         let entry = self.engine.get(self.target(), revision).await?;
         let object = entry.bytes();
         Ok(Reply::Object(StatusCode::OK, self.kind.clone(), object))

@@ -64,7 +64,7 @@ mod writable_part;
 pub(crate) mod write;
 
 pub(crate) use delete::DeleteResponseBody;
-pub(crate) use list::{List, ListOptions};
+pub(crate) use list::{List, ListOptions, parse_revision};
 pub(crate) use update::scale::SCALE_KIND;
 pub(crate) use watch::{Watch, WatchItem, WatchOptions};
 pub(crate) use writable_part::WritablePart;

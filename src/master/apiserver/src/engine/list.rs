@@ -144,7 +144,7 @@ impl ListOptions {
 }
 
 /// Parses a resourceVersion; empty is `None`.
-pub(super) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
+pub(crate) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
     if text.is_empty() {
         return Ok(None);
     }

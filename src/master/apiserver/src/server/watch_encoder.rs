@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_api::ApiError;
 use kontiki_json::{Value, json};
-use kontiki_schema::protobuf;
+use kontiki_schema::{Strictness, protobuf};
 
 use crate::engine::WatchItem;
 use crate::kinds::kind::Kind;
@@ -84,7 +84,12 @@ impl WatchEncoder {
                     meta["annotations"] = json!({INITIAL_EVENTS_END: "true"});
                 }
                 let r = self.kind.resource;
-                let v = json!({"kind": r.kind, "apiVersion": r.api_version(), "metadata": meta});
+                let mut v =
+                    json!({"kind": r.kind, "apiVersion": r.api_version(), "metadata": meta});
+                if self.kind.custom_resource().is_none() {
+                    // Adds the zero values that upstream always serializes. It cannot fail.
+                    let _ = kontiki_schema::check(self.kind.schema(), &mut v, Strictness::Ignore);
+                }
                 self.encode_event("BOOKMARK", v)
             }
         }

@@ -1,9 +1,10 @@
 //! Tests the bookmarks of watches, against an API server with an in-memory store.
 
 use futures::StreamExt;
+use http::Method;
 use http_body_util::{BodyExt, Full};
 use kontiki_api::catalogue::known;
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
 
 use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_apiserver};
@@ -110,5 +111,28 @@ async fn the_end_of_the_initial_events_is_in_a_row_of_a_table() {
     let annotations = &event["object"]["rows"][0]["object"]["metadata"]["annotations"];
     assert_eq!(annotations["k8s.io/initial-events-end"], "true", "{event}");
     drop((body, connection));
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_bookmark_has_the_fields_that_upstream_always_serializes() {
+    let c = start_apiserver().await;
+    let path = "/api/v1/namespaces/default/pods?watch=1&allowWatchBookmarks=true&timeoutSeconds=1";
+    let events = c.send_as_admin(Method::GET, path, Value::Null).await.body;
+    let first = events.split(|b| *b == b'\n').next().expect("a line");
+    let event: Value = serde_json::from_slice(first).expect("an event");
+    assert_eq!(event["type"], "BOOKMARK");
+    assert_eq!(event["object"]["spec"], json!({"containers": null}));
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn every_read_refuses_a_resource_version_that_is_no_number() {
+    let c = start_apiserver().await;
+    for query in ["/default?", "?", "?watch=1&"] {
+        let path = format!("/api/v1/namespaces{query}resourceVersion=a");
+        let response = c.send_as_admin(Method::GET, &path, Value::Null).await;
+        assert_eq!(response.status, 400, "{path}");
+    }
     c.tasks.stop().await;
 }
