@@ -35,7 +35,6 @@ const CAUSES: &[(&str, Remove)] = &[
     ("repeated_managers", repeated_managers),
     ("time_of_a_scaler", time_of_a_scaler),
     ("columns_of_a_scale", columns_of_a_scale),
-    ("managers_of_other_groups", managers_of_other_groups),
     ("state_before_deletion", state_before_deletion),
     ("status_in_another_version", status_in_another_version),
     ("scale_in_another_version", scale_in_another_version),
@@ -44,6 +43,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("empty_last_page", empty_last_page),
     ("uid_in_a_scale", uid_in_a_scale),
     ("kind_in_a_status", kind_in_a_status),
+    ("replicas_of_a_bookmark", replicas_of_a_bookmark),
     ("old_etcd", old_etcd),
     ("panics", panics),
     ("zero_times", zero_times),
@@ -153,7 +153,7 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
         {
             answers.kontiki.causes().iter().any(|c| c.0 == "kind")
         }
-        (404 | 409, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
+        (400 | 404 | 409, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
         (404, 400) => text(&answers.kontiki.body, &["message"]).contains("includeObject"),
         (403, 422) => request.path.ends_with("/resize"),
         (405, 405) | (406 | 415, 400..=500) | (400..500, 406) => true,
@@ -176,16 +176,18 @@ fn repeated_warnings(request: &Request, answers: &mut Answers) -> bool {
 fn needless_writes(request: &Request, answers: &mut Answers) -> bool {
     // A version is `#` and its number in the case.
     let writes = |body: &Value| {
-        text(body, &["metadata", "resourceVersion"])
+        text(object_of(body), &["metadata", "resourceVersion"])
             .get(1..)?
             .parse::<usize>()
             .ok()
     };
-    let is_version = |d: &Difference| d.signature == "metadata.resourceVersion: value differs";
+    let is_version =
+        |d: &Difference| signature_in_object(d) == "metadata.resourceVersion: value differs";
     matches!(request.method, "PUT" | "PATCH" | "DELETE")
         && writes(&answers.upstream.body) > writes(&answers.kontiki.body)
         && answers.differences().iter().all(is_version)
-        && adopt(answers, "/metadata/resourceVersion")
+        && (adopt(answers, "/metadata/resourceVersion")
+            || adopt(answers, "/rows/0/object/metadata/resourceVersion"))
 }
 
 fn echoed_version(request: &Request, answers: &mut Answers) -> bool {
@@ -269,15 +271,6 @@ fn exact_list_of_one_name(request: &Request, answers: &mut Answers) -> bool {
     )
 }
 
-fn managers_of_other_groups(request: &Request, answers: &mut Answers) -> bool {
-    let body = &answers.kontiki.body;
-    let object = body.pointer("/rows/0/object").unwrap_or(body);
-    let managers = list(object, &["metadata", "managedFields"]);
-    let is_known =
-        request.path.starts_with("/apis/") && managers.iter().any(|m| m["apiVersion"] == "v1");
-    skip_if(is_known && differ_only_in_managers(answers), answers)
-}
-
 fn dry_run_of_the_past(request: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.upstream.body, &["message"]);
     let is_known = request.method == "DELETE"
@@ -319,7 +312,7 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
     let drops_finalizers = sent.contains("Background") || sent.contains("orphanDependents");
     let is_pod = request.method == "DELETE" && request.path.contains("/pods/");
     let is_dry_run = request.method == "DELETE"
-        && (!request.is_write() || request.body["dryRun"][0] == "All")
+        && !request.is_write()
         && answers.upstream.body["metadata"]["deletionTimestamp"].is_string()
         && answers.kontiki.body["status"] == "Success";
     skip_if(
@@ -331,18 +324,24 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
 /// Another manager alone makes a write, and so another version.
 fn differ_only_in_managers(answers: &Answers) -> bool {
     let known = ["metadata.managedFields", "metadata.resourceVersion"];
-    answers.differences().iter().all(|d| {
-        let signature = d.signature.trim_start_matches("rows.object.");
-        known.iter().any(|k| signature.starts_with(k))
-    })
+    let is_known = |d: &Difference| known.iter().any(|k| signature_in_object(d).starts_with(k));
+    answers.differences().iter().all(is_known)
+}
+
+/// The object of an answer, which may be a table with one row.
+fn object_of(body: &Value) -> &Value {
+    body.pointer("/rows/0/object").unwrap_or(body)
+}
+
+/// The signature of a difference in [`object_of`].
+fn signature_in_object(difference: &Difference) -> &str {
+    difference.signature.trim_start_matches("rows.object.")
 }
 
 fn kind_in_a_status(request: &Request, answers: &mut Answers) -> bool {
     let is_status = request.path.contains("/widgets/") && request.path.ends_with("/status");
-    let is_refused = answers
-        .kontiki
-        .causes()
-        .contains(&("kind", "FieldValueInvalid"));
+    let causes = answers.kontiki.causes();
+    let is_refused = causes.iter().any(|c| matches!(c.0, "kind" | "apiVersion"));
     skip_if(
         is_status && is_refused && answers.upstream.is_success(),
         answers,
@@ -377,6 +376,17 @@ fn many_warnings(_: &Request, answers: &mut Answers) -> bool {
     is_known
 }
 
+fn replicas_of_a_bookmark(_: &Request, answers: &mut Answers) -> bool {
+    let events = answers.upstream.body.as_array_mut().into_iter().flatten();
+    let mut bookmarks = events.filter(|event| event["type"] == "BOOKMARK");
+    bookmarks.any(|event| {
+        let spec = event
+            .pointer_mut("/object/spec")
+            .and_then(Value::as_object_mut);
+        spec.is_some_and(|spec| spec.remove("replicas").is_some())
+    })
+}
+
 fn old_etcd(request: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.upstream.body[0], &["object", "message"]);
     let is_behind = message.contains("Too large resource version")
@@ -409,11 +419,9 @@ fn zero_times(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
-    let body = &answers.upstream.body;
-    let object = body.pointer("/rows/0/object").unwrap_or(body);
+    let object = object_of(&answers.upstream.body);
     let is_known = |d: &Difference| {
-        let signature = d.signature.trim_start_matches("rows.object.");
-        signature.starts_with("metadata.managedFields: value")
+        signature_in_object(d).starts_with("metadata.managedFields: value")
             && object["metadata"]["managedFields"].is_null()
     };
     let sent = request.body.to_string();
@@ -425,10 +433,12 @@ fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
         let finalizers = list(body, &["metadata", "finalizers"]);
         finalizers.windows(2).any(|pair| pair[0] == pair[1])
     });
-    skip_if(
-        (has_empty_item || has_repeated_item) && answers.differences().iter().all(is_known),
-        answers,
-    )
+    let is_known =
+        (has_empty_item || has_repeated_item) && answers.differences().iter().all(is_known);
+    // The next write in another version would lose the managers.
+    let is_converted = ["/horizontalpodautoscalers", "/events", "/widgets"];
+    answers.diverges |= has_repeated_item && is_converted.iter().any(|p| request.path.contains(p));
+    skip_if(is_known, answers)
 }
 
 fn form_of_refusals(_: &Request, answers: &mut Answers) -> bool {

@@ -60,7 +60,12 @@ impl Request {
 
     /// Whether the request can change what is stored.
     pub(super) fn is_write(&self) -> bool {
-        !matches!(self.method, "GET" | "HEAD") && !self.query.iter().any(|q| q == DRY_RUN)
+        // The options of a deletion are those of its body, if it has one.
+        let is_dry_run = match self.method {
+            "DELETE" if self.body.is_object() => self.body["dryRun"][0] == "All",
+            _ => self.query.iter().any(|q| q == DRY_RUN),
+        };
+        !matches!(self.method, "GET" | "HEAD") && !is_dry_run
     }
 
     pub(super) fn path_and_query(&self) -> String {

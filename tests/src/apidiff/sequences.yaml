@@ -13,15 +13,15 @@ fixtures:
           - name: v1
             served: true
             storage: true
-            selectableFields: &selectable [{jsonPath: .spec.color}]
+            selectableFields: [{jsonPath: .spec.color}]
             subresources: &subresources {status: {}, scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas}}
-            schema: &schema
+            schema:
               openAPIV3Schema:
                 type: object
                 properties:
                   spec:
                     type: object
-                    properties:
+                    properties: &properties
                       replicas: {type: integer, maximum: 5}
                       color: {type: string, default: red, enum: [red, blue]}
                       fixed: {type: string, x-kubernetes-validations: [{rule: self == oldSelf}]}
@@ -33,8 +33,18 @@ fixtures:
                         x-kubernetes-list-type: map
                         x-kubernetes-list-map-keys: [name]
                         items: {type: object, required: [name], properties: {name: {type: string}, port: {type: integer}}}
-                  status: {type: object, properties: {replicas: {type: integer}, phase: {type: string}}}
-          - {name: v2, served: true, storage: false, selectableFields: *selectable, subresources: *subresources, schema: *schema}
+                      hosts: {type: array, items: {type: string}, x-kubernetes-list-type: set}
+                  status: &status {type: object, properties: {replicas: {type: integer}, phase: {type: string}}}
+          - name: v2
+            served: true
+            storage: false
+            selectableFields: [{jsonPath: .spec.color}, {jsonPath: .spec.fixed}]
+            subresources: *subresources
+            # The list `hosts` is atomic in this version.
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties: {spec: {type: object, properties: {<<: *properties, hosts: {type: array, items: {type: string}}}}, status: *status}
 
 options:
   write: [dryRun=All, dryRun=All, dryRun=, dryRun=Some, fieldValidation=Strict, fieldValidation=Strict, fieldValidation=Strict, fieldValidation=Ignore, fieldValidation=Warn,
@@ -169,6 +179,11 @@ subjects:
       - {spec: {targetCPUUtilizationPercentage: 50}}
       - {spec: {metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 60}}}]}}
       - {status: {desiredReplicas: 2}}
+  - plural: events
+    objects:
+      - {apiVersion: v1, kind: Event, involvedObject: &about {kind: Pod, namespace: apidiff, name: a}, reportingComponent: a, <<: &event {eventTime: "2020-01-02T03:04:05.000000Z", reportingInstance: a, action: a, reason: a, type: Normal}}
+      - {apiVersion: events.k8s.io/v1, kind: Event, regarding: *about, reportingController: a, <<: *event}
+    parts: [{message: a}, {message: b}, {note: a}, {series: {count: 2, lastObservedTime: "2020-01-02T03:04:06.000000Z"}}, {}]
   - plural: leases
     objects: [{apiVersion: coordination.k8s.io/v1, kind: Lease}]
     parts: [{spec: {holderIdentity: a}}, {spec: {holderIdentity: b, leaseDurationSeconds: 1}}, {spec: {}}]
@@ -184,6 +199,8 @@ subjects:
       - {spec: {fixed: b}}
       - {spec: {tags: [a, b]}}
       - {spec: {tags: [c]}}
+      - {spec: {hosts: [a, b]}}
+      - {spec: {hosts: [c]}}
       - {spec: {whole: {a: a}}}
       - {spec: {whole: {b: b}}}
       - {spec: {free: {a: {b: [1]}}}}

@@ -258,6 +258,11 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
         "webhookClientConfig.service.name",
         "Required",
     ),
+    (
+        Side::Upstream,
+        "ephemeralContainers[",
+        "Duplicate value: \"\"",
+    ),
     (Side::Kontiki, "metadata.labels", "\".\""),
 ];
 
@@ -302,12 +307,16 @@ fn order_of_claim_templates(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn attribute_names(request: &Request, answers: &mut Answers) -> bool {
+    let sent = request.body.to_string();
     remove_causes(answers, Side::Kontiki, |field, message| {
+        // The message has the name, its domain, or the part after the domain.
         let value = message.split('"').nth(1).unwrap_or_default();
-        // The message has only the part after the domain.
-        let is_after_domain = request.body.to_string().contains(&format!("/{value}\""));
-        field.ends_with("Attribute")
-            && value.matches('/').count() + usize::from(is_after_domain) > 1
+        let is_about = |name: &str| {
+            let (domain, rest) = name.split_once('/').unwrap_or_default();
+            rest.contains('/') && [name, domain, rest].contains(&value)
+        };
+        let known = ["Attribute", ".attributes", ".capacity", "Capacity"];
+        known.iter().any(|k| field.contains(k)) && sent.split('"').any(is_about)
     })
 }
 
