@@ -41,6 +41,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("exact_list_of_one_name", exact_list_of_one_name),
     ("dry_run_of_the_past", dry_run_of_the_past),
     ("empty_last_page", empty_last_page),
+    ("limit_of_cached_events", limit_of_cached_events),
     ("uid_in_a_scale", uid_in_a_scale),
     ("kind_in_a_status", kind_in_a_status),
     ("replicas_of_a_bookmark", replicas_of_a_bookmark),
@@ -291,6 +292,13 @@ fn empty_last_page(request: &Request, answers: &mut Answers) -> bool {
         is_selected && answers.differences().iter().all(is_token),
         answers,
     )
+}
+
+fn limit_of_cached_events(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = request.path.ends_with("/events")
+        && request.query.iter().any(|q| q == "resourceVersion=0")
+        && answers.upstream.body["metadata"]["continue"].is_string();
+    skip_if(is_known && answers.kontiki.is_success(), answers)
 }
 
 fn uid_in_a_scale(request: &Request, answers: &mut Answers) -> bool {

@@ -229,6 +229,7 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
         "schema is included",
     ),
     (Side::Kontiki, "].selectableFields", ""),
+    (Side::Upstream, "].jsonPath", "expected [ or . but got"),
     (Side::Upstream, "adminAccess", "admin access"),
     (Side::Kontiki, "adminAccess", "admin access"),
     (Side::Kontiki, "].addresses", "must be an IPv"),
@@ -280,13 +281,19 @@ fn further_causes(_: &Request, answers: &mut Answers) -> bool {
 
 fn causes_in_long_lists(_: &Request, answers: &mut Answers) -> bool {
     let [upstream, kontiki] = [&answers.upstream, &answers.kontiki].map(Answer::causes);
-    let too_long = upstream
-        .intersection(&kontiki)
-        .filter(|c| c.1 == "FieldValueTooMany");
+    // Upstream does not count the devices in the status of a claim, but they must be allocated.
+    let is_about_devices = upstream.iter().any(|c| c.0.starts_with("status.devices["));
+    let too_long = kontiki.iter().filter(|c| {
+        c.1 == "FieldValueTooMany"
+            && (upstream.contains(c) || is_about_devices && c.0 == "status.devices")
+    });
     let lists = Vec::from_iter(too_long.map(|(list, _)| format!("{list}[")));
-    remove_causes(answers, Side::Upstream, |field, _| {
-        lists.iter().any(|list| field.starts_with(list))
-    })
+    let is_in_list = |field: &str, _: &str| lists.iter().any(|list| field.starts_with(list));
+    let is_found = remove_causes(answers, Side::Upstream, is_in_list);
+    if is_found {
+        remove_causes(answers, Side::Kontiki, |field, _| field == "status.devices");
+    }
+    is_found
 }
 
 /// A rule that only Kontiki has still shows when it is the only reason for a refusal.
