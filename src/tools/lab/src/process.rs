@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the kernel may take to load a program.
 const EXEC_TIME_MAX: Duration = Duration::from_secs(10);
+/// The kernel's flag of a process that has not completed an `execve` since its `fork`.
+const PF_FORKNOEXEC: u32 = 0x40;
 
 /// The identity of a process, which is never reused on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +87,7 @@ pub(crate) struct ProcessStat {
     /// The state of proc(5), such as `T` for stopped and `Z` for a zombie.
     pub(crate) state: char,
     pub(crate) parent: u32,
+    flags: u32,
     pub(crate) started_ticks: u64,
 }
 
@@ -100,6 +103,7 @@ impl ProcessStat {
         Some(ProcessStat {
             state: fields.first()?.chars().next()?,
             parent: fields.get(1)?.parse().ok()?,
+            flags: fields.get(6)?.parse().ok()?,
             started_ticks: fields.get(19)?.parse().ok()?,
         })
     }
@@ -130,13 +134,14 @@ pub(crate) fn children(parent: u32) -> Vec<u32> {
 pub(crate) fn command_name(pid: u32) -> Option<String> {
     let start = Instant::now();
     loop {
+        // A parent continues before its child's `execve` has ended. Meanwhile the file has the
+        // parent's arguments, and then none. A fork that sleeps is not in that call.
+        let stat = ProcessStat::read(pid)?;
+        let is_inherited = stat.flags & PF_FORKNOEXEC != 0 && matches!(stat.state, 'R' | 'D');
         let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-        if !command.is_empty() {
-            return command.split('\0').next().map(str::to_owned);
-        }
-        // The file is empty during `execve`, whose caller's parent continues before it has ended.
-        if ProcessStat::read(pid)?.state == 'Z' || start.elapsed() > EXEC_TIME_MAX {
-            return None;
+        let is_final = stat.state == 'Z' || start.elapsed() > EXEC_TIME_MAX;
+        if is_final || !(is_inherited || command.is_empty()) {
+            return command.split_terminator('\0').next().map(str::to_owned);
         }
         std::thread::park_timeout(POLL_INTERVAL);
     }
@@ -169,6 +174,7 @@ mod tests {
         let want = ProcessStat {
             state: 'S',
             parent: 3,
+            flags: 4,
             started_ticks: 4711,
         };
         assert_eq!(ProcessStat::parse(line), Some(want));
