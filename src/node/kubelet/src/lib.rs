@@ -40,6 +40,7 @@ pub mod resources;
 pub mod root_dir;
 pub mod runtime;
 pub mod server;
+mod stats_api;
 #[cfg(test)]
 mod testing;
 pub mod volumes;

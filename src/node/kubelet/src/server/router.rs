@@ -199,7 +199,7 @@ async fn dispatch(
         }
         KubeletRoute::Summary => {
             let summary = summary::handle(state, query.flag("only_cpu_and_memory"));
-            response::json(&Box::pin(summary).await?)
+            response::json(&kontiki_json::json!(Box::pin(summary).await?))
         }
         KubeletRoute::UsageHistory => response::json(&state.usage_history.samples()),
         KubeletRoute::Diagnostics(part) => {

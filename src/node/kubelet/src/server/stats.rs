@@ -7,12 +7,16 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use kontiki_api::ApiError;
 use kontiki_json::{Value, json};
+use kontiki_model::core_v1::PodSpec;
 
 use super::response::runtime_error;
 use crate::pod::view::{ContainerStatusView, Pod};
 use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::labels::{
     CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL,
+};
+use crate::stats_api::{
+    ContainerStats, CpuStats, FsStats, MemoryStats, PodReference, PodStats, Usage,
 };
 
 fn container_status(status: &ContainerStatusView) -> Value {
@@ -35,7 +39,9 @@ pub(super) fn pod_list(pods: &[Arc<Pod>]) -> Value {
         let mut spec =
             json!({"nodeName": p.spec.node_name, "containers": containers(&p.spec.containers)});
         if !p.spec.init_containers.is_empty() {
-            spec["initContainers"] = containers(&p.spec.init_containers).into();
+            PodSpec::of_mut(&mut spec)
+                .init_containers()
+                .set_json(containers(&p.spec.init_containers));
         }
         json!({
             "metadata": p.metadata,
@@ -80,142 +86,112 @@ pub(super) async fn running_pods(runtime: &Runtime) -> Result<Value, ApiError> {
     Ok(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
 }
 
-/// The resource usage of a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ContainerUsage {
-    namespace: String,
-    pod: String,
-    uid: String,
-    container: String,
-    started_nanos: i64,
-    measured_nanos: i64,
-    cpu_nanos: Option<u64>,
-    cpu_nano_cores: Option<u64>,
-    working_set_bytes: Option<u64>,
-    usage_bytes: Option<u64>,
-    rss_bytes: Option<u64>,
-    rootfs_bytes: Option<u64>,
-    rootfs_inodes: Option<u64>,
-}
-
-fn container_usage(stats: cri::ContainerStats, started_nanos: i64) -> Option<ContainerUsage> {
-    let attributes = stats.attributes?;
-    let label = |k: &str| attributes.labels.get(k).cloned().unwrap_or_default();
-    let value = |v: Option<cri::UInt64Value>| v.map(|v| v.value);
-    let (cpu, memory, rootfs) = (
-        stats.cpu?,
-        stats.memory?,
-        stats.writable_layer.unwrap_or_default(),
-    );
-    Some(ContainerUsage {
-        namespace: label(POD_NAMESPACE_LABEL),
-        pod: label(POD_NAME_LABEL),
-        uid: label(POD_UID_LABEL),
-        container: label(CONTAINER_NAME_LABEL),
-        started_nanos,
-        measured_nanos: cpu.timestamp,
-        cpu_nanos: value(cpu.usage_core_nano_seconds),
-        cpu_nano_cores: value(cpu.usage_nano_cores),
-        working_set_bytes: value(memory.working_set_bytes),
-        usage_bytes: value(memory.usage_bytes),
-        rss_bytes: value(memory.rss_bytes),
-        rootfs_bytes: value(rootfs.used_bytes),
-        rootfs_inodes: value(rootfs.inodes_used),
-    })
-}
-
-/// The usage of all running containers, sorted by pod.
-pub(super) async fn container_usage_from_runtime(
-    runtime: &Runtime,
-) -> Result<Vec<ContainerUsage>, ApiError> {
+/// The statistics of all running containers as far as the runtime knows them, sorted by pod.
+pub(super) async fn pods_from_runtime(runtime: &Runtime) -> Result<Vec<PodStats>, ApiError> {
     let stats = runtime.list_container_stats(cri::ListContainerStatsRequest::default());
     let containers = runtime.containers();
     let (stats, containers) = tokio::try_join!(stats, containers).map_err(|e| runtime_error(&e))?;
-    let created_at: BTreeMap<String, i64> = containers
-        .into_iter()
-        .map(|c| (c.id, c.created_at))
-        .collect();
-    let mut usages: Vec<ContainerUsage> = stats
-        .stats
-        .into_iter()
-        .filter_map(|s| {
-            let started = created_at.get(&s.attributes.as_ref()?.id).copied()?;
-            container_usage(s, started)
-        })
-        .collect();
-    usages.sort_by(|a, b| {
-        (&a.namespace, &a.pod, &a.uid, &a.container).cmp(&(
-            &b.namespace,
-            &b.pod,
-            &b.uid,
-            &b.container,
-        ))
-    });
-    Ok(usages)
+    let created_at = containers.into_iter().map(|c| (c.id, c.created_at));
+    Ok(pods(stats.stats, &created_at.collect()))
 }
 
+/// `created_at` has the time of each container in nanoseconds, by its ID.
+fn pods(stats: Vec<cri::ContainerStats>, created_at: &BTreeMap<String, i64>) -> Vec<PodStats> {
+    let mut pods: BTreeMap<[String; 3], Vec<ContainerStats>> = BTreeMap::new();
+    for (pod, container) in stats.into_iter().filter_map(|s| container(s, created_at)) {
+        pods.entry(pod).or_default().push(container);
+    }
+    let pod = |([namespace, name, uid], mut containers): ([String; 3], Vec<ContainerStats>)| {
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
+        let start_time = containers.iter().map(|c| &c.start_time).min();
+        PodStats {
+            pod_ref: PodReference {
+                namespace,
+                name,
+                uid,
+            },
+            start_time: start_time.cloned().unwrap_or_default(),
+            usage: total_usage(&containers),
+            containers,
+            ..PodStats::default()
+        }
+    };
+    pods.into_iter().map(pod).collect()
+}
+
+/// The namespace, name and UID of a container's pod, and the container's statistics.
+fn container(
+    stats: cri::ContainerStats,
+    created_at: &BTreeMap<String, i64>,
+) -> Option<([String; 3], ContainerStats)> {
+    let (attributes, cpu, memory) = (stats.attributes?, stats.cpu?, stats.memory?);
+    let label = |k: &str| attributes.labels.get(k).cloned().unwrap_or_default();
+    let value = |v: Option<cri::UInt64Value>| v.map(|v| v.value);
+    let (time, rootfs) = (
+        format_time(cpu.timestamp),
+        stats.writable_layer.unwrap_or_default(),
+    );
+    let usage = Usage {
+        cpu: CpuStats {
+            time: time.clone(),
+            usage_nano_cores: value(cpu.usage_nano_cores),
+            usage_core_nano_seconds: value(cpu.usage_core_nano_seconds),
+            psi: None,
+        },
+        memory: MemoryStats {
+            time: time.clone(),
+            usage_bytes: value(memory.usage_bytes),
+            working_set_bytes: value(memory.working_set_bytes),
+            rss_bytes: value(memory.rss_bytes),
+            ..MemoryStats::default()
+        },
+        ..Usage::default()
+    };
+    let container = ContainerStats {
+        name: label(CONTAINER_NAME_LABEL),
+        start_time: format_time(*created_at.get(&attributes.id)?),
+        usage,
+        rootfs: Some(FsStats {
+            time,
+            used_bytes: value(rootfs.used_bytes),
+            inodes_used: value(rootfs.inodes_used),
+            ..FsStats::default()
+        }),
+        logs: None,
+    };
+    let pod = [POD_NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL].map(label);
+    Some((pod, container))
+}
+
+/// A value is unknown if that of any container is.
+fn total_usage(containers: &[ContainerStats]) -> Usage {
+    let usages = || containers.iter().map(|c| &c.usage);
+    let time = usages()
+        .map(|u| &u.cpu.time)
+        .max()
+        .cloned()
+        .unwrap_or_default();
+    Usage {
+        cpu: CpuStats {
+            time: time.clone(),
+            usage_nano_cores: usages().map(|u| u.cpu.usage_nano_cores).sum(),
+            usage_core_nano_seconds: usages().map(|u| u.cpu.usage_core_nano_seconds).sum(),
+            psi: None,
+        },
+        memory: MemoryStats {
+            time,
+            usage_bytes: usages().map(|u| u.memory.usage_bytes).sum(),
+            working_set_bytes: usages().map(|u| u.memory.working_set_bytes).sum(),
+            ..MemoryStats::default()
+        },
+        ..Usage::default()
+    }
+}
+
+/// RFC 3339 with seconds, in UTC, so that the order of texts is that of times.
 pub(super) fn format_time(nanos: i64) -> String {
     let t = Timestamp::from_nanosecond(i128::from(nanos)).unwrap_or(Timestamp::UNIX_EPOCH);
     format!("{t:.0}")
-}
-
-/// Builds a JSON object with the time of a measurement, omitting unknown values.
-fn object_with_time(nanos: i64, pairs: &[(&str, Option<u64>)]) -> Value {
-    let mut object = json!({});
-    for &(key, value) in pairs {
-        if let Some(value) = value {
-            object[key] = value.into();
-        }
-    }
-    object["time"] = format_time(nanos).into();
-    object
-}
-
-fn sum(
-    containers: &[&ContainerUsage],
-    value_of: impl Fn(&ContainerUsage) -> Option<u64>,
-) -> Option<u64> {
-    containers.iter().map(|u| value_of(u)).sum()
-}
-
-fn by_pod(usage: &[ContainerUsage]) -> BTreeMap<[&str; 3], Vec<&ContainerUsage>> {
-    let mut pods: BTreeMap<[&str; 3], Vec<&ContainerUsage>> = BTreeMap::new();
-    for u in usage {
-        pods.entry([&u.namespace, &u.pod, &u.uid])
-            .or_default()
-            .push(u);
-    }
-    pods
-}
-
-/// The `PodStats` of the stats API, as far as the runtime knows them.
-pub(super) fn pods(usage: &[ContainerUsage]) -> Vec<Value> {
-    let container = |u: &&ContainerUsage| {
-        json!({
-            "name": u.container,
-            "startTime": format_time(u.started_nanos),
-            "cpu": object_with_time(u.measured_nanos, &[("usageNanoCores", u.cpu_nano_cores), ("usageCoreNanoSeconds", u.cpu_nanos)]),
-            "memory": object_with_time(u.measured_nanos, &[
-                ("workingSetBytes", u.working_set_bytes), ("usageBytes", u.usage_bytes), ("rssBytes", u.rss_bytes),
-            ]),
-            "rootfs": object_with_time(u.measured_nanos, &[("usedBytes", u.rootfs_bytes), ("inodesUsed", u.rootfs_inodes)]),
-        })
-    };
-    let pod = |([namespace, name, uid], members): ([&str; 3], Vec<&ContainerUsage>)| {
-        let measured = members.iter().map(|u| u.measured_nanos).max().unwrap_or(0);
-        json!({
-            "podRef": {"name": name, "namespace": namespace, "uid": uid},
-            "startTime": format_time(members.iter().map(|u| u.started_nanos).min().unwrap_or(0)),
-            "containers": members.iter().map(container).collect::<Vec<_>>(),
-            "cpu": object_with_time(measured, &[
-                ("usageNanoCores", sum(&members, |u| u.cpu_nano_cores)), ("usageCoreNanoSeconds", sum(&members, |u| u.cpu_nanos)),
-            ]),
-            "memory": object_with_time(measured, &[
-                ("workingSetBytes", sum(&members, |u| u.working_set_bytes)), ("usageBytes", sum(&members, |u| u.usage_bytes)),
-            ]),
-        })
-    };
-    by_pod(usage).into_iter().map(pod).collect()
 }
 
 #[expect(
@@ -230,26 +206,38 @@ pub(super) fn nanos_to_seconds(nanos: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn container_usage_from_runtime(pod: &str, container: &str) -> ContainerUsage {
-        ContainerUsage {
-            namespace: "n".into(),
-            pod: pod.into(),
-            uid: "u".into(),
-            container: container.into(),
-            started_nanos: 1_000_000_000,
-            measured_nanos: 9_000_000_000,
-            cpu_nanos: Some(1_500_000_000),
-            working_set_bytes: Some(4096),
-            ..ContainerUsage::default()
+    fn runtime_stats(name: &str) -> cri::ContainerStats {
+        let value = |value| Some(cri::UInt64Value { value });
+        let labels = [(POD_NAME_LABEL, "p"), (CONTAINER_NAME_LABEL, name)];
+        cri::ContainerStats {
+            attributes: Some(cri::ContainerAttributes {
+                id: name.into(),
+                labels: labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
+                ..Default::default()
+            }),
+            cpu: Some(cri::CpuUsage {
+                timestamp: 9_000_000_000,
+                usage_core_nano_seconds: value(1_500_000_000),
+                ..Default::default()
+            }),
+            memory: Some(cri::MemoryUsage {
+                working_set_bytes: value(4096),
+                ..Default::default()
+            }),
+            ..Default::default()
         }
     }
 
     #[test]
     fn the_usage_of_a_pod_is_the_sum_of_its_containers() {
-        let pods = pods(&["a", "b"].map(|name| container_usage_from_runtime("p", name)));
+        let created_at = [("a".into(), 2_000_000_000), ("b".into(), 1_000_000_000)];
+        let stats = ["b", "a", "removed"].map(runtime_stats);
+        let pods = pods(stats.into(), &created_at.into());
         let [p] = &pods[..] else {
             panic!("{pods:?}");
         };
+        let p = json!(p);
+        assert_eq!(p["startTime"], "1970-01-01T00:00:01Z");
         assert_eq!(
             p["cpu"],
             json!({"time": "1970-01-01T00:00:09Z", "usageCoreNanoSeconds": 3_000_000_000_u64})

@@ -4,18 +4,20 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use kontiki_api::ApiError;
-use kontiki_api::object::text;
 use kontiki_host::cgroups::{CgroupUsage, ResourcePressure, StallTime};
-use kontiki_json::{Value, json};
 
 use super::ServerState;
 use super::cgroup_usage::{CgroupSample, CgroupScope, InterfaceUsage, node_interfaces};
 use super::cpu_rates::CpuSample;
 use super::stats::{self, format_time};
-use super::summary_details::{add_filesystem_stats, items};
+use super::summary_details::add_filesystem_stats;
 use super::system_usage::{SystemUsage, listening_process};
 use crate::blocking;
 use crate::pod::view::resources::kubepods_cgroup;
+use crate::stats_api::{
+    ContainerStats, CpuStats, InterfaceStats, IoStats, MemoryStats, NetworkStats, NodeStats,
+    PodStats, ProcessStats, PsiData, PsiStats, RlimitStats, Summary, SwapStats, Usage,
+};
 
 /// The time between the two samples of a request that has no recent one before it.
 const FIRST_WINDOW: Duration = Duration::from_millis(250);
@@ -37,22 +39,30 @@ struct Measurement {
 pub(super) async fn handle(
     state: &ServerState,
     only_cpu_and_memory: bool,
-) -> Result<Value, ApiError> {
+) -> Result<Summary, ApiError> {
     let has_recent_sample = state.cpu_rates.lock().has_recent_sample(Instant::now());
     if !has_recent_sample {
         measure(state).await?;
         tokio::time::sleep(FIRST_WINDOW).await;
     }
-    let containers = stats::container_usage_from_runtime(&state.runtime).await?;
+    let mut pods = stats::pods_from_runtime(&state.runtime).await?;
     let measured = measure(state).await?;
-    let mut summary = json!({"node": measured.node(), "pods": stats::pods(&containers)});
-    items(&mut summary, "pods").for_each(|pod| measured.add_to_pod(pod));
+    for pod in &mut pods {
+        measured.add_to_pod(pod);
+    }
     let sources = state.stats_sources.clone();
-    let (node, time) = (&mut summary["node"], measured.time());
     let processes = sources.host.processes();
-    node["nodeName"] = state.node_name.as_str().into();
-    node["rlimit"] = json!({"time": time, "maxpid": processes.max, "curproc": processes.running});
-    node["network"] = network(&time, &node_interfaces());
+    let node = NodeStats {
+        node_name: state.node_name.clone(),
+        rlimit: RlimitStats {
+            time: measured.time(),
+            maxpid: processes.max,
+            curproc: processes.running,
+        },
+        network: network(measured.time(), &node_interfaces()),
+        ..measured.node()
+    };
+    let mut summary = Summary { node, pods };
     if only_cpu_and_memory {
         return Ok(summary);
     }
@@ -108,39 +118,43 @@ impl Measurement {
         format_time(self.node.measured_at_nanos)
     }
 
-    fn node(&self) -> Value {
-        let stats = |name: &str, system: &SystemUsage| {
-            let mut out = json!({"startTime": format_time(system.started_nanos)});
-            self.set_usage(&mut out, name, &system.usage);
-            out
-        };
-        let system = self.system.iter().map(|(name, usage)| {
-            let mut container = stats(name, usage);
-            container["name"] = (*name).into();
-            container
+    fn node(&self) -> NodeStats {
+        let system = self.system.iter().map(|(name, system)| ContainerStats {
+            name: (*name).to_owned(),
+            start_time: format_time(system.started_nanos),
+            usage: self.usage(name, &system.usage),
+            ..ContainerStats::default()
         });
-        let mut node = stats(NODE, &self.node);
-        node["systemContainers"] = system.collect();
-        node
+        NodeStats {
+            start_time: format_time(self.node.started_nanos),
+            usage: self.usage(NODE, &self.node.usage),
+            system_containers: system.collect(),
+            ..NodeStats::default()
+        }
     }
 
     /// Replaces the runtime's statistics of a pod and its containers by those of their cgroups. The
     /// runtime's remain if it has placed a container elsewhere.
-    fn add_to_pod(&self, pod: &mut Value) {
-        let uid = text(pod, &["podRef", "uid"]).to_owned();
-        for group in self.groups.iter().filter(|g| g.owner.uid == uid) {
+    fn add_to_pod(&self, pod: &mut PodStats) {
+        for group in self
+            .groups
+            .iter()
+            .filter(|g| g.owner.uid == pod.pod_ref.uid)
+        {
             match group.scope {
                 CgroupScope::Pod => {
-                    self.set_usage(pod, &group.path, &group.usage);
-                    pod["process_stats"] = json!({"process_count": group.usage.tasks});
+                    pod.usage = self.usage(&group.path, &group.usage);
+                    pod.process_stats = Some(ProcessStats {
+                        process_count: group.usage.tasks,
+                    });
                 }
                 CgroupScope::Sandbox if !group.interfaces.is_empty() => {
-                    pod["network"] = network(&self.time(), &group.interfaces);
+                    pod.network = Some(network(self.time(), &group.interfaces));
                 }
                 CgroupScope::Container => {
-                    for c in items(pod, "containers").filter(|c| c["name"] == group.owner.container)
-                    {
-                        self.set_usage(c, &group.path, &group.usage);
+                    let containers = pod.containers.iter_mut();
+                    for container in containers.filter(|c| c.name == group.owner.container) {
+                        container.usage = self.usage(&group.path, &group.usage);
                     }
                 }
                 CgroupScope::Node | CgroupScope::Sandbox => {}
@@ -148,59 +162,77 @@ impl Measurement {
         }
     }
 
-    /// Sets `cpu`, `memory`, `swap` and `io`. `name` is that of the CPU counter.
-    fn set_usage(&self, out: &mut Value, name: &str, usage: &CgroupUsage) {
-        let time = self.time();
-        out["cpu"] = json!({"time": time, "usageCoreNanoSeconds": usage.cpu_nanos});
-        if let Some(rate) = self.cpu_rates.get(name) {
-            out["cpu"]["usageNanoCores"] = (*rate).into();
-        }
+    /// `name` is that of the CPU counter.
+    fn usage(&self, name: &str, usage: &CgroupUsage) -> Usage {
         let working_set = usage.working_set_bytes();
-        out["memory"] = json!({
-            "time": time, "usageBytes": usage.memory_bytes, "workingSetBytes": working_set,
-            "rssBytes": usage.rss_bytes, "pageFaults": usage.page_faults,
-            "majorPageFaults": usage.major_page_faults,
-        });
-        if let Some(limit) = usage.memory_limit_bytes {
-            out["memory"]["availableBytes"] = limit.saturating_sub(working_set).into();
-        }
-        out["swap"] = json!({"time": time, "swapUsageBytes": usage.swap_bytes});
-        if let Some(limit) = usage.swap_limit_bytes {
-            out["swap"]["swapAvailableBytes"] = limit.saturating_sub(usage.swap_bytes).into();
-        }
-        let all = &usage.pressure;
-        for (resource, pressure) in [("cpu", all.cpu), ("memory", all.memory), ("io", all.io)] {
-            if let Some(ResourcePressure { some, full }) = pressure {
-                out[resource]["time"] = time.as_str().into();
-                out[resource]["psi"] = json!({"some": stall_time(some), "full": stall_time(full)});
-            }
+        let left = |limit: Option<u64>, used| limit.map(|limit| limit.saturating_sub(used));
+        Usage {
+            cpu: CpuStats {
+                time: self.time(),
+                usage_nano_cores: self.cpu_rates.get(name).copied(),
+                usage_core_nano_seconds: Some(usage.cpu_nanos),
+                psi: usage.pressure.cpu.map(psi),
+            },
+            memory: MemoryStats {
+                time: self.time(),
+                available_bytes: left(usage.memory_limit_bytes, working_set),
+                usage_bytes: Some(usage.memory_bytes),
+                working_set_bytes: Some(working_set),
+                rss_bytes: Some(usage.rss_bytes),
+                page_faults: Some(usage.page_faults),
+                major_page_faults: Some(usage.major_page_faults),
+                psi: usage.pressure.memory.map(psi),
+            },
+            swap: Some(SwapStats {
+                time: self.time(),
+                swap_usage_bytes: usage.swap_bytes,
+                swap_available_bytes: left(usage.swap_limit_bytes, usage.swap_bytes),
+            }),
+            io: usage.pressure.io.map(|pressure| IoStats {
+                time: self.time(),
+                psi: psi(pressure),
+            }),
         }
     }
 }
 
-fn stall_time(stall: StallTime) -> Value {
-    let [avg10, avg60, avg300] = stall.averages_percent;
-    json!({"total": stall.total_us, "avg10": avg10, "avg60": avg60, "avg300": avg300})
+fn psi(pressure: ResourcePressure) -> PsiStats {
+    let data = |stall: StallTime| {
+        let [avg10, avg60, avg300] = stall.averages_percent;
+        PsiData {
+            total: stall.total_us,
+            avg10,
+            avg60,
+            avg300,
+        }
+    };
+    PsiStats {
+        some: data(pressure.some),
+        full: data(pressure.full),
+    }
 }
 
-/// The `NetworkStats`. Their own counters are those of `eth0`, if there is one.
-fn network(time: &str, interfaces: &[InterfaceUsage]) -> Value {
-    let interface = |i: &InterfaceUsage| {
-        let (rx, tx) = (i.received, i.transmitted);
-        json!({
-            "name": i.name, "rxBytes": rx.bytes, "rxErrors": rx.errors,
-            "txBytes": tx.bytes, "txErrors": tx.errors,
-        })
+/// The default interface is `eth0`, if there is one.
+fn network(time: String, interfaces: &[InterfaceUsage]) -> NetworkStats {
+    let interface = |i: &InterfaceUsage| InterfaceStats {
+        name: i.name.clone(),
+        rx_bytes: Some(i.received.bytes),
+        rx_errors: Some(i.received.errors),
+        tx_bytes: Some(i.transmitted.bytes),
+        tx_errors: Some(i.transmitted.errors),
     };
     let default = interfaces.iter().find(|i| i.name == "eth0");
-    let mut out = default.map_or_else(|| json!({"name": ""}), interface);
-    out["time"] = time.into();
-    out["interfaces"] = interfaces.iter().map(interface).collect();
-    out
+    NetworkStats {
+        time,
+        default_interface: default.map(interface).unwrap_or_default(),
+        interfaces: interfaces.iter().map(interface).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
     use crate::server::cgroup_usage::CgroupOwner;
 
@@ -231,9 +263,19 @@ mod tests {
             cpu_rates: [("/podu/c".into(), 7)].into(),
             ..Measurement::default()
         };
-        let elsewhere = json!({"name": "d", "memory": {"usageBytes": 1}});
-        let mut pod = json!({"podRef": {"uid": "u"}, "containers": [{"name": "c"}, elsewhere]});
+        let containers = ["c", "d"].map(|name| ContainerStats {
+            name: name.into(),
+            ..ContainerStats::default()
+        });
+        let mut pod = PodStats {
+            containers: containers.into(),
+            ..PodStats::default()
+        };
+        pod.pod_ref.uid = "u".into();
+        pod.containers[1].usage.memory.usage_bytes = Some(1);
+        let elsewhere = json!(pod.containers[1]);
         measured.add_to_pod(&mut pod);
+        let pod = json!(pod);
         let container = &pod["containers"][0];
         assert_eq!(container["cpu"]["usageNanoCores"], 7);
         assert_eq!(container["memory"]["availableBytes"], 70);

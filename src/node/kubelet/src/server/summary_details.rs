@@ -2,41 +2,34 @@
 
 use std::path::Path;
 
-use kontiki_api::object::text;
 use kontiki_host::DiskUsage;
-use kontiki_json::{Value, json};
 
 use super::cgroup_usage::StatsSources;
 use crate::runtime::logs::pod_log_dir_name;
+use crate::stats_api::{FsStats, RuntimeStats, Summary, VolumeStats};
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::plugins::empty_dir::EmptyDirPlugin;
 use crate::volumes::plugins::projected;
 
-/// The items of an array in an object.
-pub(super) fn items<'a>(
-    v: &'a mut Value,
-    key: &str,
-) -> impl Iterator<Item = &'a mut Value> + use<'a> {
-    v.get_mut(key)
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-}
-
 /// Adds the usage of logs, volumes and local storage of pods, and of the image file system. This
 /// walks whole directories.
 pub(super) fn add_filesystem_stats(
-    summary: &mut Value,
+    summary: &mut Summary,
     sources: &StatsSources,
     images_dir: Option<&Path>,
 ) {
-    let time = summary["node"]["memory"]["time"].clone();
+    let time = summary.node.usage.memory.time.clone();
     let entry = |dir: &Path, used: DiskUsage| {
         let fs = sources.host.file_system(dir).unwrap_or_default();
-        json!({
-            "time": time, "usedBytes": used.bytes, "inodesUsed": used.inodes, "capacityBytes": fs.capacity_bytes,
-            "availableBytes": fs.available_bytes, "inodes": fs.inodes, "inodesFree": fs.inodes_free,
-        })
+        FsStats {
+            time: time.clone(),
+            available_bytes: Some(fs.available_bytes),
+            capacity_bytes: Some(fs.capacity_bytes),
+            used_bytes: Some(used.bytes),
+            inodes: Some(fs.inodes),
+            inodes_free: Some(fs.inodes_free),
+            inodes_used: Some(used.inodes),
+        }
     };
     let whole = |dir: &Path| {
         let fs = sources.host.file_system(dir)?;
@@ -46,34 +39,35 @@ pub(super) fn add_filesystem_stats(
         };
         Some(entry(dir, used))
     };
-    if let Some(fs) = whole(&sources.root_dir) {
-        summary["node"]["fs"] = fs;
-    }
-    if let Some(fs) = images_dir.and_then(whole) {
-        summary["node"]["runtime"] = json!({"imageFs": fs, "containerFs": fs});
-    }
+    summary.node.runtime = images_dir.and_then(whole).map(|fs| RuntimeStats {
+        image_fs: fs.clone(),
+        container_fs: fs,
+    });
+    summary.node.fs = whole(&sources.root_dir);
     let device = |dir: &Path| sources.host.file_system(dir).map(|fs| fs.device);
-    for pod in items(summary, "pods") {
-        let [namespace, name, uid] =
-            ["namespace", "name", "uid"].map(|k| text(pod, &["podRef", k]).to_owned());
-        let dir_name = pod_log_dir_name(&namespace, &name, &uid);
+    for pod in &mut summary.pods {
+        let uid = &pod.pod_ref.uid;
+        let dir_name = pod_log_dir_name(&pod.pod_ref.namespace, &pod.pod_ref.name, uid);
         let logs = sources.pod_logs_dir.join(dir_name);
         let mut total = DiskUsage::default();
-        for c in items(pod, "containers") {
-            let dir = logs.join(text(c, &["name"]));
+        for c in &mut pod.containers {
+            let dir = logs.join(&c.name);
             let used = sources.host.disk_usage(&dir);
-            let layer = |key: &str| c["rootfs"][key].as_u64().unwrap_or(0);
-            let (bytes, inodes) = (layer("usedBytes"), layer("inodesUsed"));
-            total = total + used + DiskUsage { bytes, inodes };
-            c["logs"] = entry(&dir, used);
+            let rootfs = c.rootfs.as_ref();
+            let layer = DiskUsage {
+                bytes: rootfs.and_then(|fs| fs.used_bytes).unwrap_or(0),
+                inodes: rootfs.and_then(|fs| fs.inodes_used).unwrap_or(0),
+            };
+            total = total + used + layer;
+            c.logs = Some(entry(&dir, used));
             if let Some(dir) = images_dir {
-                c["rootfs"] = entry(dir, DiskUsage { bytes, inodes });
+                c.rootfs = Some(entry(dir, layer));
             }
         }
-        let pod_dir = sources.root_dir.join("pods").join(&uid);
+        let pod_dir = sources.root_dir.join("pods").join(uid);
         let plugins = std::iter::once(EmptyDirPlugin::DIR_NAME).chain(projected::DIR_NAMES);
         let dirs = plugins.map(|plugin| std::fs::read_dir(pod_dir.join("volumes").join(plugin)));
-        let mut volumes = sources.volume_claims.volume_stats(&uid);
+        let mut volumes = sources.volume_claims.volume_stats(uid);
         for found in dirs.flatten().flatten().flatten() {
             let dir = found.path();
             let used = sources.host.disk_usage(&dir);
@@ -81,12 +75,14 @@ pub(super) fn add_filesystem_stats(
             if device(&dir) == device(&pod_dir) {
                 total = total + used;
             }
-            let mut volume = entry(&dir, used);
-            volume["name"] = found.file_name().to_string_lossy().into();
-            volumes.push(volume);
+            volumes.push(VolumeStats {
+                name: found.file_name().to_string_lossy().into(),
+                fs: entry(&dir, used),
+                pvc_ref: None,
+            });
         }
-        pod["volume"] = volumes.into();
-        pod["ephemeral-storage"] = entry(&sources.root_dir, total);
+        pod.volume = Some(volumes);
+        pod.ephemeral_storage = Some(entry(&sources.root_dir, total));
     }
 }
 
@@ -95,10 +91,12 @@ mod tests {
     use std::sync::Arc;
 
     use kontiki_host::cgroups::FakeCgroups;
+    use kontiki_json::json;
 
     use super::*;
     use crate::node::host_stats::FakeStats;
     use crate::node::machine_info::MachineInfo;
+    use crate::stats_api::{ContainerStats, PodStats};
 
     #[test]
     fn the_summary_has_the_disk_usage_of_a_pod() {
@@ -120,11 +118,22 @@ mod tests {
             root_dir: dir.path().to_owned(),
             pod_logs_dir: dir.path().join("logs"),
         };
-        let mut summary = json!({"node": {}, "pods": [{
-            "podRef": {"namespace": "n", "name": "p", "uid": "u"},
-            "containers": [{"name": "c", "rootfs": {"usedBytes": 3}}],
-        }]});
+        let mut pod = PodStats::default();
+        pod.pod_ref.uid = "u".into();
+        pod.containers.push(ContainerStats {
+            name: "c".into(),
+            rootfs: Some(FsStats {
+                used_bytes: Some(3),
+                ..FsStats::default()
+            }),
+            ..ContainerStats::default()
+        });
+        let mut summary = Summary {
+            pods: vec![pod],
+            ..Summary::default()
+        };
         add_filesystem_stats(&mut summary, &node, Some(dir.path()));
+        let summary = json!(summary);
         let pod = &summary["pods"][0];
         assert_eq!(
             pod["containers"][0]["rootfs"]["capacityBytes"],

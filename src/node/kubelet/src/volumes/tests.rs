@@ -266,7 +266,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
 
     fs::write(path.join("file"), vec![1; 1 << 20]).expect("written");
     pod_volumes.used_claims.measure(&pod_volumes.csi).await;
-    let stats = pod_volumes.used_claims.volume_stats(POD_UID).remove(0);
+    let stats = json!(pod_volumes.used_claims.volume_stats(POD_UID)[0]);
     assert_eq!(stats["pvcRef"], json!({"namespace": "n", "name": "data"}));
     assert_eq!(stats["capacityBytes"], 2_u64 << 30);
     assert_eq!(

@@ -9,7 +9,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
 use kontiki_base::{Metrics, Tasks, error_chain};
-use kontiki_json::json;
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -17,6 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use super::VolumeError;
 use crate::blocking;
+use crate::stats_api::{FsStats, PvcReference, VolumeStats};
 use crate::volumes::plugins::csi::{CsiPlugin, CsiVolume, VolumeUsage};
 
 /// How often the usage is measured (upstream's `volumeStatsAggPeriod`).
@@ -71,17 +71,27 @@ impl UsedClaims {
     }
 
     /// The `VolumeStats` of the stats API for the measured claims of a pod.
-    pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<kontiki_json::Value> {
+    pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<VolumeStats> {
         let (claims, measured) = (self.claims.lock(), self.last_measurement.lock());
         let pod_claims = claims.iter().filter(|((uid, _), _)| uid == pod_uid);
         let stats = pod_claims.filter_map(|((_, volume), UsedClaim { labels, .. })| {
             let u = measured.0.get(labels)?;
-            Some(json!({
-                "name": volume, "time": time_text(measured.1),
-                "pvcRef": {"name": labels.persistentvolumeclaim, "namespace": labels.namespace},
-                "capacityBytes": u.capacity_bytes, "availableBytes": u.available_bytes, "usedBytes": u.used_bytes,
-                "inodes": u.inodes, "inodesFree": u.inodes_free, "inodesUsed": u.inodes_used,
-            }))
+            Some(VolumeStats {
+                name: volume.clone(),
+                pvc_ref: Some(PvcReference {
+                    namespace: labels.namespace.clone(),
+                    name: labels.persistentvolumeclaim.clone(),
+                }),
+                fs: FsStats {
+                    time: time_text(measured.1),
+                    available_bytes: u.available_bytes.try_into().ok(),
+                    capacity_bytes: u.capacity_bytes.try_into().ok(),
+                    used_bytes: u.used_bytes.try_into().ok(),
+                    inodes: u.inodes.try_into().ok(),
+                    inodes_free: u.inodes_free.try_into().ok(),
+                    inodes_used: u.inodes_used.try_into().ok(),
+                },
+            })
         });
         stats.collect()
     }
