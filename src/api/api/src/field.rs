@@ -1,8 +1,23 @@
 //! Field paths and field errors, with the wording of apimachinery's `util/validation/field`.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use kontiki_json::Value;
+
+/// A response shows at most this many errors or conflicts.
+pub const ERRORS_MAX: usize = 1000;
+/// An error shows at most this much of a value.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+/// The text, or its first `bytes_max` bytes and `...`. It is for what a client has chosen, and what
+/// a response repeats for each of many errors.
+pub fn abbreviate(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return text.into();
+    }
+    format!("{}...", &text[..text.floor_char_boundary(bytes_max)]).into()
+}
 
 /// The path of a field, built from the root down: `spec.containers[0].image`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -220,7 +235,7 @@ impl fmt::Display for Error {
 fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "null".into(),
-        Value::String(s) => format!("{s:?}"),
-        other => other.to_string(),
+        Value::String(s) => format!("{:?}", abbreviate(s, VALUE_BYTES_MAX)),
+        other => abbreviate(&other.to_string(), VALUE_BYTES_MAX).into_owned(),
     }
 }

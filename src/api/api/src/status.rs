@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 use crate::catalogue::Resource;
 use crate::field;
 
-/// The limit for field errors in a response: an object of a few megabytes can have a million.
-const ERRORS_SHOWN_MAX: usize = 1000;
-
 /// A machine-readable cause of a failure (`metav1.StatusReason`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(
@@ -319,10 +316,10 @@ impl ApiError {
         ApiError::new(Reason::Forbidden, message).with_object_details(resource, name)
     }
 
-    /// 422 with a cause for each field error, up to [`ERRORS_SHOWN_MAX`]; details carry the kind,
+    /// 422 with a cause for each field error, up to [`field::ERRORS_MAX`]; details carry the kind,
     /// as upstream's do.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[field::Error]) -> ApiError {
-        let errors = &errors[..errors.len().min(ERRORS_SHOWN_MAX)];
+        let errors = &errors[..errors.len().min(field::ERRORS_MAX)];
         let text = match errors {
             [] => String::new(),
             [one] => format!(": {one}"),
@@ -428,7 +425,7 @@ mod tests {
         assert_eq!(few.causes.len(), 4);
         assert_eq!(few.message.matches("spec.f").count(), 2);
         let many = ApiError::invalid("", "Pod", "p", &errors(200_000, 200_000)).0;
-        assert_eq!(many.causes.len(), ERRORS_SHOWN_MAX);
-        assert_eq!(many.message.matches("spec.f").count(), ERRORS_SHOWN_MAX);
+        assert_eq!(many.causes.len(), field::ERRORS_MAX);
+        assert_eq!(many.message.matches("spec.f").count(), field::ERRORS_MAX);
     }
 }

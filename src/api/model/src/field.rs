@@ -1,5 +1,6 @@
 //! Reads fields.
 
+use std::collections::HashSet;
 use std::marker::PhantomData;
 
 use jiff::Timestamp;
@@ -286,6 +287,12 @@ impl<'a, T: Text + ?Sized> Field<'a, List<T>> {
     /// Copies of the texts.
     pub fn to_strings(&self) -> Vec<String> {
         self.texts().map(str::to_owned).collect()
+    }
+
+    /// The texts that `other` lacks. The time is linear in the lengths of the lists.
+    pub fn texts_not_in(&self, other: Field<'_, List<T>>) -> Vec<&'a str> {
+        let known: HashSet<&str> = other.texts().collect();
+        self.texts().filter(|text| !known.contains(text)).collect()
     }
 
     /// Whether an item has this text.

@@ -162,9 +162,14 @@ fn sum_containers(
         if c.is_sidecar() {
             add(&mut running, &needed);
             add(&mut sidecars, &needed);
-            needed.clone_from(&sidecars);
-        } else {
-            add(&mut needed, &sidecars);
+        }
+        // The peak already has the sidecars' amounts of the resources that this container lacks.
+        for (name, amount) in &mut needed {
+            match sidecars.get(name) {
+                Some(total) if c.is_sidecar() => *amount = *total,
+                Some(total) => *amount = *amount + *total,
+                None => {}
+            }
         }
         max_assign(&mut init_peak, &needed);
     }

@@ -21,10 +21,12 @@ mod prune;
 mod scale;
 mod versions;
 
-use std::collections::{BTreeSet, HashSet};
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
+use kontiki_api::field::ERRORS_MAX;
 use kontiki_api::object::{get, list, uid};
 use kontiki_json::Value;
 
@@ -123,7 +125,7 @@ impl FieldConflict {
 /// Why a configuration could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// 409 with reason Conflict and one cause for each conflict.
+    /// 409 with reason Conflict and one cause for each of the first thousand conflicts.
     #[error("{}", conflicts_message(.0))]
     Conflicts(Vec<FieldConflict>),
     /// 400: the configuration cannot be applied.
@@ -384,7 +386,9 @@ pub async fn apply_across_versions(
         let owners = Vec::from_iter(others.iter().chain([&applier]));
         let pruned = versions.prune(object, previous, &owners).await;
         object = pruned.map_err(ApplyError::Conversion)?;
-        if other_versions.schema(&previous.api_version).is_some() {
+        if other_versions.may_rename_fields()
+            && other_versions.schema(&previous.api_version).is_some()
+        {
             // The previous version may lack fields that are applied now.
             object = merge(Some(cursor), Some(&object), config);
         }
@@ -398,18 +402,24 @@ pub async fn apply_across_versions(
     let elsewhere =
         VersionChanges::in_versions(other_versions, used, (&live, &object), ctx.ignored_fields);
     let elsewhere = elsewhere.await.map_err(ApplyError::Conversion)?;
+    let taken_over = LazyCell::new(|| match ctx.manager {
+        KUBECTL => fields_of_client_side_apply(cursor, &live),
+        _ => FieldSet::default(),
+    });
     let mut conflicts = Vec::new();
     for other in &mut others {
         let changes = written.or_in_version(&other.api_version, &elsewhere);
-        if !force {
-            conflicts.extend(conflicts_with(other, &changes.changed));
+        if !force && conflicts.len() < ERRORS_MAX {
+            let mut fields = other.fields.intersection(&changes.changed);
+            if !fields.is_empty() {
+                fields.subtract(&taken_over);
+                conflicts.extend(conflicts_with(other, &fields));
+            }
         }
         other.fields.subtract(&changes.changed);
         other.fields.subtract(&changes.removed);
     }
-    if ctx.manager == KUBECTL && !conflicts.is_empty() {
-        conflicts = conflicts_not_in_last_applied(cursor, &live, conflicts);
-    }
+    conflicts.truncate(ERRORS_MAX);
     if !conflicts.is_empty() {
         return Err(ApplyError::Conflicts(conflicts));
     }
@@ -452,23 +462,20 @@ fn take_managers(
     owners
 }
 
-fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<FieldConflict> {
-    let fields = owner.fields.intersection(changed).paths();
+fn conflicts_with(owner: &Manager, fields: &FieldSet) -> Vec<FieldConflict> {
+    let manager = owner.conflict_name();
     fields
+        .paths()
         .into_iter()
         .map(|field| FieldConflict {
-            manager: owner.conflict_name(),
+            manager: manager.clone(),
             field,
         })
         .collect()
 }
 
-/// The conflicts on fields that client-side `kubectl apply` did not write.
-fn conflicts_not_in_last_applied(
-    cursor: SchemaCursor<'_>,
-    live: &Value,
-    conflicts: Vec<FieldConflict>,
-) -> Vec<FieldConflict> {
+/// The fields that client-side `kubectl apply` has written, and that have not changed since.
+fn fields_of_client_side_apply(cursor: SchemaCursor<'_>, live: &Value) -> FieldSet {
     let annotation = live
         .pointer("/metadata/annotations")
         .and_then(|a| a.get(LAST_APPLIED));
@@ -476,16 +483,11 @@ fn conflicts_not_in_last_applied(
         .and_then(Value::as_str)
         .and_then(|a| json::parse(a.as_bytes()).ok());
     let Some(Parsed { value: applied, .. }) = applied else {
-        return conflicts;
+        return FieldSet::default();
     };
     let mut fields = applied_fields(Some(cursor), &applied);
-    // The field has changed since it was applied.
     fields.subtract(&compare_objects(cursor, &applied, live, None).modified);
-    let allowed: HashSet<String> = fields.paths().into_iter().collect();
-    conflicts
-        .into_iter()
-        .filter(|c| !allowed.contains(&c.field))
-        .collect()
+    fields
 }
 
 /// Updates the annotation of client-side `kubectl apply`, if it exists.

@@ -10,6 +10,8 @@
 // Allocation of cluster IPs.
 #[path = "serve/addresses.rs"]
 mod addresses;
+#[path = "serve/amplification.rs"]
+mod amplification;
 #[path = "serve/audit.rs"]
 mod audit;
 #[path = "serve/authorization.rs"]

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use kontiki_api::field::Error;
+use kontiki_api::field::{ERRORS_MAX, Error};
 use kontiki_json::{Map, Value};
 use kontiki_schema::ListType;
 
@@ -27,7 +27,7 @@ fn validate_value(
     at: &FieldPath<'_>,
     errors: &mut Vec<Error>,
 ) {
-    if !node.contains_set_or_map_lists {
+    if !node.contains_set_or_map_lists || errors.len() >= ERRORS_MAX {
         return;
     }
     match value {
@@ -61,7 +61,7 @@ fn validate_value(
     }
 }
 
-/// The indices of items whose keys occur for the second time.
+/// The indices of items whose keys occur for the second time, up to [`ERRORS_MAX`].
 fn duplicate_indices<'a, K: Hash + Eq>(
     items: &'a [Value],
     key: impl Fn(&'a Value) -> K,
@@ -84,6 +84,7 @@ fn duplicate_indices<'a, K: Hash + Eq>(
             repeated.push(i);
         }
     }
+    repeated.truncate(ERRORS_MAX);
     repeated
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::{ERRORS_MAX, Error, Path};
 use kontiki_api::names;
 use kontiki_json::{Map, Value};
 use kontiki_model::Field;
@@ -61,7 +61,7 @@ pub(super) fn validate_embedded(
     path: &Path,
     errors: &mut Vec<Error>,
 ) {
-    if !node.subtree_has_embedded_resource {
+    if !node.subtree_has_embedded_resource || errors.len() >= ERRORS_MAX {
         return;
     }
     match value {
@@ -125,7 +125,7 @@ fn validate_resource(map: &Map, path: &Path, errors: &mut Vec<Error>) {
 fn validate_metadata(metadata: Field<'_, ObjectMeta>, path: &Path, errors: &mut Vec<Error>) {
     let mut add = |path: &Path, value: &str, problems: Vec<String>| {
         let invalid = problems.into_iter().map(|p| Error::invalid(path, value, p));
-        errors.extend(invalid);
+        errors.extend(invalid.take(ERRORS_MAX.saturating_sub(errors.len())));
     };
     for (key, name) in [
         ("generateName", metadata.generate_name()),

@@ -139,6 +139,33 @@ fn embedded_resources_have_valid_metadata() {
 }
 
 #[test]
+fn the_errors_of_lists_and_embedded_resources_are_limited() {
+    let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
+    let labels = kontiki_json::Map::from_iter((0..5000).map(|n| (format!("{n} "), "".into())));
+    let pairs = Vec::from_iter((0..10_000).map(|n| n / 2));
+    for (mut list, items) in [
+        (
+            json!({"x-kubernetes-list-type": "set", "items": {"type": "integer"}}),
+            json!(pairs),
+        ),
+        (
+            json!({"items": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "integer"}}}),
+            json!(vec![[1, 1]; 5000]),
+        ),
+        (json!({"items": embedded}), json!(vec![json!({}); 5000])),
+        (
+            json!({"items": embedded}),
+            json!([{"metadata": {"labels": labels}}]),
+        ),
+    ] {
+        list["type"] = "array".into();
+        let schema = schema_with_spec(&json!({"list": list}));
+        let errors = errors(&schema, &json!({"list": items}));
+        assert!((1000..2000).contains(&errors.len()), "{}", errors.len());
+    }
+}
+
+#[test]
 fn constraints_have_the_messages_of_upstream() {
     let schema = schema_with_spec(&json!({
         "n": {"type": "integer", "format": "int32", "minimum": 1, "exclusiveMaximum": true, "maximum": 9},

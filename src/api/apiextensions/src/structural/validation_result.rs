@@ -3,13 +3,11 @@
 
 use std::collections::HashSet;
 
-use kontiki_api::field::{Error, ErrorKind};
+use kontiki_api::field::{ERRORS_MAX, Error, ErrorKind};
 
 use crate::linked_path::FieldPath;
 
-/// The limits for the errors of an object: a response shows a thousand, and each can contain a long
-/// value.
-const ERRORS_MAX: usize = 1000;
+/// The limit for the size of the errors of an object: each can contain a long value.
 const ERRORS_BYTES_MAX: usize = 16 << 20;
 
 /// The path of the object itself in errors.

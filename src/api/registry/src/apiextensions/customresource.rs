@@ -241,11 +241,8 @@ impl Strategy for CustomResource {
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         let old = metadata(old.unwrap_or(&Value::Null)).finalizers();
-        let added = metadata(new)
-            .finalizers()
-            .texts()
-            .filter(|f| !old.contains(f));
-        added.flat_map(finalizer_warnings).collect()
+        let added = metadata(new).finalizers().texts_not_in(old);
+        added.into_iter().flat_map(finalizer_warnings).collect()
     }
 
     fn selectable_fields<'a>(&self, object: &'a Value) -> SelectableFields<'a> {

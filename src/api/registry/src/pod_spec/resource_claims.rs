@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_api::field::Error;
-use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
+use kontiki_api::field::{Error, abbreviate};
+use kontiki_api::names::{DNS_LABEL_BYTES_MAX, dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{Pod, PodSpec, ResourceClaim};
 use kontiki_model::meta_v1::ObjectMeta;
@@ -86,7 +86,8 @@ fn validate_references(
             errors.duplicate(field);
         }
         if !names.contains(name) {
-            let listed = Vec::from_iter(names.iter().copied().take(NAMES_SHOWN_MAX));
+            let listed = names.iter().take(NAMES_SHOWN_MAX);
+            let listed = Vec::from_iter(listed.map(|name| abbreviate(name, DNS_LABEL_BYTES_MAX)));
             let suffix = match listed[..] {
                 [] => " which is empty".to_owned(),
                 _ => format!(": {}", listed.join(", ")),

@@ -5,7 +5,8 @@ pub(crate) mod storage;
 
 use std::collections::HashSet;
 
-use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
+use kontiki_api::field::abbreviate;
+use kontiki_api::names::{DNS_SUBDOMAIN_BYTES_MAX, dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_model::core_v1::{CSIVolumeSource, PersistentVolumeClaimTemplate, Volume};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Field, List, Report};
@@ -35,6 +36,8 @@ pub(super) fn validate_volumes<'a>(
         claims: Seen::new(),
     };
     let pod_name = pod.map_or("", |pod| pod.name().get());
+    // A longer name is invalid, and so are the claims with what is left of it.
+    let pod_name = abbreviate(pod_name, DNS_SUBDOMAIN_BYTES_MAX);
     let mut created_claims = HashSet::new();
     for volume in volumes.iter() {
         let earlier_errors = errors.len();

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_api::field::ERRORS_MAX;
 use kontiki_json::Value;
 
 use super::fields::format_step;
@@ -98,6 +99,9 @@ fn check_value(
     match value {
         Value::Object(map) => {
             for (name, value) in map {
+                if errors.len() >= ERRORS_MAX {
+                    return;
+                }
                 let path = format!("{path}.{name}");
                 match cursor.field(name) {
                     Some(field_schema) => check_value(Some(field_schema), value, &path, errors),
@@ -119,6 +123,9 @@ fn check_items(list: SchemaCursor<'_>, items: &[Value], path: &str, errors: &mut
     let atomic = is_atomic_list(Some(list));
     let mut seen = BTreeSet::new();
     for (i, item) in items.iter().enumerate() {
+        if errors.len() >= ERRORS_MAX {
+            return;
+        }
         if atomic {
             check_value(list.items(), item, &format!("{path}[{i}]"), errors);
             continue;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use kontiki_api::field::{ERRORS_MAX, abbreviate};
 use kontiki_json::{Map, Value};
 
 use crate::cursor::SchemaCursor;
@@ -154,6 +155,17 @@ impl FieldSet {
     }
 
     fn update_common_children(&mut self, other: &FieldSet, change: fn(&mut FieldSet, &FieldSet)) {
+        // The smaller set is walked: an object can have many managers, and a write many changes.
+        if self.children.len() < other.children.len() {
+            self.children.retain(|step, child| {
+                let Some(other_child) = other.children.get(step) else {
+                    return true;
+                };
+                change(child, other_child);
+                !child.is_empty()
+            });
+            return;
+        }
         for (step, other_child) in &other.children {
             if let Some(child) = self.children.get_mut(step) {
                 change(child, other_child);
@@ -207,7 +219,7 @@ impl FieldSet {
         self
     }
 
-    /// All paths, formatted as in conflict messages, parents first.
+    /// The first [`ERRORS_MAX`] paths, formatted as in conflict messages, parents first.
     pub fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         self.collect_paths("", &mut paths);
@@ -220,6 +232,7 @@ impl FieldSet {
             self.children
                 .iter()
                 .filter(|(_, c)| c.contains_self)
+                .take(ERRORS_MAX - paths.len())
                 .map(|(step, _)| path_to(step)),
         );
         for (step, child) in self.children.iter().filter(|(_, c)| !c.children.is_empty()) {
@@ -234,10 +247,12 @@ pub(super) fn field_path_element(name: &str) -> String {
     ["f:", name].concat()
 }
 
-/// Formats a path element as in conflict messages: `.name`, `[name="c"]`, `[="value"]`, `[0]`.
+/// Formats a path element as in conflict messages: `.name`, `[name="c"]`, `[="value"]`, `[0]`. A
+/// long one is abbreviated, because the paths of all fields below it repeat it.
 pub(super) fn format_step(step: &str) -> String {
+    const BYTES_MAX: usize = 512;
     let (kind, rest) = step.split_at(step.len().min(2));
-    match kind {
+    let text = match kind {
         "f:" => format!(".{rest}"),
         "k:" => {
             let keys: Map = serde_json::from_str(rest).unwrap_or_default();
@@ -250,7 +265,8 @@ pub(super) fn format_step(step: &str) -> String {
         }
         "v:" => format!("[={rest}]"),
         _ => format!("[{rest}]"),
-    }
+    };
+    abbreviate(&text, BYTES_MAX).into_owned()
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! Decodes, updates and encodes the entries of `metadata.managedFields`: field managers and the
 //! fields that they own. No I/O.
 
+use std::collections::BTreeMap;
+
+use kontiki_api::field::abbreviate;
 use kontiki_api::object::text;
 use kontiki_json::{Map, Value};
 
@@ -61,7 +64,8 @@ impl Manager {
         if self.operation == ManagerOperation::Update {
             text += &format!(" using {}", self.api_version);
         }
-        text
+        // Each conflict repeats the name, and no rule limits the length of the version.
+        abbreviate(&text, 1024).into_owned()
     }
 
     fn sort_key(&self) -> impl Ord + '_ {
@@ -207,23 +211,16 @@ pub(super) fn cap_update_managers(managers: &mut Vec<Manager>) {
     }
     updates.sort_by(|a, b| managers[*a].sort_key().cmp(&managers[*b].sort_key()));
     // If an API version has only one old entry, that entry keeps its manager name.
-    let mut buckets: Vec<Vec<usize>> = Vec::new();
+    let mut buckets: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for i in updates {
         if count <= UPDATE_MANAGERS_MAX {
             break;
         }
-        match buckets
-            .iter_mut()
-            .find(|b| managers[b[0]].api_version == managers[i].api_version)
-        {
-            Some(bucket) => {
-                bucket.push(i);
-                count -= 1;
-            }
-            None => buckets.push(vec![i]),
-        }
+        let bucket = buckets.entry(&managers[i].api_version).or_default();
+        count -= usize::from(!bucket.is_empty());
+        bucket.push(i);
     }
-    for bucket in buckets.iter().filter(|b| b.len() > 1) {
+    for bucket in Vec::from_iter(buckets.into_values().filter(|b| b.len() > 1)) {
         let mut merged = Manager {
             name: ANCIENT_CHANGES_MANAGER.into(),
             subresource: String::new(),

@@ -259,6 +259,21 @@ fn conflicts_name_the_manager_and_the_field() {
 }
 
 #[test]
+fn many_refused_fields_below_a_long_key_take_little_memory() {
+    let with_env = |value: Value| {
+        let env = Vec::from_iter((0..5000).map(|n| json!({"name": n.to_string(), "value": value})));
+        deployment(&json!([{"name": "c".repeat(20_000), "env": env}]))
+    };
+    let live = after_apply(None, &with_env("a".into()), "m1", false).unwrap();
+    // Conflicts, and then values of a wrong type.
+    for (value, code) in [("b".into(), 409), (1.into(), 500)] {
+        let error = after_apply(Some(&live), &with_env(value), "m2", false).unwrap_err();
+        assert_eq!(error.code(), code);
+        assert!(error.to_string().len() < 1 << 20, "{code}");
+    }
+}
+
+#[test]
 fn conflicts_with_updates_name_the_version() {
     let object = config(&json!({}), &json!({"replicas": 1}));
     let live = with_uid(after_write(None, &object, &ctx("hand", T1)));

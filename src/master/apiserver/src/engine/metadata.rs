@@ -11,7 +11,11 @@ use kontiki_model::{Field, List, Report, metadata};
 use kontiki_registry::{STANDARD_FINALIZERS, validate_labels_and_annotations};
 
 use super::RequestContext;
+use super::options::field_manager_errors;
 use crate::kinds::kind::Kind;
+
+/// The longest `subresource` of a field manager, in bytes.
+const SUBRESOURCE_BYTES_MAX: usize = 256;
 
 /// Returns the metadata of an object, creating it if it is missing.
 pub(crate) fn get_mut(object: &mut Value) -> &mut Map {
@@ -125,7 +129,19 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
         errors.invalid(meta.generation(), "must be greater than or equal to 0");
     }
     validate_common_fields(meta, kind, &mut errors);
+    validate_managers(meta, &mut errors);
     errors
+}
+
+/// Validates the names in `managedFields`, which a client can set.
+fn validate_managers(meta: Field<'_, ObjectMeta>, errors: &mut Vec<Error>) {
+    for entry in meta.managed_fields().iter() {
+        let name = entry.manager();
+        errors.extend(field_manager_errors(name.get(), || name.error_path()));
+        if entry.subresource().get().len() > SUBRESOURCE_BYTES_MAX {
+            errors.too_long(entry.subresource(), SUBRESOURCE_BYTES_MAX);
+        }
+    }
 }
 
 /// Whatever the kind allows, a name has to fit into a path, or no request could name the object.
@@ -212,11 +228,7 @@ fn validate_owner_references(owners: Field<'_, List<OwnerReference>>, errors: &m
 pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Error> {
     let (new, old, mut errors) = (metadata(new), metadata(old), Vec::new());
     if old.is_deleting() {
-        let added = Vec::from_iter(
-            new.finalizers()
-                .texts()
-                .filter(|f| !old.finalizers().contains(f)),
-        );
+        let added = new.finalizers().texts_not_in(old.finalizers());
         if !added.is_empty() {
             let quoted: Vec<String> = added.iter().map(|f| format!("{f:?}")).collect();
             let detail = format!(
@@ -243,5 +255,6 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
     for _ in 0..kind.options.metadata_error_repeats {
         validate_common_fields(new, kind, &mut errors);
     }
+    validate_managers(new, &mut errors);
     errors
 }

@@ -71,17 +71,7 @@ impl WriteOptions {
         if verb == WriteVerb::Apply && given_manager.is_empty() {
             errors.push(Error::required(&path, "is required for apply patch"));
         }
-        if given_manager.len() > FIELD_MANAGER_BYTES_MAX {
-            errors.push(Error::too_long(&path, FIELD_MANAGER_BYTES_MAX));
-        }
-        if let Some((i, c)) = given_manager
-            .chars()
-            .enumerate()
-            .find(|(_, c)| c.is_control())
-        {
-            let detail = format!("invalid character {c:?} (at position {i})");
-            errors.push(Error::invalid(&path, given_manager, detail));
-        }
+        errors.extend(field_manager_errors(given_manager, || path.clone()));
         let field_validation = match query.get("fieldValidation") {
             "Ignore" => FieldValidation::Ignore,
             "" | "Warn" => FieldValidation::Warn,
@@ -126,14 +116,25 @@ pub(super) fn refuse_if_invalid(options_kind: &str, errors: &[Error]) -> Result<
     Err(ApiError::invalid("meta.k8s.io", options_kind, "", errors))
 }
 
+/// The errors of a field manager's name (upstream's `ValidateFieldManager`).
+pub(super) fn field_manager_errors(name: &str, path: impl Fn() -> Path) -> Vec<Error> {
+    let mut errors = Vec::new();
+    if name.len() > FIELD_MANAGER_BYTES_MAX {
+        errors.push(Error::too_long(&path(), FIELD_MANAGER_BYTES_MAX));
+    }
+    if let Some((i, c)) = name.chars().enumerate().find(|(_, c)| c.is_control()) {
+        let detail = format!("invalid character {c:?} (at position {i})");
+        errors.push(Error::invalid(&path(), name, detail));
+    }
+    errors
+}
+
 /// The part of the User-Agent before the first slash.
 fn field_manager_from_user_agent(user_agent: &str) -> String {
     let first = user_agent.split('/').next().unwrap_or_default();
-    first
-        .chars()
-        .filter(|c| !c.is_control())
-        .take(FIELD_MANAGER_BYTES_MAX)
-        .collect()
+    let mut name = first.replace(char::is_control, "");
+    name.truncate(name.floor_char_boundary(FIELD_MANAGER_BYTES_MAX));
+    name
 }
 
 fn check_dry_run<'a>(values: impl Iterator<Item = &'a str>, errors: &mut Vec<Error>) -> bool {

@@ -1,7 +1,9 @@
 //! Turns the `matchLabelKeys` and `mismatchLabelKeys` of a new pod into requirements of its label
 //! selectors.
 
+use kontiki_api::field::abbreviate;
 use kontiki_api::labels::REQUIREMENTS_MAX;
+use kontiki_api::names::DNS_LABEL_BYTES_MAX;
 use kontiki_json::json;
 use kontiki_model::core_v1::{Pod, PodAffinity, PodAffinityTerm};
 use kontiki_model::meta_v1::LabelSelectorOperator as Operator;
@@ -56,7 +58,8 @@ fn add_requirements(mut term: FieldMut<'_, PodAffinityTerm>, labels: Field<'_, M
         .texts()
         .map(|key| (key, Operator::NotIn));
     let requirements = matched.chain(mismatched).filter_map(|(key, operator)| {
-        let value = labels.entry(key).opt()?;
+        // A longer value is invalid, and stays so.
+        let value = abbreviate(labels.entry(key).opt()?, DNS_LABEL_BYTES_MAX);
         Some(json!({"key": key, "operator": operator.as_str(), "values": [value]}))
     });
     // One more than the limit is enough for validation to refuse the selector.

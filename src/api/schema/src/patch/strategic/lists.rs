@@ -11,6 +11,10 @@ use super::{
 use crate::cursor::SchemaCursor;
 use crate::patch::{PatchError, format_like_go};
 
+/// The limit for the items of lists that a patch merges into again, as their size in JSON. Each
+/// time costs as much as the item is large, however little the patch says.
+const REMERGED_BYTES_MAX: usize = 8 << 20;
+
 /// Merges or replaces a list according to its patch strategy; with `is_deletion`, the patch lists
 /// scalars to delete.
 pub(super) fn merge(
@@ -18,6 +22,7 @@ pub(super) fn merge(
     original: Vec<Value>,
     patch: Vec<Value>,
     is_deletion: bool,
+    remerged_bytes: &mut usize,
 ) -> Result<Vec<Value>, PatchError> {
     if is_deletion {
         let deleted: HashSet<String> = patch.iter().map(Value::to_string).collect();
@@ -31,7 +36,7 @@ pub(super) fn merge(
         return Ok(original);
     }
     let key = merge_key_of(cursor, &original, &patch)?;
-    let combined = merge_unordered(cursor, original, patch, key.as_deref())?;
+    let combined = merge_unordered(cursor, original, patch, key.as_deref(), remerged_bytes)?;
     order_items(
         combined.merged,
         &combined.order,
@@ -57,6 +62,7 @@ pub(super) fn merge_in_order(
     original: Vec<Value>,
     patch: Option<Vec<Value>>,
     order: &[Value],
+    remerged_bytes: &mut usize,
 ) -> Result<Vec<Value>, PatchError> {
     let items = patch.as_deref().unwrap_or_default();
     let key = if order.iter().any(Value::is_object) {
@@ -67,7 +73,7 @@ pub(super) fn merge_in_order(
     validate_order(items, order, key.as_deref())?;
     let live = original.clone();
     let merged = match patch {
-        Some(patch) => merge(cursor, original, patch, false)?,
+        Some(patch) => merge(cursor, original, patch, false, remerged_bytes)?,
         None => original,
     };
     order_items(merged, order, &live, key.as_deref())
@@ -113,6 +119,7 @@ fn merge_unordered(
     mut original: Vec<Value>,
     patch: Vec<Value>,
     key: Option<&str>,
+    remerged_bytes: &mut usize,
 ) -> Result<UnorderedMerge, PatchError> {
     let Some(key) = key else {
         let mut seen = HashSet::new();
@@ -162,15 +169,24 @@ fn merge_unordered(
     let order = items.clone();
     let item_cursor = cursor.and_then(SchemaCursor::items);
     let mut indexes = ItemIndexes::new(&original, Some(key));
+    let mut merged_into = HashSet::new();
     for item in items {
         let Value::Object(map) = item else {
             return Err(bad_type("map", &item));
         };
         let value = map.get(key).ok_or_else(|| no_merge_key(&map, key))?;
         let index = *indexes.0.entry(value.to_string()).or_insert(original.len());
+        if !merged_into.insert(index) {
+            *remerged_bytes += original.get(index).map_or(0, |item| item.to_string().len());
+            if *remerged_bytes > REMERGED_BYTES_MAX {
+                return Err(PatchError::Malformed(format!(
+                    "the patch repeats the item with {key}={value} too often: give each item once"
+                )));
+            }
+        }
         match original.get_mut(index) {
             Some(Value::Object(found)) => {
-                *found = merge_map(item_cursor, std::mem::take(found), map)?;
+                *found = merge_map(item_cursor, std::mem::take(found), map, remerged_bytes)?;
             }
             _ => {
                 let mut added = Value::Object(map);

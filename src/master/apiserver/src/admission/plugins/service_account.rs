@@ -121,10 +121,10 @@ fn check_mirror_pod(pod: &Value) -> Result<(), &'static str> {
 
 /// Mounts the token into each container that mounts nothing at its path.
 fn mount_token(spec: &mut FieldMut<'_, PodSpec>) {
-    let existing = spec
-        .read()
-        .volumes()
-        .find(|v| v.name().get().starts_with(TOKEN_VOLUME));
+    // A longer name is invalid, and would be copied into each container.
+    let is_token =
+        |name: &str| name.starts_with(TOKEN_VOLUME) && name.len() <= names::DNS_LABEL_BYTES_MAX;
+    let existing = spec.read().volumes().find(|v| is_token(v.name().get()));
     let existing_volume = existing.name().opt().map(str::to_owned);
     let volume = match &existing_volume {
         Some(name) => name.clone(),
