@@ -165,9 +165,10 @@ impl Engine {
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<List, ApiError> {
-        // Upstream lists exactly at the requested resourceVersion, if there is one.
+        // Upstream lists in pages, and so exactly at the requested resourceVersion.
         if list_options.resource_version_match == ResourceVersionMatch::Unset
             && list_options.revision.is_some_and(|r| r > 0)
+            && !list_options.has_negative_limit
         {
             list_options.resource_version_match = ResourceVersionMatch::Exact;
         }

@@ -36,6 +36,8 @@ pub(crate) struct ListOptions {
     pub(crate) labels: labels::Selector,
     pub(crate) fields: field_selector::Selector,
     pub(crate) limit: usize,
+    /// Whether the client has asked for no pages by a negative limit. `limit` is 0 then.
+    pub(crate) has_negative_limit: bool,
     pub(crate) continue_token: String,
     /// `None` for the newest state.
     pub(crate) revision: Option<u64>,
@@ -136,6 +138,7 @@ impl ListOptions {
             labels,
             fields,
             limit: usize::try_from(limit).unwrap_or(0),
+            has_negative_limit: limit < 0,
             continue_token: token.to_owned(),
             revision: parse_revision(revision)?,
             resource_version_match: parsed,

@@ -270,6 +270,24 @@ async fn the_deletion_of_a_collection_respects_its_limit() {
 }
 
 #[tokio::test]
+async fn a_collection_is_deleted_as_of_a_resource_version_unless_the_limit_is_negative() {
+    let c = start_apiserver().await;
+    let first = send(&c, &format!("POST {CONFIGMAPS}"), JSON, configmap("a"))
+        .await
+        .json();
+    let version = kontiki_model::metadata(&first).resource_version().get();
+    send(&c, &format!("POST {CONFIGMAPS}"), JSON, configmap("b")).await;
+    for (limit, status) in [(0, 200), (-1, 404)] {
+        let delete = format!("DELETE {CONFIGMAPS}?resourceVersion={version}&limit={limit}");
+        // Without a body, the resourceVersion would be a precondition too.
+        assert_eq!(send(&c, &delete, JSON, "{}").await.status, 200);
+        let later = send(&c, &format!("GET {CONFIGMAPS}/b"), JSON, "").await;
+        assert_eq!(later.status, status, "{limit}");
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
 async fn the_metadata_of_a_new_object_is_handled_as_upstream_does() {
     let c = start_apiserver().await;
     let create = async |metadata: Value| {
