@@ -38,6 +38,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("state_before_deletion", state_before_deletion),
     ("status_in_another_version", status_in_another_version),
     ("scale_in_another_version", scale_in_another_version),
+    ("atomic_in_another_version", atomic_in_another_version),
     ("exact_list_of_one_name", exact_list_of_one_name),
     ("dry_run_of_the_past", dry_run_of_the_past),
     ("empty_last_page", empty_last_page),
@@ -154,6 +155,9 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
         {
             answers.kontiki.causes().iter().any(|c| c.0 == "kind")
         }
+        (422, 422) if text(&answers.upstream.body, &["message"]).contains("strict decoding") => {
+            answers.kontiki.causes().iter().any(|c| c.0 == "apiVersion")
+        }
         (400 | 404 | 409, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
         (404, 400) => text(&answers.kontiki.body, &["message"]).contains("includeObject"),
         (403, 422) => request.path.ends_with("/resize"),
@@ -259,6 +263,30 @@ fn scale_in_another_version(request: &Request, answers: &mut Answers) -> bool {
     )
 }
 
+fn atomic_in_another_version(request: &Request, answers: &mut Answers) -> bool {
+    // The list `hosts` is a set in v1, and atomic in v2.
+    let is_applied =
+        request.content_type == APPLY && request.path.starts_with("/apis/example.com/v1/");
+    let [upstream, kontiki] = [&answers.upstream, &answers.kontiki].map(|a| object_of(&a.body));
+    let [kept, pruned] = [upstream, kontiki].map(|object| list(object, &["spec", "hosts"]));
+    let is_in_v2 = |m: &Value| m["apiVersion"] == "example.com/v2";
+    let known = [
+        "spec.hosts",
+        "metadata.generation",
+        "metadata.resourceVersion",
+    ];
+    let is_known = |d: &Difference| known.iter().any(|k| signature_in_object(d).starts_with(k));
+    let is_pruned = pruned.len() < kept.len()
+        && pruned.iter().all(|host| kept.contains(host))
+        && list(upstream, &["metadata", "managedFields"])
+            .iter()
+            .any(is_in_v2);
+    skip_if(
+        is_applied && is_pruned && answers.differences().iter().all(is_known),
+        answers,
+    )
+}
+
 fn exact_list_of_one_name(request: &Request, answers: &mut Answers) -> bool {
     let query = request.query.join("&");
     let is_paged = request.method == "DELETE" || query.contains("limit=");
@@ -349,7 +377,9 @@ fn signature_in_object(difference: &Difference) -> &str {
 fn kind_in_a_status(request: &Request, answers: &mut Answers) -> bool {
     let is_status = request.path.contains("/widgets/") && request.path.ends_with("/status");
     let causes = answers.kontiki.causes();
-    let is_refused = causes.iter().any(|c| matches!(c.0, "kind" | "apiVersion"));
+    let is_refused = ["kind", "apiVersion"]
+        .iter()
+        .any(|field| causes.contains(&(field, "FieldValueInvalid")));
     skip_if(
         is_status && is_refused && answers.upstream.is_success(),
         answers,

@@ -42,6 +42,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("unused_generate_name", unused_generate_name),
     ("stored_errors", stored_errors),
     ("echoed_status", echoed_status),
+    ("versions_of_one_name", versions_of_one_name),
 ];
 
 fn is_for(request: &Request, plural: &str) -> bool {
@@ -229,7 +230,11 @@ const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
         "schema is included",
     ),
     (Side::Kontiki, "].selectableFields", ""),
-    (Side::Upstream, "].jsonPath", "expected [ or . but got"),
+    (
+        Side::Upstream,
+        "selectableFields[",
+        "expected [ or . but got",
+    ),
     (Side::Upstream, "adminAccess", "admin access"),
     (Side::Kontiki, "adminAccess", "admin access"),
     (Side::Kontiki, "].addresses", "must be an IPv"),
@@ -366,7 +371,7 @@ fn template_generation(request: &Request, answers: &mut Answers) -> bool {
         && request
             .to_string()
             .contains("daemonset.template.generation")
-        && answers.upstream.code == 400
+        && matches!(answers.upstream.code, 400 | 422)
         && answers.upstream.body["message"]
             .as_str()
             .is_some_and(|message| message.contains("strconv.ParseInt"));
@@ -470,6 +475,14 @@ fn stored_errors(_: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Upstream, |field, _| {
         stored.iter().any(|cause| cause.0 == field)
     })
+}
+
+fn versions_of_one_name(_: &Request, answers: &mut Answers) -> bool {
+    let is_about_status =
+        |_: &str, message: &str| message.contains("status subresource is enabled");
+    text(&answers.kontiki.body, &["message"]).contains("must contain unique version names")
+        && remove_causes(answers, Side::Upstream, is_about_status)
+            | remove_causes(answers, Side::Kontiki, is_about_status)
 }
 
 fn echoed_status(request: &Request, answers: &mut Answers) -> bool {
