@@ -22,8 +22,12 @@ mod tests;
 mod validation;
 mod version_rules;
 
-use kontiki_api::object::{get, is_true, list, text};
 use kontiki_json::Value;
+use kontiki_model::Field;
+use kontiki_model::apiextensions_v1::{
+    ConversionStrategyType, CustomResourceColumnDefinition, CustomResourceDefinition,
+    CustomResourceDefinitionNames, CustomResourceDefinitionVersion, ResourceScope,
+};
 
 use crate::{JsonPath, StructuralSchema};
 pub use defaults::{record_storage_version, set_defaults};
@@ -161,22 +165,27 @@ impl Definition {
     /// # Errors
     /// Fails if the CRD has no names or no storage version.
     pub fn parse(object: &Value) -> Result<Definition, ParseError> {
-        let names = get(object, &["status", "acceptedNames"])
-            .filter(|n| !text(n, &["plural"]).is_empty())
-            .or_else(|| get(object, &["spec", "names"]));
-        let names = names.map(parse_names).unwrap_or_default();
+        let definition = CustomResourceDefinition::of(object);
+        let (spec, accepted) = (definition.spec(), definition.status().accepted_names());
+        let is_accepted = !accepted.plural().is_empty();
+        let names = parse_names(if is_accepted { accepted } else { spec.names() });
         if names.plural.is_empty() || names.kind.is_empty() {
             return Err(ParseError("it has no names".to_owned()));
         }
-        let group = text(object, &["spec", "group"]).to_owned();
-        let versions = list(object, &["spec", "versions"]).iter();
+        let group = spec.group().get().to_owned();
+        let versions = spec.versions().iter();
         let versions: Vec<CustomResourceVersion> =
             versions.map(|v| parse_version(&group, &names, v)).collect();
         if !versions.iter().any(|v| v.storage) {
             return Err(ParseError("it has no storage version".to_owned()));
         }
-        let conversion = match get(object, &["spec", "conversion", "webhook"]) {
-            Some(webhook) if text(object, &["spec", "conversion", "strategy"]) == "Webhook" => {
+        let conversion = match spec.conversion().webhook().json() {
+            Some(webhook)
+                if spec
+                    .conversion()
+                    .strategy()
+                    .is(ConversionStrategyType::Webhook) =>
+            {
                 Conversion::Webhook(webhook.clone())
             }
             _ => Conversion::None,
@@ -184,10 +193,10 @@ impl Definition {
         Ok(Definition {
             group,
             names,
-            namespaced: text(object, &["spec", "scope"]) == "Namespaced",
+            namespaced: spec.scope().is(ResourceScope::Namespaced),
             versions,
             conversion,
-            is_terminating: get(object, &["metadata", "deletionTimestamp"]).is_some(),
+            is_terminating: definition.metadata().is_deleting(),
         })
     }
 
@@ -199,49 +208,43 @@ impl Definition {
     }
 }
 
-fn string_field(value: &Value, key: &str) -> String {
-    text(value, &[key]).to_owned()
-}
-
-fn string_list_field(value: &Value, key: &str) -> Vec<String> {
-    let items = list(value, &[key]).iter();
-    items.filter_map(Value::as_str).map(str::to_owned).collect()
-}
-
-fn parse_names(value: &Value) -> CustomResourceNames {
+fn parse_names(names: Field<'_, CustomResourceDefinitionNames>) -> CustomResourceNames {
     CustomResourceNames {
-        plural: string_field(value, "plural"),
-        singular: string_field(value, "singular"),
-        kind: string_field(value, "kind"),
-        list_kind: string_field(value, "listKind"),
-        short_names: string_list_field(value, "shortNames"),
-        categories: string_list_field(value, "categories"),
+        plural: names.plural().get().to_owned(),
+        singular: names.singular().get().to_owned(),
+        kind: names.kind().get().to_owned(),
+        list_kind: names.list_kind().get().to_owned(),
+        short_names: names.short_names().to_strings(),
+        categories: names.categories().to_strings(),
     }
 }
 
-fn parse_version(group: &str, names: &CustomResourceNames, value: &Value) -> CustomResourceVersion {
-    let name = string_field(value, "name");
-    let flag = |key: &str| is_true(value, &[key]);
-    let deprecation_warning =
-        flag("deprecated").then(|| match text(value, &["deprecationWarning"]) {
-            "" => format!("{group}/{name} {} is deprecated", names.kind),
-            warning => warning.to_owned(),
-        });
-    let columns = list(value, &["additionalPrinterColumns"]).iter();
-    let selectable = list(value, &["selectableFields"]).iter();
-    let schema = get(value, &["schema", "openAPIV3Schema"]);
+fn parse_version(
+    group: &str,
+    names: &CustomResourceNames,
+    version: Field<'_, CustomResourceDefinitionVersion>,
+) -> CustomResourceVersion {
+    let name = version.name().get().to_owned();
+    let warning = || match version.deprecation_warning().get() {
+        "" => format!("{group}/{name} {} is deprecated", names.kind),
+        warning => warning.to_owned(),
+    };
+    let columns = version.additional_printer_columns().iter();
+    let selectable = version.selectable_fields().iter();
+    let schema = version.schema().open_apiv3_schema().json();
+    let subresources = version.subresources();
     CustomResourceVersion {
-        served: flag("served"),
-        storage: flag("storage"),
-        deprecation_warning,
+        served: version.served().get(),
+        storage: version.storage().get(),
+        deprecation_warning: version.deprecated().get().then(warning),
         schema: StructuralSchema::parse(schema.unwrap_or(&Value::Null)),
         columns: columns.map(parse_column).collect(),
-        selectable_fields: selectable.map(|f| string_field(f, "jsonPath")).collect(),
-        has_status: get(value, &["subresources", "status"]).is_some(),
-        scale: get(value, &["subresources", "scale"]).map(|scale| ScalePaths {
-            spec_replicas: JsonPathWithText::new(text(scale, &["specReplicasPath"])),
-            status_replicas: JsonPathWithText::new(text(scale, &["statusReplicasPath"])),
-            label_selector: match text(scale, &["labelSelectorPath"]) {
+        selectable_fields: selectable.map(|f| f.json_path().get().to_owned()).collect(),
+        has_status: subresources.status().is_set(),
+        scale: subresources.scale().present().map(|scale| ScalePaths {
+            spec_replicas: JsonPathWithText::new(scale.spec_replicas_path().get()),
+            status_replicas: JsonPathWithText::new(scale.status_replicas_path().get()),
+            label_selector: match scale.label_selector_path().get() {
                 "" => None,
                 path => JsonPath::parse(path).ok(),
             },
@@ -250,13 +253,13 @@ fn parse_version(group: &str, names: &CustomResourceNames, value: &Value) -> Cus
     }
 }
 
-fn parse_column(value: &Value) -> PrinterColumn {
+fn parse_column(column: Field<'_, CustomResourceColumnDefinition>) -> PrinterColumn {
     PrinterColumn {
-        name: string_field(value, "name"),
-        kind: string_field(value, "type"),
-        format: string_field(value, "format"),
-        description: string_field(value, "description"),
-        priority: value.get("priority").and_then(Value::as_i64).unwrap_or(0) as i32,
-        json_path: string_field(value, "jsonPath"),
+        name: column.name().get().to_owned(),
+        kind: column.type_().get().to_owned(),
+        format: column.format().get().to_owned(),
+        description: column.description().get().to_owned(),
+        priority: column.priority().get() as i32,
+        json_path: column.json_path().get().to_owned(),
     }
 }

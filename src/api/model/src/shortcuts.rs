@@ -1,5 +1,7 @@
 //! Questions about objects that several components ask.
 
+use std::net::SocketAddr;
+
 use kontiki_api::labels::{self, Labels, Selector};
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_json::Value;
@@ -12,6 +14,7 @@ use crate::generated::core_v1::{
     NodeConditionType, PersistentVolumeClaim, Pod, PodCondition, PodConditionType, PodPhase,
     PodSpec, PodStatus,
 };
+use crate::generated::discovery_v1::EndpointSlice;
 use crate::generated::meta_v1::{LabelSelector, ObjectMeta, OwnerReference};
 use crate::types::Map;
 
@@ -123,6 +126,17 @@ impl<'a> Field<'a, Node> {
     /// The condition of this type; not set if there is none.
     pub fn condition(&self, kind: NodeConditionType) -> Field<'a, NodeCondition> {
         self.status().conditions().find(|c| c.type_().is(kind))
+    }
+}
+
+impl<'a> Field<'a, EndpointSlice> {
+    /// The first IP address of each endpoint, ready or not, with the first port.
+    pub fn socket_addresses(&self) -> impl Iterator<Item = SocketAddr> + use<'a> {
+        let port = self.ports().item(0).port().opt();
+        self.endpoints().iter().filter_map(move |endpoint| {
+            let ip = endpoint.addresses().item(0).get().parse().ok()?;
+            Some(SocketAddr::new(ip, port?.try_into().ok()?))
+        })
     }
 }
 

@@ -12,6 +12,7 @@ use kontiki_api::view;
 use kontiki_base::DualStack;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
+use kontiki_model::rbac_v1::PolicyRule;
 use kontiki_schema::yaml;
 use serde::{Deserialize, Serialize};
 
@@ -135,7 +136,9 @@ fn roles() -> Vec<BootstrapObject> {
     };
     let get_config_map = |name: &str| {
         let mut rule = rule("", "configmaps", &["get"]);
-        rule["resourceNames"] = json!([name]);
+        PolicyRule::of_mut(&mut rule)
+            .resource_names()
+            .push_json(name);
         json!([rule])
     };
     let get_nodes = json!([rule("", "nodes", &["get"])]);

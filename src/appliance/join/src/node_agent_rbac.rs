@@ -4,6 +4,7 @@
 //! `NodeRestriction` limits its writes to its own node.
 
 use kontiki_json::json;
+use kontiki_model::rbac_v1::PolicyRule;
 
 use crate::bootstrap_object::{ApplyMode, BootstrapObject};
 use crate::rbac::{binding, role, rule, subject};
@@ -35,7 +36,9 @@ pub fn objects() -> Vec<BootstrapObject> {
     ]);
     let (dns_namespace, dns_name) = DNS_CONFIG;
     let mut dns = rule("", "configmaps", &read);
-    dns["resourceNames"] = json!([dns_name]);
+    PolicyRule::of_mut(&mut dns)
+        .resource_names()
+        .push_json(dns_name);
     let nodes = json!([subject("Group", "system:nodes")]);
     // Such an object is created whenever it is missing, and its top-level `field` is reset to the
     // value given here. The namespace `""` makes a ClusterRole or ClusterRoleBinding.

@@ -3,6 +3,7 @@
 
 use kontiki_api::catalogue::by_name;
 use kontiki_json::{Value, json};
+use kontiki_model::metadata_mut;
 
 use crate::bootstrap_object::{ApplyMode, BootstrapObject};
 
@@ -51,7 +52,7 @@ fn object(
         "metadata": {"name": name},
     });
     if !namespace.is_empty() {
-        object["metadata"]["namespace"] = namespace.into();
+        metadata_mut(&mut object).namespace().set(namespace);
     }
     for (field, value) in fields {
         object[*field] = value.clone();

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use console::{Term, style};
 use kontiki_api::catalogue::known;
-use kontiki_api::object::text;
 use kontiki_cli::report::{OutputFormat, printable};
 use kontiki_cli::status::{StatusChecks, wait_until_ready};
 use kontiki_json::Value;
+use kontiki_model::core_v1::Event;
 use kontiki_reconcile::ListParams;
 
 use super::cluster_access::ClusterAccess;
@@ -115,18 +115,17 @@ async fn warnings(access: &ClusterAccess) -> Result<String> {
         .await?;
     ensure!(!events.is_empty(), "there are none");
     let time = |event: &Value| {
-        event["lastTimestamp"]
-            .as_str()
-            .unwrap_or(text(event, &["eventTime"]))
-            .to_owned()
+        let event = Event::of(event);
+        let time = event.last_timestamp().opt();
+        time.unwrap_or(event.event_time().get()).to_owned()
     };
     events.sort_by_key(|event| std::cmp::Reverse(time(event)));
     let rows = events.iter().take(WARNINGS_MAX).map(|event| {
-        let [kind, name] = ["kind", "name"].map(|field| text(event, &["involvedObject", field]));
+        let about = Event::of(event).involved_object();
         [
             time(event),
-            format!("{kind}/{name}"),
-            text(event, &["message"]).to_owned(),
+            format!("{}/{}", about.kind().get(), about.name().get()),
+            Event::of(event).message().get().to_owned(),
         ]
     });
     Ok(kontiki_cli::render_table(

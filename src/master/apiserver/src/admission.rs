@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::object::{self, text};
+use kontiki_api::object;
 use kontiki_api::{ApiError, ObjectReader, Resource, UserInfo};
 use kontiki_json::Value;
-use kontiki_model::Field;
+use kontiki_model::{Field, metadata};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -164,7 +164,7 @@ impl<'a> AdmissionRequest<'a> {
 
     fn forbidden(&self, reason: impl std::fmt::Display) -> ApiError {
         let name = match (self.name, &self.object) {
-            ("", Some(object)) => text(object, &["metadata", "generateName"]),
+            ("", Some(object)) => metadata(object).generate_name().get(),
             (name, _) => name,
         };
         ApiError::forbidden(self.resource, name, reason)
@@ -240,7 +240,7 @@ impl AdmissionEffects {
         resource: (&'static str, &'static str),
         object: &Value,
     ) {
-        let revision = text(object, &["metadata", "resourceVersion"]).parse();
+        let revision = metadata(object).resource_version().get().parse();
         self.object_dependencies.push(ObjectRevision {
             resource,
             namespace: object::namespace(object).to_owned(),

@@ -1,6 +1,7 @@
 //! The default PriorityLevelConfigurations and FlowSchemas of every cluster. No I/O.
 
 use kontiki_json::{Value, json};
+use kontiki_model::flowcontrol_v1::{FlowSchemaSpec, PolicyRulesWithSubjects, ResourcePolicyRule};
 
 use crate::objects::PriorityLevel;
 
@@ -254,14 +255,20 @@ fn schema(
             resources("coordination.k8s.io", &["leases"], &["*"], false),
         ]}),
     };
-    rule["subjects"] = subjects.iter().map(|s| subject(s)).collect();
+    let subjects = Vec::from_iter(subjects.iter().map(|s| subject(s)));
+    PolicyRulesWithSubjects::of_mut(&mut rule)
+        .subjects()
+        .set_json(subjects);
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level},
         "matchingPrecedence": precedence,
         "rules": [rule],
     });
     if !distinguisher.is_empty() {
-        spec["distinguisherMethod"] = json!({"type": distinguisher});
+        FlowSchemaSpec::of_mut(&mut spec)
+            .distinguisher_method()
+            .type_()
+            .set_json(*distinguisher);
     }
     object(FLOW_SCHEMAS, name, &spec)
 }
@@ -270,7 +277,9 @@ fn resources(group: &str, resources: &[&str], verbs: &[&str], cluster_scope: boo
     let mut rule =
         json!({"apiGroups": [group], "resources": resources, "verbs": verbs, "namespaces": ["*"]});
     if cluster_scope {
-        rule["clusterScope"] = true.into();
+        ResourcePolicyRule::of_mut(&mut rule)
+            .cluster_scope()
+            .set(true);
     }
     rule
 }

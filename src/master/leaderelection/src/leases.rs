@@ -10,7 +10,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, Metrics, Tasks, error_chain};
 use kontiki_json::{Value, json};
-use kontiki_model::coordination_v1::Lease;
+use kontiki_model::coordination_v1::{Lease, LeaseSpec};
 use kontiki_model::metadata;
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use prometheus_client::metrics::family::Family;
@@ -117,8 +117,10 @@ fn spec(old: Option<&Value>, holder: &str, now: &str) -> Value {
     let previous_holder = old.map(|o| Lease::of(o).spec().holder_identity().get());
     if previous_holder != Some(holder) {
         let transitions = old.and_then(|o| Lease::of(o).spec().lease_transitions().opt());
-        spec["acquireTime"] = now.into();
-        spec["leaseTransitions"] = transitions.map_or(0, |n| n + 1).into();
+        let mut new = LeaseSpec::of_mut(&mut spec);
+        new.acquire_time().set(now);
+        new.lease_transitions()
+            .set(transitions.map_or(0, |n| n + 1));
     }
     spec
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use kontiki_api::catalogue;
 use kontiki_api::conditions;
-use kontiki_api::object::{list, text};
-use kontiki_json::{Map, Value, json};
-use kontiki_model::apiextensions_v1::{CustomResourceDefinition, CustomResourceDefinitionStatus};
+use kontiki_json::{Map, Value};
+use kontiki_model::apiextensions_v1::{
+    CustomResourceDefinition, CustomResourceDefinitionCondition, CustomResourceDefinitionStatus,
+};
 use kontiki_model::metadata;
 
 use super::approval::{self, Approval};
@@ -41,10 +42,11 @@ struct Condition {
 /// The new status of a CRD; `None` if nothing changes. `others` are all other CRDs; those in the
 /// same group keep their accepted names. `now` is RFC 3339 text.
 pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Option<Value> {
-    let old = definition.get("status").unwrap_or(&Value::Null);
-    let mut status = old.as_object().cloned().unwrap_or_default();
+    let old = CustomResourceDefinition::of(definition).status();
+    let mut json = old.to_json();
+    let mut status = CustomResourceDefinitionStatus::of_mut(&mut json);
     let (names, mut accepted) = accept_names(definition, others);
-    status.insert("acceptedNames".to_owned(), Value::Object(names));
+    status.accepted_names().set_json(names);
     if accepted.status == "True" {
         accepted.reason = "NoConflicts";
         accepted.message = "no conflicts found".to_owned();
@@ -66,28 +68,26 @@ pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Optio
             now,
         );
     }
-    status.insert("conditions".to_owned(), Value::Array(conditions));
-    if CustomResourceDefinitionStatus::of(old)
-        .stored_versions()
-        .is_empty()
+    status.conditions().set_json(conditions);
+    if old.stored_versions().is_empty()
         && let Some(storage) = storage_version(definition)
     {
-        status.insert("storedVersions".to_owned(), json!([storage]));
+        status.stored_versions().push_json(storage);
     }
-    let status = Value::Object(status);
-    (status != *old).then_some(status)
+    (old.json() != Some(&json)).then_some(json)
 }
 
 /// The status of a definition that is being deleted, with the progress of the deletion; `None` if
 /// nothing changes.
 pub fn cleanup_status(definition: &Value, cleanup: Cleanup, now: &str) -> Option<Value> {
-    let old = definition.get("status").unwrap_or(&Value::Null);
+    let old = CustomResourceDefinition::of(definition).status();
     let mut conditions = conditions::of(definition).to_vec();
     set_condition(&mut conditions, terminating_condition(cleanup), now);
-    let mut status = old.as_object().cloned().unwrap_or_default();
-    status.insert("conditions".to_owned(), Value::Array(conditions));
-    let status = Value::Object(status);
-    (status != *old).then_some(status)
+    let mut status = old.to_json();
+    CustomResourceDefinitionStatus::of_mut(&mut status)
+        .conditions()
+        .set_json(conditions);
+    (old.json() != Some(&status)).then_some(status)
 }
 
 /// Whether a condition of the definition is true.
@@ -103,16 +103,14 @@ fn accept_names(definition: &Value, others: &[&Value]) -> (Map, Condition) {
     let group = own.spec().group().get();
     let others = others.iter().map(|o| CustomResourceDefinition::of(o));
     let others = others.filter(|o| o.spec().group().get() == group);
-    let others = Vec::from_iter(others.filter_map(|o| o.status().accepted_names().json()));
-    let used = |keys: [&str; 2]| {
-        let names = others
-            .iter()
-            .flat_map(move |o| keys.map(|key| text(o, &[key])));
-        names.filter(|n| !n.is_empty()).collect::<BTreeSet<&str>>()
-    };
-    let (mut resources, kinds) = (used(["plural", "singular"]), used(["kind", "listKind"]));
-    let short_names = others.iter().flat_map(|o| list(o, &["shortNames"]));
-    resources.extend(short_names.filter_map(Value::as_str));
+    let (mut resources, mut kinds) = (BTreeSet::new(), BTreeSet::new());
+    for used in others.map(|o| o.status().accepted_names()) {
+        resources.extend([used.plural().get(), used.singular().get()]);
+        resources.extend(used.short_names().texts());
+        kinds.extend([used.kind().get(), used.list_kind().get()]);
+    }
+    resources.remove("");
+    kinds.remove("");
     // Objects of a built-in resource could otherwise be written without its validation.
     let built_in = catalogue::all().iter().filter(|r| r.group == group);
     resources.extend(built_in.flat_map(|r| [r.plural, r.singular]));
@@ -157,7 +155,7 @@ fn accept_names(definition: &Value, others: &[&Value]) -> (Map, Condition) {
             accept(key, current.get(key));
         }
     }
-    accept("categories", requested.get("categories"));
+    accept("categories", own.spec().names().categories().json());
     for required in ["plural", "kind"] {
         names.entry(required).or_insert_with(|| "".into());
     }
@@ -254,16 +252,20 @@ fn terminating_condition(cleanup: Cleanup) -> Condition {
 fn set_condition(all: &mut Vec<Value>, new: Condition, now: &str) {
     let old = conditions::find(all, new.kind).cloned();
     let mut condition = old.unwrap_or_default();
-    condition["type"] = new.kind.into();
-    condition["status"] = new.status.into();
-    condition["reason"] = new.reason.into();
-    condition["message"] = new.message.into();
-    condition["lastTransitionTime"] = now.into();
+    let mut fields = CustomResourceDefinitionCondition::of_mut(&mut condition);
+    fields.type_().set_json(new.kind);
+    fields.status().set_json(new.status);
+    fields.reason().set(new.reason);
+    fields.message().set_json(new.message);
+    fields.last_transition_time().set(now);
     conditions::set(all, condition);
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::object::{list, text};
+    use kontiki_json::json;
+
     use super::*;
 
     const NOW: &str = "2026-01-01T00:00:00Z";

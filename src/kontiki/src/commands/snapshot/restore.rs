@@ -1,13 +1,12 @@
 //! `kontiki snapshot restore`: creates the first master of a new cluster from a snapshot.
 
 use std::io::Write;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_api::object::list;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
+use kontiki_model::discovery_v1::EndpointSlice;
 use kontiki_pki::{ClusterKeys, encryption};
 use kontiki_raft::Member;
 use kontiki_raft::backup::check_data_dir_is_empty;
@@ -165,15 +164,8 @@ async fn ensure_former_masters_are_down(
         is_raw: true,
     };
     let slices = export::export(location.read().await?, keys.clone(), options).await?;
-    let masters = slices.objects.iter().flat_map(|slice| {
-        let port = slice["ports"][0]["port"].as_u64().unwrap_or_default();
-        list(slice, &["endpoints"])
-            .iter()
-            .filter_map(move |endpoint| {
-                let ip = endpoint["addresses"][0].as_str()?.parse().ok()?;
-                Some(SocketAddr::new(ip, port.try_into().ok()?))
-            })
-    });
+    let slices = slices.objects.iter().map(EndpointSlice::of);
+    let masters = slices.flat_map(|slice| slice.socket_addresses());
     for master in masters.collect::<Vec<_>>() {
         let remote = RestClient::new(&RestClientConfig {
             masters: vec![format!("https://{master}")],

@@ -3,8 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{get, map_mut};
 use kontiki_api::own_kinds::{AUTHOR_ANNOTATION, CheckOwnKind, GROUP, OwnKindWrite};
+use kontiki_model::{metadata, metadata_mut};
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -46,11 +46,13 @@ impl AdmissionPlugin for OwnKinds {
             .old_object
             .filter(|old| old.get("spec") == new.get("spec"));
         let author = match unchanged {
-            Some(old) => get(old, &["metadata", "annotations", AUTHOR_ANNOTATION]).cloned(),
-            None => Some(request.user.name.as_str().into()),
+            Some(old) => metadata(old).annotations().entry(AUTHOR_ANNOTATION).opt(),
+            None => Some(request.user.name.as_str()),
         };
         if let Some(author) = author {
-            map_mut(new, &["metadata", "annotations"]).insert(AUTHOR_ANNOTATION.to_owned(), author);
+            metadata_mut(new)
+                .annotations()
+                .insert(AUTHOR_ANNOTATION, author);
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use kontiki_api::catalogue;
 use kontiki_json::json;
+use kontiki_model::apiregistration_v1::APIServiceSpec;
 
 use super::BootstrapObject;
 use crate::kinds::api_services::{APIREGISTRATION_GROUP, default_priority};
@@ -27,7 +28,7 @@ pub(super) fn objects(discovery: &Discovery) -> Vec<BootstrapObject> {
                 "versionPriority": version_priority(group, version),
             });
             if !group.is_empty() {
-                spec["group"] = group.into();
+                APIServiceSpec::of_mut(&mut spec).group().set(group);
             }
             BootstrapObject {
                 group: APIREGISTRATION_GROUP,

@@ -272,15 +272,19 @@ fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result
     if allowed == 0 {
         return Err(budget_exceeded_error(name, 0, explain_budget(budget)));
     }
-    let mut new = budget.clone();
-    let mut status = PodDisruptionBudgetStatus::of_mut(&mut new["status"]);
+    let mut new_status = PodDisruptionBudget::of(budget).status().to_json();
+    let mut status = PodDisruptionBudgetStatus::of_mut(&mut new_status);
     status.disruptions_allowed().set(allowed - 1);
     // The disruption controller does not count a listed pod as healthy while its deletion is
     // pending.
     status.disrupted_pods().insert(pod, object::time_text(now));
     if allowed == 1 {
-        disruption::set_disruption_allowed_condition(&mut new["status"], None, now);
+        disruption::set_disruption_allowed_condition(&mut new_status, None, now);
     }
+    let mut new = budget.clone();
+    PodDisruptionBudget::of_mut(&mut new)
+        .status()
+        .set_json(new_status);
     Ok(new)
 }
 

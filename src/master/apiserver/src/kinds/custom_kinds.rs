@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use kontiki_api::catalogue::Subresource;
-use kontiki_api::object;
 use kontiki_api::{Resource, interned};
 use kontiki_apiextensions::{CustomResourceVersion, Definition, names};
 use kontiki_json::Value;
+use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 use kontiki_registry::{CustomResource, SharedStrategy, Strategy, strategy};
 use parking_lot::RwLock;
 
@@ -94,18 +94,18 @@ struct DefinitionHashes {
 impl DefinitionHashes {
     /// `None` if the definition is not established.
     fn from_definition(definition: &Value) -> Option<DefinitionHashes> {
-        let accepted_names = object::get(definition, &["status", "acceptedNames"]);
-        let deleted = object::get(definition, &["metadata", "deletionTimestamp"]);
+        let fields = CustomResourceDefinition::of(definition);
+        let (spec, accepted_names) = (fields.spec(), fields.status().accepted_names());
         let is_established = names::is_condition_true(definition, "Established");
         is_established.then(|| DefinitionHashes {
             form: {
                 let mut hasher = DefaultHasher::new();
-                hash_without_descriptions(&definition["spec"]["versions"], &mut hasher);
-                hash_without_descriptions(&definition["spec"]["conversion"], &mut hasher);
+                hash_without_descriptions(&spec.versions().to_json(), &mut hasher);
+                hash_without_descriptions(&spec.conversion().to_json(), &mut hasher);
                 hasher.finish()
             },
-            spec: hash(definition.get("spec")),
-            status: hash((accepted_names, deleted.is_some())),
+            spec: hash(spec.json()),
+            status: hash((accepted_names.json(), fields.metadata().is_deleting())),
         })
     }
 }

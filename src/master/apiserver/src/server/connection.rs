@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use http::Method;
 use jiff::Timestamp;
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{list, text};
 use kontiki_api::user::UserInfo;
 use kontiki_auth::authenticator::ClientCertificate;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
+use kontiki_model::metadata;
 
 use kontiki_pki::rotation::Validity;
 use rustls_pki_types::CertificateDer;
@@ -101,11 +101,8 @@ fn is_last_certificate_of_node(
         .and_then(|node| objects.get("coordination.k8s.io", "leases", NODE_LEASE_NAMESPACE, node));
     let renewed = lease.as_ref().and_then(|lease| {
         // Unlike `renewTime`, these times come from the clock that has checked the certificate.
-        let managers = list(lease, &["metadata", "managedFields"]);
-        let times = managers.iter().map(|manager| text(manager, &["time"]));
-        times
-            .filter_map(|time| time.parse::<Timestamp>().ok())
-            .max()
+        let managers = metadata(lease).managed_fields().iter();
+        managers.filter_map(|m| m.time().timestamp()).max()
     });
     renewed.is_some_and(|renewed| renewed <= validity.not_after)
 }

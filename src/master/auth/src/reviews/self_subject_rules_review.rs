@@ -4,7 +4,7 @@
 use kontiki_api::ApiError;
 use kontiki_api::user::UserInfo;
 use kontiki_json::{Value, json};
-use kontiki_model::authorization_v1::SelfSubjectRulesReview;
+use kontiki_model::authorization_v1::{SelfSubjectRulesReview, SubjectRulesReviewStatus};
 
 use crate::authorizer::node::node_identity;
 use crate::authorizer::rbac::{PolicyRule, RbacAuthorizer};
@@ -35,7 +35,9 @@ pub(super) fn status(
         "resourceRules": to_values(resource), "nonResourceRules": to_values(non_resource), "incomplete": !errors.is_empty(),
     });
     if !errors.is_empty() {
-        status["evaluationError"] = errors.join(", ").into();
+        SubjectRulesReviewStatus::of_mut(&mut status)
+            .evaluation_error()
+            .set(&errors.join(", "));
     }
     Ok(status)
 }

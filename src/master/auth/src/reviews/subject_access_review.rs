@@ -5,7 +5,9 @@ use kontiki_api::field::Error;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource};
 use kontiki_json::{Value, json};
-use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
+use kontiki_model::authorization_v1::{
+    SubjectAccessReview, SubjectAccessReviewSpec, SubjectAccessReviewStatus,
+};
 use kontiki_model::{Field, Json, Map, Report};
 
 use super::{AUTHORIZATION_GROUP, selectors};
@@ -112,7 +114,9 @@ pub(super) async fn status(
         Decision::Denied(reason) => json!({"allowed": false, "reason": reason}),
     };
     if !ignored.is_empty() {
-        status["evaluationError"] = ignored.into();
+        SubjectAccessReviewStatus::of_mut(&mut status)
+            .evaluation_error()
+            .set(&ignored);
     }
     status
 }

@@ -212,7 +212,7 @@ impl DaemonSetController {
         plan: &DaemonSetPlan,
     ) -> Result<(), CallError> {
         let owner = Owner::new(daemonsets(), &set.metadata);
-        let mut pod = pod_from_template(owner, with_daemon_tolerations(set.template()));
+        let mut pod = pod_from_template(owner, &with_daemon_tolerations(set.template()));
         metadata_mut(&mut pod)
             .labels()
             .insert(REVISION_HASH_LABEL, hash);

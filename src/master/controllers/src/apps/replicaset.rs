@@ -154,7 +154,7 @@ impl ReplicaSetController {
                 ReplicaSetCommand::Adopt(pod) => drop(refs.adopt(&pod).await?),
                 ReplicaSetCommand::Release(pod) => refs.release(&pod).await?,
                 ReplicaSetCommand::Create(count) => {
-                    let pod = pod_from_template(owner, set.template());
+                    let pod = pod_from_template(owner, &set.template());
                     slow_start_batch(count, |_| self.pod_control.create(owner, &pod)).await?;
                 }
                 ReplicaSetCommand::Delete(pods) => {

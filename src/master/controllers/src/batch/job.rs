@@ -290,7 +290,7 @@ fn add_index_variable(mut container: FieldMut<'_, Container>) {
 
 fn new_pod(job: &Job, template: &Value, new: &NewPod) -> Value {
     let owner = Owner::new(known::jobs(), &job.metadata);
-    let mut pod = pod_from_template(owner, template.clone());
+    let mut pod = pod_from_template(owner, template);
     let Some(index) = new.index else {
         return pod;
     };

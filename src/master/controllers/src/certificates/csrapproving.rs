@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
 use kontiki_base::Clock;
 use kontiki_json::json;
-use kontiki_model::authorization_v1::SubjectAccessReview;
+use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_reconcile::{
@@ -244,7 +244,9 @@ impl CsrApprovingController {
             },
         });
         if requester.extra.is_object() {
-            spec["extra"] = requester.extra.clone();
+            SubjectAccessReviewSpec::of_mut(&mut spec)
+                .extra()
+                .set_json(requester.extra.clone());
         }
         let r = known::subjectaccessreviews();
         let review = json!({"apiVersion": r.api_version(), "kind": r.kind, "spec": spec});

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use futures::future::join_all;
 use kontiki_api::object;
 use kontiki_json::{Value, json};
+use kontiki_model::core_v1::PodTemplateSpec;
+use kontiki_model::meta_v1;
 use kontiki_reconcile::{CallError, DeleteOptions, EventRecorder, InformerEvent};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -106,18 +108,20 @@ impl PodControl {
 
 /// Builds a pod from a template, controlled by `owner`, with a generated name (upstream's
 /// `GetPodFromTemplate`).
-pub(crate) fn pod_from_template(owner: Owner<'_>, mut template: Value) -> Value {
+pub(crate) fn pod_from_template(owner: Owner<'_>, template: &Value) -> Value {
+    let template = PodTemplateSpec::of(template);
     let mut metadata = json!({
         "generateName": format!("{}-", owner.metadata.name), "namespace": owner.metadata.namespace,
         "ownerReferences": [owner.controller_ref()],
     });
-    for field in ["labels", "annotations", "finalizers"] {
-        let value = template["metadata"][field].take();
-        if !value.is_null() {
-            metadata[field] = value;
-        }
-    }
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"].take()})
+    let (mut new, given) = (
+        meta_v1::ObjectMeta::of_mut(&mut metadata),
+        template.metadata(),
+    );
+    new.labels().copy_from(given.labels());
+    new.annotations().copy_from(given.annotations());
+    new.finalizers().copy_from(given.finalizers());
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template.spec().to_json()})
 }
 
 /// Makes `count` calls in batches of 1, 2, 4, …, so that an error that affects all calls does not

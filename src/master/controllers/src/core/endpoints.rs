@@ -7,6 +7,8 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_json::{Value, json};
+use kontiki_model::core_v1::{self, EndpointSubset};
+use kontiki_model::meta_v1;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -76,7 +78,8 @@ pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
             }
         }
         if !ports.is_empty() {
-            subset["ports"] = ports.iter().map(port).collect();
+            let ports = Vec::from_iter(ports.iter().map(port));
+            EndpointSubset::of_mut(&mut subset).ports().set_json(ports);
         }
         subsets.push(subset);
     }
@@ -98,11 +101,12 @@ fn address(endpoint: &Endpoint) -> Value {
 
 fn port(p: &EndpointPort) -> Value {
     let mut port = json!({"port": p.port, "protocol": p.protocol});
+    let mut fields = core_v1::EndpointPort::of_mut(&mut port);
     if let Some(name) = p.name.as_ref().filter(|n| !n.is_empty()) {
-        port["name"] = name.as_str().into();
+        fields.name().set(name);
     }
     if let Some(app_protocol) = &p.app_protocol {
-        port["appProtocol"] = app_protocol.as_str().into();
+        fields.app_protocol().set(app_protocol);
     }
     port
 }
@@ -152,7 +156,9 @@ impl Reconciler<ControllerKey> for EndpointsController {
             None => {
                 let mut metadata = json!({"namespace": key.0, "name": key.1, "labels": labels});
                 if let Some(value) = over_capacity {
-                    metadata["annotations"] = json!({OVER_CAPACITY: value});
+                    meta_v1::ObjectMeta::of_mut(&mut metadata)
+                        .annotations()
+                        .insert(OVER_CAPACITY, value);
                 }
                 let body = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets});
                 self.endpoints.create(&key.0, &body).await.map(drop)

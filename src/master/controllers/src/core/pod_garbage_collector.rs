@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
 use kontiki_json::json;
+use kontiki_model::core_v1::PodStatus;
 use kontiki_reconcile::{Client, DeleteOptions, if_exists};
 
 use crate::context::ControllerContext;
@@ -137,7 +138,9 @@ async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timest
             if is_orphaned {
                 let message = "PodGC: node no longer exists";
                 let condition = disruption_target_condition(m, "DeletionByPodGC", message, now);
-                status["conditions"] = json!([condition]);
+                PodStatus::of_mut(&mut status)
+                    .conditions()
+                    .push_json(condition);
             }
             merge_pod_status(client, m, &status).await?;
         }

@@ -15,6 +15,7 @@ use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
 use kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION;
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_json::{Value, json};
+use kontiki_model::meta_v1;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, WorkQueue,
@@ -199,14 +200,18 @@ impl ServiceLbController {
         // see it.
         let announced_by = service_meta.annotations.get(ANNOUNCED_BY_ANNOTATION);
         if announced_by != plan.announced_by.as_ref() {
-            let mut changed = metadata.clone();
-            changed["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: plan.announced_by});
-            let patch = json!({"metadata": changed});
+            let mut patch = json!({"metadata": metadata});
+            kontiki_model::metadata_mut(&mut patch)
+                .annotations()
+                .insert(ANNOUNCED_BY_ANNOTATION, plan.announced_by.as_deref());
             let written = self
                 .services
                 .patch_by_name(service_key, NO_SUBRESOURCE, &patch)
                 .await?;
-            metadata["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
+            let version = kontiki_model::metadata(&written).resource_version();
+            meta_v1::ObjectMeta::of_mut(&mut metadata)
+                .resource_version()
+                .copy_from(version);
         }
         if plan::ingress_addresses(service) == plan.ingress {
             return Ok(());

@@ -17,6 +17,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_json::json;
+use kontiki_model::core_v1::PersistentVolumeClaimStatus;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
@@ -313,7 +314,9 @@ impl VolumeBinder {
             let attributes_class = &volume.spec.volume_attributes_class_name;
             // After the first binding, the resizer of the CSI driver writes this field.
             if claim.status.phase != "Lost" && !attributes_class.is_empty() {
-                status["currentVolumeAttributesClassName"] = json!(attributes_class);
+                PersistentVolumeClaimStatus::of_mut(&mut status)
+                    .current_volume_attributes_class_name()
+                    .set(attributes_class);
             }
             self.claims.patch_status(&claim, &status).await?;
         }

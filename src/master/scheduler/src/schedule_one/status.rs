@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_json::{Value, json};
+use kontiki_model::core_v1::PodStatus;
 use kontiki_reconcile::{CallError, PatchKind};
 
 use super::SchedulingLoop;
@@ -55,11 +56,13 @@ impl SchedulingLoop {
             return Ok(());
         }
         let mut status = json!({});
+        let mut fields = PodStatus::of_mut(&mut status);
         if let Some(conditions) = conditions {
-            status["conditions"] = json!(conditions);
+            fields.conditions().set_json(json!(conditions));
         }
         if !same_node {
-            status["nominatedNodeName"] = json!(Some(nominated).filter(|n| !n.is_empty()));
+            let name = Some(nominated).filter(|n| !n.is_empty());
+            fields.nominated_node_name().set_json(name);
         }
         self.patch_status_if_unchanged(pod, &status).await
     }

@@ -101,9 +101,9 @@ fn with_disruption_target(pod: &Value, scheduler: &str, now: &str) -> Option<Vec
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
         "lastProbeTime": null, "lastTransitionTime": now,
     });
-    if let Some(generation) = pod.metadata().generation().opt() {
-        condition["observedGeneration"] = generation.into();
-    }
+    core_v1::PodCondition::of_mut(&mut condition)
+        .observed_generation()
+        .copy_from(pod.metadata().generation());
     conditions.push(condition);
     Some(conditions)
 }

@@ -382,7 +382,8 @@ async fn report(
                 "metadata": {"name": config.node_name, "labels": context.machine.node_labels(config), "annotations": annotations},
                 "spec": {},
             });
-            let mut spec = NodeSpec::of_mut(&mut object["spec"]);
+            let mut node = core_v1::Node::of_mut(&mut object);
+            let mut spec = node.spec();
             if !config.provider_id.is_empty() {
                 spec.provider_id().set(&config.provider_id);
             }

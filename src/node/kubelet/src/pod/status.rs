@@ -96,45 +96,50 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         "startTime": start,
         "hostIP": input.host_ips.first(),
     });
-    out["hostIPs"] = input.host_ips.iter().map(|ip| json!({"ip": ip})).collect();
+    let mut status = core_v1::PodStatus::of_mut(&mut out);
+    let host_ips = input.host_ips.iter().map(|ip| json!({"ip": ip}));
+    status.host_ips().set_json(Vec::from_iter(host_ips));
     let ips = input.observed().ips();
     // Without a sandbox the pod has no addresses, and the merge patch then keeps the previous
     // addresses.
     if let Some(first) = ips.first() {
-        out["podIP"] = first.as_str().into();
-        out["podIPs"] = ips.iter().map(|ip| json!({"ip": ip})).collect();
+        status.pod_ip().set(first);
+        let pod_ips = ips.iter().map(|ip| json!({"ip": ip}));
+        status.pod_ips().set_json(Vec::from_iter(pod_ips));
     }
-    out["conditions"] = json!(conditions(input, phase, &init, &main));
+    let conditions = conditions(input, phase, &init, &main);
+    status.conditions().set_json(json!(conditions));
     // A pod that the node has rejected gets no container statuses: clients would show a waiting
     // container instead of the reason for the rejection.
     let has_reason = input.state.failure.is_some() || input.pod.status.reason.is_some();
     let is_rejected = phase == "Failed" && has_reason && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
-        out["initContainerStatuses"] = init.into();
+        status.init_container_statuses().set_json(init);
     }
     if !is_rejected {
-        out["containerStatuses"] = main.into();
+        status.container_statuses().set_json(main);
     }
     if let Some(allocated) = &spec.resources {
         let applied = input.applied_resources.pod.as_ref().unwrap_or(allocated);
-        out["resources"] = json!(applied);
+        status.resources().set_json(json!(applied));
     }
     let requests = crate::pod::view::resources::pod_requests(input.pod);
     if !requests.is_empty() {
-        out["allocatedResources"] = json!(requests);
+        status.allocated_resources().set_json(json!(requests));
     }
     if !ephemeral.is_empty() {
-        out["ephemeralContainerStatuses"] = ephemeral.into();
+        status.ephemeral_container_statuses().set_json(ephemeral);
     }
     let written = &input.pod.status;
     let (reason, message) = match &input.state.failure {
         Some(f) => (Some(&f.reason), Some(&f.message)),
         None => (written.reason.as_ref(), written.message.as_ref()),
     };
-    for (key, text) in [("reason", reason), ("message", message)] {
-        if let Some(text) = text {
-            out[key] = text.as_str().into();
-        }
+    if let Some(reason) = reason {
+        status.reason().set(reason);
+    }
+    if let Some(message) = message {
+        status.message().set(message);
     }
     out
 }
@@ -246,7 +251,9 @@ fn terminated_state(input: &StatusInput<'_>, status: &ContainerStatus) -> Value 
         .cloned()
         .unwrap_or_else(|| status.message.clone());
     if !message.is_empty() {
-        t["message"] = message.into();
+        core_v1::ContainerStateTerminated::of_mut(&mut t)
+            .message()
+            .set(&message);
     }
     json!({"terminated": t})
 }
@@ -259,7 +266,9 @@ fn waiting_state(input: &StatusInput<'_>, container: &Container) -> Value {
     if let Some(f) = input.state.start_failure(&container.name) {
         let mut v = json!({"reason": f.reason.reason});
         if !f.reason.message.is_empty() {
-            v["message"] = f.reason.message.as_str().into();
+            core_v1::ContainerStateWaiting::of_mut(&mut v)
+                .message()
+                .set(&f.reason.message);
         }
         return json!({"waiting": v});
     }
@@ -439,9 +448,11 @@ fn container_status(
             .filter(|_| is_running);
         let allocated = &container.resources;
         if !allocated.requests.is_empty() {
-            out["allocatedResources"] = json!(allocated.requests);
+            new.allocated_resources()
+                .set_json(json!(allocated.requests));
         }
-        out["resources"] = json!(applied.unwrap_or(allocated));
+        new.resources()
+            .set_json(json!(applied.unwrap_or(allocated)));
     } else if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
         new.container_id()

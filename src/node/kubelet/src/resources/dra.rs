@@ -11,10 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object::text;
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::PodStatus;
+use kontiki_model::core_v1::{self, PodStatus, ResourceHealth};
 use kontiki_reconcile::Client;
 use kontiki_reconcile::devices::{
     AllocatedDevice, ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim,
@@ -94,8 +93,7 @@ impl DraManager {
             let Some(mut container) = statuses.find(|s| s.read().name().get() == c.name) else {
                 continue;
             };
-            for used in &c.resources.claims {
-                let (name, request) = (text(used, &["name"]), text(used, &["request"]));
+            for (name, request) in used_claims(c) {
                 let found = self.claim_devices(pod, name, request).unwrap_or_default();
                 let Some((_, devices)) = found.filter(|(_, devices)| !devices.is_empty()) else {
                     continue;
@@ -104,8 +102,9 @@ impl DraManager {
                     .iter()
                     .map(|d| self.drivers.health.status(d))
                     .collect();
-                resources.sort_by(|a, b| text(a, &["resourceID"]).cmp(text(b, &["resourceID"])));
-                resources.dedup_by(|a, b| a["resourceID"] == b["resourceID"]);
+                let id = |health: &Value| ResourceHealth::of(health).resource_id().get().to_owned();
+                resources.sort_by_key(id);
+                resources.dedup_by_key(|health| id(health));
                 let name = format!("claim:{name}/{request}");
                 let entry = json!({"name": name.trim_end_matches('/'), "resources": resources});
                 container.allocated_resources_status().push_json(entry);
@@ -302,8 +301,7 @@ impl DraManager {
         container: &Container,
     ) -> Result<BTreeMap<String, Vec<PreparedDevice>>, String> {
         let mut by_claim: BTreeMap<String, Vec<PreparedDevice>> = BTreeMap::new();
-        let declared = container.resources.claims.iter();
-        let declared = declared.map(|used| (text(used, &["name"]), text(used, &["request"])));
+        let declared = used_claims(container);
         let extended = pod.status.extended_resource_claim_status.iter();
         let extended = extended
             .flat_map(|s| &s.request_mappings)
@@ -377,4 +375,14 @@ fn conflict(new: &ClaimRecord, old: &ClaimRecord) -> Option<String> {
     Some(format!(
         "device {driver}/{pool}/{device} is still prepared for another ResourceClaim"
     ))
+}
+
+/// The names of the claims that a container uses, each with a request's name, or empty for all.
+fn used_claims(container: &Container) -> impl Iterator<Item = (&str, &str)> {
+    let claims = container
+        .resources
+        .claims
+        .iter()
+        .map(core_v1::ResourceClaim::of);
+    claims.map(|claim| (claim.name().get(), claim.request().get()))
 }

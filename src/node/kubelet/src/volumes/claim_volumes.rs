@@ -360,8 +360,7 @@ impl Volumes {
         status: Value,
     ) -> Result<String, VolumeError> {
         let (resource, metadata) = (known::persistentvolumeclaims(), &bound.claim.metadata);
-        let mut patch = json!({"metadata": {"resourceVersion": version}});
-        patch["status"] = status;
+        let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
         let key = (&*metadata.namespace, &*metadata.name);
         let patched = self
             .client

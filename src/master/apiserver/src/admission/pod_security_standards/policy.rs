@@ -4,8 +4,9 @@
 use std::fmt;
 
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::get;
+use kontiki_api::labels::Labels;
 use kontiki_json::Value;
+use kontiki_model::metadata;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
@@ -118,12 +119,8 @@ impl NamespacePolicy {
         namespace: &Value,
         defaults: &NamespacePolicy,
     ) -> (NamespacePolicy, Vec<Error>) {
-        let labels = get(namespace, &["metadata", "labels"]).unwrap_or(&Value::Null);
-        let label_value = |mode: &str| {
-            labels
-                .get(namespace_label_key(mode))
-                .and_then(Value::as_str)
-        };
+        let labels = metadata(namespace).labels();
+        let label_value = |mode: &str| labels.label(&namespace_label_key(mode));
         let mut errors = Vec::new();
         let mut policy = *defaults;
         let mut is_enforced = false;

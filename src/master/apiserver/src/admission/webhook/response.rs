@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kontiki_api::object::text;
 use kontiki_api::view;
 use kontiki_api::{ApiError, Status};
 use kontiki_json::{Value, json};
+use kontiki_model::admission_v1::AdmissionReview;
 use kontiki_model::meta_v1;
 use serde::Deserialize;
 
@@ -58,7 +58,8 @@ pub(super) fn parse_response(
         })?
         .value;
     let invalid = |why: String| format!("received invalid webhook response: {why}");
-    let (api_version, kind) = (text(&review, &["apiVersion"]), text(&review, &["kind"]));
+    let review = AdmissionReview::of(&review);
+    let (api_version, kind) = (review.api_version().get(), review.kind().get());
     let expected = version.api_version(GROUP);
     let other_version = api_version
         .strip_prefix(GROUP)
@@ -69,8 +70,8 @@ pub(super) fn parse_response(
             version.as_str()
         ));
     }
-    let response = match review.get("response") {
-        None | Some(Value::Null) => return Err(invalid("webhook response was absent".into())),
+    let response = match review.response().json() {
+        None => return Err(invalid("webhook response was absent".into())),
         Some(response) => ResponseBody::deserialize(response).map_err(|e| {
             format!("failed to call webhook: json: cannot unmarshal the response: {e}")
         })?,

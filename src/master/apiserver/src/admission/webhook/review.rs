@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kontiki_api::{ApiError, Resource};
 use kontiki_json::{Value, json};
+use kontiki_model::meta_v1::{self, DeletionPropagation};
 use serde::Serialize;
 
 use super::kind_versions::{KindVersions, request_gvk, subresource_has_own_kind};
@@ -178,27 +179,25 @@ fn operation_options(request: &AdmissionRequest<'_>) -> Option<Value> {
 }
 
 fn add_delete_options(out: &mut Value, options: &DeleteOptions) {
+    let mut out = meta_v1::DeleteOptions::of_mut(out);
     if let Some(seconds) = options.grace_period_seconds {
-        out["gracePeriodSeconds"] = seconds.into();
+        out.grace_period_seconds().set(seconds);
     }
     if let Some(orphan) = options.orphan_dependents {
-        out["orphanDependents"] = orphan.into();
+        out.orphan_dependents().set(orphan);
     }
     if let Some(propagation) = options.propagation {
-        out["propagationPolicy"] = match propagation {
-            Propagation::Orphan => "Orphan",
-            Propagation::Background => "Background",
-            Propagation::Foreground => "Foreground",
-        }
-        .into();
+        out.propagation_policy().set(match propagation {
+            Propagation::Orphan => DeletionPropagation::Orphan,
+            Propagation::Background => DeletionPropagation::Background,
+            Propagation::Foreground => DeletionPropagation::Foreground,
+        });
     }
-    for (key, value) in [
-        ("uid", &options.uid),
-        ("resourceVersion", &options.resource_version),
-    ] {
-        if let Some(value) = value {
-            out["preconditions"][key] = value.as_str().into();
-        }
+    if let Some(uid) = &options.uid {
+        out.preconditions().uid().set(uid);
+    }
+    if let Some(version) = &options.resource_version {
+        out.preconditions().resource_version().set(version);
     }
 }
 

@@ -15,7 +15,7 @@ use kontiki_api::object::time_text;
 use kontiki_api::{ObjectReader, UserInfo};
 use kontiki_base::Backoff;
 use kontiki_json::{Value, json};
-use kontiki_model::apiregistration_v1::APIServiceStatus;
+use kontiki_model::apiregistration_v1::{APIService, APIServiceStatus};
 use kontiki_model::core_v1::{Service, ServiceType};
 use kontiki_reconcile::{Action, CallError, Reconciler, run};
 use parking_lot::Mutex;
@@ -249,10 +249,11 @@ impl AvailabilityController {
         };
         let mut object = entry.decode();
         let now = time_text(engine.now());
-        let Some(status) = with_condition(&object["status"], new, &now) else {
+        let old = APIService::of(&object).status().to_json();
+        let Some(status) = with_condition(&old, new, &now) else {
             return Ok(());
         };
-        object["status"] = status;
+        APIService::of_mut(&mut object).status().set_json(status);
         let target = TargetObject {
             kind: &kind,
             namespace: "",

@@ -5,6 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, labels, object};
 use kontiki_apiextensions::ScalePaths;
 use kontiki_json::{Map, Value, json};
+use kontiki_model::autoscaling_v1::{Scale, ScaleSpec, ScaleStatus};
 use kontiki_schema::Strictness;
 use kontiki_schema::managed::{self, WriteContext};
 
@@ -95,7 +96,10 @@ impl Engine {
             let path = |api_version: &str| replicas_path(kind, api_version);
             let mut old_scale = scale_of(kind, old);
             if kind.custom_resource().is_some() && replicas_of(&old_scale).is_none() {
-                old_scale["spec"]["replicas"] = UNSET_REPLICAS.into();
+                Scale::of_mut(&mut old_scale)
+                    .spec()
+                    .replicas()
+                    .set(UNSET_REPLICAS);
             }
             managed::copy_managers_to_scale(old, &mut old_scale, &path);
             let mut scale = make_scale(&omit_zero_replicas(old_scale), &write)?;
@@ -267,14 +271,14 @@ fn custom_scale_paths(kind: &Kind) -> Option<&ScalePaths> {
 /// The scale as it is encoded, without replicas if they are 0.
 fn omit_zero_replicas(mut scale: Value) -> Value {
     if replicas_of(&scale) == Some(0) {
-        scale["spec"] = json!({});
+        Scale::of_mut(&mut scale).spec().replicas().remove();
     }
     scale
 }
 
 /// The desired replicas of a `Scale`.
 fn replicas_of(scale: &Value) -> Option<i64> {
-    object::int(scale, &["spec", "replicas"])
+    Scale::of(scale).spec().replicas().opt()
 }
 
 /// Builds the `Scale` of a workload. For a custom resource it may lack the replicas.
@@ -315,11 +319,11 @@ fn scale_of(kind: &Kind, value: &Value) -> Value {
     }
     let mut spec = json!({});
     if let Some(n) = replicas {
-        spec["replicas"] = n.into();
+        ScaleSpec::of_mut(&mut spec).replicas().set(n);
     }
     let mut status = json!({"replicas": observed.unwrap_or(0)});
     if !selector.is_empty() {
-        status["selector"] = selector.into();
+        ScaleStatus::of_mut(&mut status).selector().set(&selector);
     }
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": meta, "spec": spec, "status": status})
 }

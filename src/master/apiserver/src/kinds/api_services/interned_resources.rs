@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 
 use kontiki_api::names::DNS_SUBDOMAIN_BYTES_MAX;
-use kontiki_api::object::{list, text};
 use kontiki_api::{Resource, interned};
 use kontiki_json::Value;
+use kontiki_model::apidiscovery_v2::{APIResourceDiscovery, ResourceScope};
 
 /// The maximum number of resources ever interned for a group version. Kontiki's controllers ignore
 /// further ones.
@@ -36,12 +36,11 @@ impl InternedResources {
         version: &'static str,
         discovery_entry: &Value,
     ) -> Option<&'static Resource> {
-        let plural = text(discovery_entry, &["resource"]);
-        let singular = text(discovery_entry, &["singularResource"]);
-        let kind = text(discovery_entry, &["responseKind", "kind"]);
-        let namespaced = text(discovery_entry, &["scope"]) == "Namespaced";
-        let reported_verbs = list(discovery_entry, &["verbs"]);
-        let is_reported = |verb: &&str| reported_verbs.iter().any(|v| v == verb);
+        let entry = APIResourceDiscovery::of(discovery_entry);
+        let (plural, singular) = (entry.resource().get(), entry.singular_resource().get());
+        let kind = entry.response_kind().kind().get();
+        let namespaced = entry.scope().is(ResourceScope::Namespaced);
+        let is_reported = |verb: &&str| entry.verbs().contains(verb);
         let verbs: Vec<&str> = VERBS.into_iter().filter(is_reported).collect();
         let is_same = |r: &&Resource| {
             (r.singular, r.kind, r.namespaced) == (singular, kind, namespaced) && r.verbs == verbs

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
+use kontiki_model::apiregistration_v1::APIServiceSpec;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, Informer, InformerEvent, PatchKind, Reconciler,
     Selection, WorkQueue,
@@ -35,7 +36,8 @@ impl ApiServiceView {
     fn is_automanaged(&self) -> bool {
         let (label, value) = AUTOMANAGED;
         let labels = &self.metadata.labels;
-        labels.get(label).is_some_and(|v| v == value) && self.spec["service"].is_null()
+        let is_local = !APIServiceSpec::of(&self.spec).service().is_set();
+        labels.get(label).is_some_and(|v| v == value) && is_local
     }
 }
 

@@ -105,8 +105,11 @@ impl DefinitionView {
         versions.map(|v| (v.name().get(), v.served().get()))
     }
 
-    fn accepted_names(&self) -> &Value {
-        &self.definition["status"]["acceptedNames"]
+    fn accepted_names(&self) -> Option<&Value> {
+        CustomResourceDefinition::of(&self.definition)
+            .status()
+            .accepted_names()
+            .json()
     }
 
     /// Whether the definition is being deleted and its objects still have to be deleted.
@@ -261,7 +264,7 @@ impl StatusController {
         let finalizers = definition.metadata.finalizers.iter();
         let finalizers = finalizers.filter(|f| *f != CLEANUP_FINALIZER).collect();
         let status = names::cleanup_status(crd, outcome, &now());
-        let status = status.unwrap_or_else(|| crd["status"].clone());
+        let status = status.unwrap_or_else(|| CustomResourceDefinition::of(crd).status().to_json());
         self.patch_status(definition, status, Some(finalizers))
             .await?;
         Ok(Action::AwaitChange)

@@ -3,8 +3,10 @@
 
 use bytes::Bytes;
 use kontiki_api::names;
-use kontiki_api::object::{get, name, namespace, text, uid};
+use kontiki_api::object::{name, namespace, uid};
 use kontiki_json::{Map, Value, json};
+use kontiki_model::apiextensions_v1::ConversionReview;
+use kontiki_model::meta_v1::TypeMeta;
 use kontiki_schema::json::type_name;
 
 use crate::egress::webhook_client::ReviewVersion;
@@ -60,8 +62,9 @@ pub(super) fn parse_response(
 ) -> Result<Vec<Value>, String> {
     let review = kontiki_schema::json::parse(body);
     let review = review.map_err(|e| format!("couldn't get version/kind; json parse error: {e}"))?;
-    let mut review = review.value;
-    let (api_version, kind) = (text(&review, &["apiVersion"]), text(&review, &["kind"]));
+    let mut json = review.value;
+    let review = ConversionReview::of(&json);
+    let (api_version, kind) = (review.api_version().get(), review.kind().get());
     let expected = version.api_version(GROUP);
     // Only `v1` requires the response to repeat the type and the UID.
     let is_checked = version == ReviewVersion::V1;
@@ -74,23 +77,29 @@ pub(super) fn parse_response(
             "expected webhook response of {expected}, Kind={KIND}, got {got}, Kind={kind}"
         ));
     }
-    let Some(response) = get(&review, &["response"]).filter(|r| !r.is_null()) else {
+    let Some(response) = review.response().present() else {
         return Err("no response provided".to_owned());
     };
-    let response_uid = text(response, &["uid"]);
+    let response_uid = response.uid().get();
     if is_checked && response_uid != expected_uid {
         return Err(format!(
             "expected response.uid={expected_uid:?}, got {response_uid:?}"
         ));
     }
-    let status = text(response, &["result", "status"]);
+    let status = response.result().status().get();
     if status != "Success" {
-        return Err(match text(response, &["result", "message"]) {
+        return Err(match response.result().message().get() {
             "" => format!("response.result.status was '{status}', not 'Success'"),
             message => message.to_owned(),
         });
     }
-    match review["response"]["convertedObjects"].take() {
+    let mut review = ConversionReview::of_mut(&mut json);
+    match review
+        .response()
+        .converted_objects()
+        .remove()
+        .unwrap_or_default()
+    {
         Value::Array(objects) => Ok(objects),
         Value::Null => Ok(Vec::new()),
         other => Err(format!(
@@ -110,21 +119,21 @@ pub(super) fn validate_converted_object(
     mut converted: Value,
     api_version: &str,
 ) -> Result<Value, String> {
-    let kind = text(&converted, &["kind"]);
+    let kind = TypeMeta::of(&converted).kind().get();
     if kind.is_empty() {
         return Err(format!(
             "Object 'Kind' is missing in '{}'",
             truncated_text(&converted)
         ));
     }
-    let version = text(&converted, &["apiVersion"]);
+    let version = TypeMeta::of(&converted).api_version().get();
     if version != api_version {
         let why = "invalid groupVersion";
         return Err(format!(
             "{why} (expected {api_version}, received {version})"
         ));
     }
-    let expected = text(original, &["kind"]);
+    let expected = TypeMeta::of(original).kind().get();
     if kind != expected {
         let why = "invalid kind";
         return Err(format!("{why} (expected {expected}, received {kind})"));

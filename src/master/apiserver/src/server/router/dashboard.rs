@@ -12,13 +12,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
-use kontiki_api::object::{int, list, text};
 use kontiki_api::user::UNAUTHENTICATED;
 use kontiki_api::{ApiError, ObjectReader, Reason, UserInfo};
 use kontiki_auth::authenticator::{ClientCertificate, bearer_token};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::impersonation;
 use kontiki_json::{Value, json};
+use kontiki_model::discovery_v1::EndpointSlice;
 use kontiki_pki::CertificateSummary;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -256,14 +256,9 @@ impl Router {
             "kubernetes",
         )
         .unwrap_or_default();
-        let port = int(&slice["ports"][0], &["port"]).and_then(|port| u16::try_from(port).ok());
-        let address = |endpoint: &Value| {
-            let ip = text(&endpoint["addresses"][0], &[]).parse().ok()?;
-            Some(std::net::SocketAddr::new(ip, port?).to_string())
-        };
-        list(&slice, &["endpoints"])
-            .iter()
-            .filter_map(address)
+        let endpoints = EndpointSlice::of(&slice).socket_addresses();
+        endpoints
+            .map(|address| address.to_string())
             .filter(|address| *address != self.address)
             .collect()
     }

@@ -4,6 +4,7 @@
 //! They are parsed from the embedded table `facts/rbac.txt`, which documents its own format.
 
 use kontiki_json::{Value, json};
+use kontiki_model::rbac_v1::{self, ClusterRole, RoleBinding};
 
 use super::reconcile::AUTOUPDATE;
 use super::{GROUP, PolicyRule};
@@ -71,11 +72,15 @@ fn parse_header_line(words: &[&'static str]) -> PolicyObject {
         "annotations": {AUTOUPDATE: "true"},
     }});
     let aggregate_to = |role: &str| format!("{AGGREGATE_PREFIX}{role}");
+    let mut fields = ClusterRole::of_mut(&mut object);
     let mut selectors = Vec::new();
     for word in rest {
         match word.split_once('=') {
             Some(("to", role)) => {
-                object["metadata"]["labels"][aggregate_to(role)] = "true".into();
+                fields
+                    .metadata()
+                    .labels()
+                    .insert(&aggregate_to(role), "true");
             }
             Some(("from", role)) => {
                 selectors.push(json!({"matchLabels": {aggregate_to(role): "true"}}));
@@ -84,10 +89,13 @@ fn parse_header_line(words: &[&'static str]) -> PolicyObject {
         }
     }
     if !selectors.is_empty() {
-        object["aggregationRule"] = json!({"clusterRoleSelectors": selectors});
-        object["rules"] = Value::Null;
+        fields
+            .aggregation_rule()
+            .cluster_role_selectors()
+            .set_json(selectors);
+        fields.rules().set_json(Value::Null);
     } else if plural.ends_with("roles") {
-        object["rules"] = json!([]);
+        fields.rules().set_json(json!([]));
     }
     PolicyObject {
         plural,
@@ -98,24 +106,24 @@ fn parse_header_line(words: &[&'static str]) -> PolicyObject {
 
 fn add_rule_or_subject(object: &mut Value, plural: &str, words: &[&str]) {
     if plural.ends_with("roles") {
-        let rules = object["rules"].as_array_mut().expect("a role has rules");
-        rules.push(parse_rule(words));
+        ClusterRole::of_mut(object)
+            .rules()
+            .push_json(parse_rule(words));
         return;
     }
     let reference = |kind: &str, name: &str| json!({"apiGroup": GROUP, "kind": kind, "name": name});
     let subject = match *words {
         [kind @ ("ClusterRole" | "Role"), name] => {
-            object["roleRef"] = reference(kind, name);
+            RoleBinding::of_mut(object)
+                .role_ref()
+                .set_json(reference(kind, name));
             return;
         }
         ["ServiceAccount", namespace, name] => service_account(namespace, name),
         [kind, name] => reference(kind, name),
         _ => panic!("{words:?} is no subject"),
     };
-    match object.get_mut("subjects").and_then(Value::as_array_mut) {
-        Some(subjects) => subjects.push(subject),
-        None => object["subjects"] = json!([subject]),
-    }
+    RoleBinding::of_mut(object).subjects().push_json(subject);
 }
 
 fn service_account(namespace: &str, name: &str) -> Value {
@@ -142,7 +150,9 @@ fn parse_rule(words: &[&str]) -> Value {
             let mut rule =
                 json!({"apiGroups": groups, "resources": split(resources), "verbs": split(verbs)});
             if let [names] = names {
-                rule["resourceNames"] = json!(split(names));
+                rbac_v1::PolicyRule::of_mut(&mut rule)
+                    .resource_names()
+                    .set_json(json!(split(names)));
             }
             rule
         }
@@ -154,8 +164,12 @@ fn parse_rule(words: &[&str]) -> Value {
 fn controller_binding(role: &'static str) -> Option<PolicyObject> {
     let controller = role.strip_prefix(CONTROLLER_PREFIX)?;
     let mut binding = parse_header_line(&["clusterrolebinding", role]);
-    binding.object["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": role});
-    binding.object["subjects"] = json!([service_account("kube-system", controller)]);
+    for words in [
+        &["ClusterRole", role][..],
+        &["ServiceAccount", "kube-system", controller],
+    ] {
+        add_rule_or_subject(&mut binding.object, binding.plural, words);
+    }
     Some(binding)
 }
 

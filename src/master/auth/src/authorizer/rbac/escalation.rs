@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use kontiki_api::object::{get, map_mut, name};
+use kontiki_api::object::{map_mut, name};
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, catalogue};
 use kontiki_json::{Value, json};
+use kontiki_model::rbac_v1::ClusterRole;
 
 use super::policy_rule::{describe_rules, go_quoted_list, uncovered_rules};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};
@@ -90,7 +91,7 @@ pub fn check(
         return Ok(());
     }
     check_covered(write, rbac, &PolicyRule::parse_all(write.new))?;
-    let aggregates = |role: &Value| get(role, &["aggregationRule"]).is_some_and(|r| !r.is_null());
+    let aggregates = |role: &Value| ClusterRole::of(role).aggregation_rule().is_set();
     if (aggregates(write.new) || write.old.is_some_and(aggregates))
         && check_covered(write, rbac, &*CLUSTER_ADMIN).is_err()
     {

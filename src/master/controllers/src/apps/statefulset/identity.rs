@@ -107,7 +107,7 @@ pub(super) fn new_claims(set: &StatefulSet, ordinal: i64) -> Vec<Value> {
 /// The pod with this ordinal at a revision.
 pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal: i64) -> Value {
     let owner = Owner::new(statefulsets(), &set.metadata);
-    let mut pod = pod_from_template(owner, revision.template());
+    let mut pod = pod_from_template(owner, &revision.template());
     let name = pod_name(&set.metadata, ordinal);
     let mut metadata = metadata_mut(&mut pod);
     metadata.generate_name().remove();

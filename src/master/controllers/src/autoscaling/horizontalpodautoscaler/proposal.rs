@@ -6,8 +6,9 @@ use kontiki_api::Quantity;
 use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::autoscaling_v2::{
-    ContainerResourceMetricSource, ExternalMetricSource, MetricSourceType, MetricSpec,
-    MetricTargetType, ObjectMetricSource, PodsMetricSource,
+    ContainerResourceMetricSource, ContainerResourceMetricStatus, ExternalMetricSource,
+    MetricSourceType, MetricSpec, MetricTargetType, MetricValueStatus, ObjectMetricSource,
+    PodsMetricSource,
 };
 use kontiki_model::meta_v1;
 
@@ -211,7 +212,9 @@ impl ProposalContext<'_> {
         let mut current =
             json!({"averageValue": usage_text(resource, proposal.average_milli_value)});
         if let Some(utilization) = proposal.utilization {
-            current["averageUtilization"] = utilization.into();
+            MetricValueStatus::of_mut(&mut current)
+                .average_utilization()
+                .set(utilization.into());
         }
         let name = match (proposal.utilization, kind) {
             (None, _) => format!("{resource} resource"),
@@ -224,7 +227,9 @@ impl ProposalContext<'_> {
         let status = if kind == MetricSourceType::Resource {
             json!({"type": "Resource", "resource": status})
         } else {
-            status["container"] = container.into();
+            ContainerResourceMetricStatus::of_mut(&mut status)
+                .container()
+                .set(container);
             json!({"type": "ContainerResource", "containerResource": status})
         };
         Ok(Proposal {

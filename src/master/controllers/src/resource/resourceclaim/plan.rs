@@ -3,6 +3,7 @@
 
 use kontiki_api::ObjectMeta;
 use kontiki_json::{Value, json};
+use kontiki_model::resource_v1::ResourceClaimTemplateSpec;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::devices::{CLAIM_FINALIZER, ClaimConsumer, ResourceClaim};
 
@@ -40,7 +41,7 @@ pub fn claim_from_template(pod: &ObjectMeta, entry: &str, template: &Value) -> V
             "annotations": metadata(template).annotations().json(),
             "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid, "controller": true}],
         },
-        "spec": template.get("spec").unwrap_or(&json!({})),
+        "spec": ResourceClaimTemplateSpec::of(template).spec().json().unwrap_or(&json!({})),
     });
     metadata_mut(&mut claim)
         .annotations()

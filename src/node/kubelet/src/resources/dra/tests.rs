@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kontiki_api::object::text;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;

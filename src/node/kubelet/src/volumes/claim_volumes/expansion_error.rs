@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::PersistentVolumeClaimCondition;
+use kontiki_model::core_v1::{PersistentVolumeClaimCondition, PersistentVolumeClaimStatus};
 use tonic::Code;
 
 use crate::volumes::claims::{BoundClaim, storage_quantity};
@@ -58,7 +58,9 @@ pub(super) fn status_patch(
     conditions.push(&condition);
     let mut patch = json!({"conditions": conditions});
     if is_infeasible {
-        patch["allocatedResourceStatuses"] = json!({"storage": "NodeResizeInfeasible"});
+        PersistentVolumeClaimStatus::of_mut(&mut patch)
+            .allocated_resource_statuses()
+            .insert("storage", "NodeResizeInfeasible");
     }
     Some(patch)
 }

@@ -1,10 +1,10 @@
 //! Parses the configuration of the `PodSecurity` plugin: the default levels for namespaces without
 //! labels, and the exemptions. No I/O.
 
-use kontiki_api::object::get;
 use kontiki_api::{field, names};
 use kontiki_json::Value;
 use kontiki_model::core_v1::Pod;
+use kontiki_model::metadata;
 use serde::Deserialize;
 
 use crate::admission::pod_security_standards::{
@@ -136,11 +136,11 @@ impl PodSecurityConfiguration {
         if policy.is_privileged() || policy.is_equivalent(&self.defaults) {
             return None;
         }
-        let labels = get(namespace, &["metadata", "labels"]).unwrap_or(&Value::Null);
+        let labels = metadata(namespace).labels();
         let is_set = |mode: &str| {
             [mode.to_owned(), format!("{mode}-version")]
                 .iter()
-                .any(|m| labels.get(namespace_label_key(m)).is_some())
+                .any(|m| labels.entry(&namespace_label_key(m)).is_set())
         };
         let modes = [
             ("enforce", policy.enforce),
