@@ -20,7 +20,8 @@ use xtask::process::Run;
 use scenarios::{apicheck, crdcheck, csi_sidecars, go_operator};
 
 const USAGE: &str = "usage: cargo xtask COMMAND; `make help` lists the targets that call them
-  lint                         checks tiers, import cycles, sizes, comments and links
+  lint                         checks tiers, import cycles, sizes, comments, string paths and links
+  string-paths                 lists where fields of JSON values are named by strings
   deny                         checks licences, sources and advisories of the dependencies
   docs                         checks links and builds the book
   test | test-all              runs the tests, without or with those that take long
@@ -40,6 +41,7 @@ fn run(arguments: &[&str]) -> Result<()> {
     let print = |path: String| println!("{path}");
     match *arguments {
         ["lint"] => lint::check_all(),
+        ["string-paths"] => lint::print_string_paths(),
         ["deny"] => deny::run(),
         ["docs"] => {
             lint::check_links()?;

@@ -7,14 +7,10 @@
 //! - A module with nothing but `mod` and `use` only groups others. Two such groups may refer to one
 //!   another as long as their files form no cycle.
 
-mod modules;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Result;
-
+use super::modules::{Module, ModuleId};
 use super::workspace::Files;
-use modules::{Module, ModuleId};
 
 /// For each file, the files that it uses, with the lines that do so.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, BTreeSet<(&'a str, usize)>>>;
@@ -22,11 +18,9 @@ type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, BTreeSet<(&'a str, usize)>>
 /// The number of lines that are printed for each pair of files.
 const LINES_MAX: usize = 3;
 
-/// Returns one finding for each set of files that all reach one another, in the crate whose first
-/// file is `root`.
-pub(super) fn check(files: &Files, root: &str) -> Result<Vec<String>> {
-    let modules = modules::read(files, root)?;
-    let graph = graph(&modules);
+/// Returns one finding for each set of files of a crate that all reach one another.
+pub(super) fn check(files: &Files, modules: &[Module]) -> Vec<String> {
+    let graph = graph(modules);
     let reached: BTreeMap<_, _> = graph.keys().map(|&f| (f, reachable(&graph, f))).collect();
     let mut cycles = BTreeSet::new();
     for (file, others) in &reached {
@@ -34,7 +28,7 @@ pub(super) fn check(files: &Files, root: &str) -> Result<Vec<String>> {
         cycles.insert(others.iter().copied().filter(returns).collect::<Vec<_>>());
     }
     let cycles = cycles.iter().filter(|cycle| !cycle.is_empty());
-    Ok(cycles.map(|cycle| describe(files, &graph, cycle)).collect())
+    cycles.map(|cycle| describe(files, &graph, cycle)).collect()
 }
 
 fn graph(modules: &[Module]) -> Graph<'_> {
@@ -175,7 +169,11 @@ mod tests {
     use crate::lint::workspace::files;
 
     fn cycles(sources: &[(&str, &str)]) -> Vec<String> {
-        check(&files(sources), "s/lib.rs").unwrap()
+        let files = files(sources);
+        check(
+            &files,
+            &crate::lint::modules::read(&files, "s/lib.rs").unwrap(),
+        )
     }
 
     /// The cycles of a crate in which `b.rs` uses `a.rs`, and `a.rs` has this code.

@@ -1,15 +1,17 @@
-//! Reads the modules of a crate, with the names that they define, import and use. It works on
-//! tokens, not on a syntax tree, so it also sees the arguments of macros.
+//! Reads the modules of a crate, with the names that they define, import and use, and their string
+//! paths. It works on tokens, not on a syntax tree, so it also sees the arguments of macros.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, anyhow};
-use proc_macro2::{Delimiter, Group, Spacing, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, LineColumn, Spacing, TokenStream, TokenTree};
 
-use crate::lint::workspace::{Files, join, parent};
+use super::workspace::{Files, join, parent};
 
 /// The keywords that stand before the name of a new item.
 const DEFINITIONS: [&str; 7] = ["const", "enum", "fn", "static", "struct", "trait", "type"];
+/// The functions of `kontiki_api::object` that take a path.
+const LOOKUPS: [&str; 6] = ["get", "int", "is_true", "list", "map_mut", "text"];
 
 /// The index of a module; 0 is the root of the crate.
 pub(super) type ModuleId = usize;
@@ -28,6 +30,8 @@ pub(super) struct Module {
     pub(super) globs: Vec<ItemPath>,
     /// Every path in its imports and its code, with its line. That of a glob ends with `*`.
     pub(super) references: Vec<(ItemPath, usize)>,
+    /// Where each string path starts.
+    pub(super) string_paths: Vec<LineColumn>,
 }
 
 /// Reads the crate whose first file is `root`, without its test code.
@@ -73,8 +77,14 @@ impl Reader<'_> {
     fn scan(&mut self, id: ModuleId, dir: &str, mut rest: &[Token], is_top: bool) -> Result<()> {
         let mut path_attribute = None;
         let mut previous = "";
+        let mut is_in_path = false;
         while let [first, after @ ..] = rest {
             let next = after.first().map_or("", |token| &token.text);
+            is_in_path &= first.text == "[";
+            if !is_in_path && let Some(start) = string_path(previous, first) {
+                self.modules[id].string_paths.push(start);
+                is_in_path = true;
+            }
             let length = match (first.text.as_str(), next) {
                 ("#", "!") => 3,
                 ("#", "[") => match &after[0].inner()[..] {
@@ -244,6 +254,25 @@ fn lex(stream: TokenStream) -> Vec<Token> {
         tokens.push(Token { text, line, group });
     }
     tokens
+}
+
+/// The start of an index or of the arguments of a lookup, if they name a field by a literal.
+fn string_path(previous: &str, group: &Token) -> Option<LineColumn> {
+    let start = group.group.as_ref()?.span().start();
+    let has_text = |group: &Token| group.inner().iter().any(|t| t.text.starts_with('"'));
+    let is_path = match (previous, group.text.as_str()) {
+        ("in" | "return", _) => false,
+        ("(" | "[" | "?", "[") => has_text(group),
+        (_, "[") => previous.starts_with(char::is_alphanumeric) && has_text(group),
+        ("pointer" | "pointer_mut", "(") => has_text(group),
+        (_, "(") if LOOKUPS.contains(&previous) => {
+            let is_keys =
+                |pair: &[Token]| pair[0].text == "&" && pair[1].text == "[" && has_text(&pair[1]);
+            group.inner().windows(2).any(is_keys)
+        }
+        _ => false,
+    };
+    is_path.then_some(start)
 }
 
 /// Whether the condition of a `cfg` is `test`, alone or within `any` or `all`.
