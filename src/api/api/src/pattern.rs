@@ -1,11 +1,15 @@
 //! Translates regular expressions in Go's syntax (RE2), which OpenAPI schemas use, to the syntax of
-//! the `regex` crate. No I/O.
+//! the `regex` crate, which [`Matcher`] compiles. No I/O.
 //!
 //! The syntaxes differ in their escapes, in nested character classes, and in `\d`, `\w`, `\s`, `\b`
 //! and `\B`, which match only ASCII in Go.
 //!
 //! A `token_start` is the remaining input from the start of the current token on; errors quote from
 //! it.
+
+mod matcher;
+
+pub use matcher::Matcher;
 
 /// The highest count of a repetition, and of repetitions within repetitions.
 const REPEAT_MAX: usize = 1000;

@@ -6,8 +6,8 @@
 
 use std::collections::HashMap;
 
+use kontiki_api::pattern::Matcher;
 use kontiki_json::Value as Json;
-use regex::Regex;
 
 use crate::error::EvaluationError;
 use crate::pattern;
@@ -57,14 +57,14 @@ pub(crate) struct CostBudget<'a> {
     allocated_bytes: usize,
     nesting: usize,
     /// The constant patterns of the expression.
-    constant_patterns: &'a HashMap<String, Regex>,
-    patterns: HashMap<String, Regex>,
+    constant_patterns: &'a HashMap<String, Matcher>,
+    patterns: HashMap<String, Matcher>,
 }
 
 impl<'a> CostBudget<'a> {
     pub(crate) fn new(
         cost_max: u64,
-        constant_patterns: &'a HashMap<String, Regex>,
+        constant_patterns: &'a HashMap<String, Matcher>,
     ) -> CostBudget<'a> {
         CostBudget {
             cost: 0,
@@ -155,7 +155,7 @@ impl<'a> CostBudget<'a> {
     }
 
     /// Returns the compiled regular expression, from the cache if possible.
-    pub(crate) fn compile_pattern(&mut self, pattern: &str) -> Result<Regex, EvaluationError> {
+    pub(crate) fn compile_pattern(&mut self, pattern: &str) -> Result<Matcher, EvaluationError> {
         let known = (self.constant_patterns.get(pattern)).or_else(|| self.patterns.get(pattern));
         if let Some(known) = known {
             return Ok(known.clone());

@@ -125,11 +125,11 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             operand = (**inner).clone();
         }
         if select.is_presence_test {
-            return match operand {
-                Value::Map(_) | Value::Json(_) | Value::Message(_) => {
-                    Ok(Value::Bool(operand.get(&key).is_some()))
-                }
-                _ => Err(EvaluationError::no_overload()),
+            // Null and scalars have no fields.
+            return if operand.is_list() {
+                Err(EvaluationError::no_overload())
+            } else {
+                Ok(Value::Bool(operand.get(&key).is_some()))
             };
         }
         self.budget.charge_cost(1)?;

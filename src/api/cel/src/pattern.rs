@@ -1,7 +1,6 @@
 //! Compiles regular expressions in Go's (RE2) syntax for CEL, with a size limit.
 
-use kontiki_api::pattern::translate_go_regex;
-use regex::{Regex, RegexBuilder};
+use kontiki_api::pattern::{Matcher, translate_go_regex};
 
 /// The maximum memory of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
@@ -13,29 +12,22 @@ const SIZE_STEPS: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, PATTERN_BYTES_MAX
 ///
 /// # Errors
 /// Go's message for a pattern that is not valid.
-pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    build(&translate_go_regex(pattern)?, PATTERN_BYTES_MAX)
+pub(crate) fn compile(pattern: &str) -> Result<Matcher, String> {
+    Matcher::new(&translate_go_regex(pattern)?, PATTERN_BYTES_MAX)
         .ok_or_else(|| format!("error parsing regexp: expression is too large: `{pattern}`"))
 }
 
 /// Compiles a constant pattern of an expression, and subtracts its size from `bytes_left`. Returns
 /// `None` if the pattern is not valid or does not fit; after a pattern that does not fit, no bytes
 /// are left.
-pub(crate) fn compile_within_budget(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
+pub(crate) fn compile_within_budget(pattern: &str, bytes_left: &mut usize) -> Option<Matcher> {
     let translated = translate_go_regex(pattern).ok()?;
     let available = std::mem::take(bytes_left);
     let mut sizes = SIZE_STEPS
         .into_iter()
         .take_while(|bytes| *bytes <= available);
-    let (bytes, regex) = sizes.find_map(|bytes| Some((bytes, build(&translated, bytes)?)))?;
+    let (bytes, regex) =
+        sizes.find_map(|bytes| Some((bytes, Matcher::new(&translated, bytes)?)))?;
     *bytes_left = available - bytes;
     Some(regex)
-}
-
-fn build(translated: &str, bytes_max: usize) -> Option<Regex> {
-    let mut builder = RegexBuilder::new(translated);
-    builder
-        .size_limit(bytes_max)
-        .dfa_size_limit(PATTERN_BYTES_MAX);
-    builder.build().ok()
 }

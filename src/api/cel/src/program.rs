@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use regex::Regex;
+use kontiki_api::pattern::Matcher;
 
 use crate::budget::CostBudget;
 use crate::environment::Environment;
@@ -27,7 +27,7 @@ pub struct Program {
     tree: Expr,
     result_type: Type,
     variables: BTreeSet<String>,
-    constant_regexes: HashMap<String, Regex>,
+    constant_regexes: HashMap<String, Matcher>,
     estimated_cost_max: u64,
 }
 

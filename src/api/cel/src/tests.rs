@@ -117,6 +117,8 @@ cidr('::/0').containsIP('::5') && cidr('10.0.0.0/8').prefixLength() == 8 && isCI
 semver('1.2.3').isLessThan(semver('1.10.0')) && isSemver('1.2.3-rc.1') && !isSemver('v1.2') && semver('v1.2', true) == semver('1.2.0') && semver('1.2.3').minor() == 2
 !format.dns1123Label().validate('abc').hasValue() && format.named('dns1123Label').value().validate('A').hasValue() && !format.named('none').hasValue()
 self.?n.orValue(0) == 3 && self.?o.x.orValue(5) == 5 && !self.?o.hasValue() && self.m[?'z'].orValue(9) == 9 && self.l[?7] == optional.none()
+!has(any.none.a) && !has(any.n.a) && any.none.?a.?b[?'c'].orValue(1) == 1 && !any.none[?0].hasValue() && any.?none.a == optional.none()
+sign(quantity('-1')) == -1 && self.s.matches(r'^[\p{L}\p{N}]{1,63}$') && '€ äb 東京'.findAll(r'\pL{1,255}') == ['äb', '東京']
 self.?n.optMap(x, x + 1).value() == 4 && optional.none().or(optional.of(1)) == optional.of(1) && self.?m.optFlatMap(m, m[?'x']) == optional.of(1)
 [1, ?optional.none(), ?optional.of(2)] == [1, 2] && {'a': 1, ?'b': optional.none()} == {'a': 1} && [1, 2].first().value() == 1 && [1, 2].last().value() == 2
 optional.ofNonZeroValue('') == optional.none() && [optional.of(1), optional.none()].unwrapOpt() == [1]

@@ -3,20 +3,16 @@
 
 use std::sync::OnceLock;
 
-use kontiki_api::pattern::translate_go_regex;
-use regex::{Regex, RegexBuilder};
+use kontiki_api::pattern::{Matcher, translate_go_regex};
 
 /// The maximum size of a compiled pattern.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
-
-/// The maximum memory of the matcher's state cache, per thread.
-const STATES_BYTES_MAX: usize = 1 << 20;
 
 /// A pattern, compiled on first use: most patterns of most definitions are never used.
 #[derive(Debug)]
 pub(super) struct Pattern {
     pub(super) text: Box<str>,
-    compiled: OnceLock<Result<Regex, String>>,
+    compiled: OnceLock<Result<Matcher, String>>,
 }
 
 impl Pattern {
@@ -38,14 +34,10 @@ impl Pattern {
     }
 }
 
-fn compile(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(&translate_go_regex(pattern)?)
-        .size_limit(COMPILED_BYTES_MAX)
-        .dfa_size_limit(STATES_BYTES_MAX)
-        .build()
-        // A pattern that Go accepts fails here only because of its size or an unsupported Unicode
-        // class.
-        .map_err(|_| "expression is not supported".to_owned())
+fn compile(pattern: &str) -> Result<Matcher, String> {
+    // A pattern that Go accepts fails here only because of its size or an unknown Unicode class.
+    Matcher::new(&translate_go_regex(pattern)?, COMPILED_BYTES_MAX)
+        .ok_or_else(|| "expression is not supported".to_owned())
 }
 
 #[cfg(test)]
@@ -62,7 +54,8 @@ mod tests {
                 .unwrap_err()
                 .starts_with("error parsing regexp: ")
         );
-        let huge = r"[\pL\pN]{1000}".repeat(10);
+        assert_eq!(is_match(r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{0,256}$"), Ok(true));
+        let huge = r"[\pL\pN]{1000}".repeat(90);
         assert_eq!(is_match(&huge).unwrap_err(), "expression is not supported");
     }
 }

@@ -67,8 +67,9 @@ pub(crate) fn select<'a>(operand: &Value<'a>, key: &MapKey<'a>) -> EvaluationRes
     let found = match operand {
         Value::Optional(None) => None,
         Value::Optional(Some(inner)) => return select(inner, key),
-        Value::Map(_) | Value::Json(_) | Value::Message(_) => operand.get(key),
-        _ => return Err(EvaluationError::no_overload()),
+        _ if operand.is_list() => return Err(EvaluationError::no_overload()),
+        // Null and scalars have no fields.
+        _ => operand.get(key),
     };
     Ok(match found {
         Some(value) => Value::some(value?),

@@ -1,6 +1,6 @@
 //! Implements CEL's regular expression functions: `matches`, `find` and `findAll`.
 
-use regex::Regex;
+use kontiki_api::pattern::Matcher;
 
 use crate::budget::CostBudget;
 use crate::error::EvaluationError;
@@ -32,7 +32,14 @@ fn find<'a>(
     let pattern = budget.compile_pattern(pattern)?;
     match (function, rest) {
         ("matches", []) => Ok(Value::Bool(pattern.is_match(text))),
-        ("find", []) => Ok(Value::text(pattern.find(text).map_or("", |m| m.as_str()))),
+        ("find", []) => {
+            let mut first = "";
+            pattern.for_each_match(text, 1, |part| {
+                first = part;
+                Ok::<_, EvaluationError>(())
+            })?;
+            Ok(Value::text(first))
+        }
         ("findAll", []) => find_all(budget, &pattern, text, usize::MAX),
         ("findAll", [Value::Int(count)]) => {
             let count = usize::try_from(*count).unwrap_or(usize::MAX);
@@ -44,15 +51,16 @@ fn find<'a>(
 
 fn find_all<'a>(
     budget: &mut CostBudget<'_>,
-    pattern: &Regex,
+    pattern: &Matcher,
     text: &str,
     count: usize,
 ) -> EvaluationResult<'a> {
     let mut found = Vec::new();
-    for part in pattern.find_iter(text).take(count) {
+    pattern.for_each_match(text, count, |part| {
         budget.charge_item_allocation(1)?;
         budget.charge_byte_allocation(part.len())?;
-        found.push(Value::text(part.as_str()));
-    }
+        found.push(Value::text(part));
+        Ok::<_, EvaluationError>(())
+    })?;
     Ok(Value::list(found))
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use regex::Regex;
+use kontiki_api::pattern::Matcher;
 
 use crate::environment::Environment;
 use crate::error::{CelErrorCollector, CompileError};
@@ -29,7 +29,7 @@ pub(crate) struct CheckResult {
     /// The declared variables that the expression reads.
     pub(crate) variables: BTreeSet<String>,
     /// The compiled constant regular expressions.
-    pub(crate) patterns: HashMap<String, Regex>,
+    pub(crate) patterns: HashMap<String, Matcher>,
 }
 
 /// Type-checks an expression. A qualified name of a variable (`variables.x`) or function

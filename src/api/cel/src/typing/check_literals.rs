@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use regex::Regex;
+use kontiki_api::pattern::Matcher;
 
 use crate::error::CelErrorCollector;
 use crate::pattern;
@@ -21,7 +21,7 @@ pub(crate) fn check_constants(
     types: &[Type],
     pattern_bytes_max: Option<usize>,
     errors: &mut CelErrorCollector,
-) -> HashMap<String, Regex> {
+) -> HashMap<String, Matcher> {
     let mut constants = ConstantChecker {
         types,
         errors,
@@ -35,7 +35,7 @@ pub(crate) fn check_constants(
 struct ConstantChecker<'a> {
     types: &'a [Type],
     errors: &'a mut CelErrorCollector,
-    patterns: HashMap<String, Regex>,
+    patterns: HashMap<String, Matcher>,
     pattern_bytes_left: usize,
 }
 

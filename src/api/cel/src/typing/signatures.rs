@@ -255,7 +255,8 @@ url_get_escaped_path M getEscapedPath url string
 url_get_query M getQuery url map<string,list<string>>
 string_to_quantity F quantity string quantity
 is_quantity_string F isQuantity string bool
-quantity_sign M sign quantity int
+quantity_sign F sign quantity int
+quantity_sign_member M sign quantity int
 quantity_is_greater_than M isGreaterThan quantity,quantity bool
 quantity_is_less_than M isLessThan quantity,quantity bool
 quantity_compare_to M compareTo quantity,quantity int
