@@ -53,8 +53,17 @@ pub const GATEWAY_CONTROLLER_NAME: &str = "kontiki.dev/gateway";
 /// over the field.
 pub const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
+/// The limit for the keys and values of all annotations of an object.
+pub const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
+
 /// The annotation that is `true` on the default StorageClass.
 pub const DEFAULT_STORAGE_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// Either of these is `true` on a default StorageClass. Some charts still set only the second.
+pub const DEFAULT_STORAGE_CLASS_ANNOTATIONS: [&str; 2] = [
+    DEFAULT_STORAGE_CLASS_ANNOTATION,
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
 
 /// The provisioner of a StorageClass whose volumes are not provisioned dynamically.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";

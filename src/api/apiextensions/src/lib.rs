@@ -27,4 +27,4 @@ pub use definition::{
 };
 pub use json_path::JsonPath;
 pub use rules::Rules;
-pub use structural::{EncodedDefault, StructuralSchema};
+pub use structural::{EncodedDefault, StructuralSchema, canonicalize_numbers};

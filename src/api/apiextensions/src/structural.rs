@@ -32,6 +32,7 @@ mod validation_result;
 pub use default::EncodedDefault;
 pub(crate) use formats::text_format;
 use node::StructuralNode;
+pub use numbers::canonicalize_numbers;
 pub(crate) use prune::MalformedMetadata;
 use source::SchemaSource;
 use validation_result::ValidationResult;

@@ -28,6 +28,7 @@ use std::task::{Context, Poll, Waker};
 
 use kontiki_api::field::ERRORS_MAX;
 use kontiki_api::object::{get, list, uid};
+use kontiki_api::well_known::ANNOTATIONS_BYTES_MAX;
 use kontiki_json::Value;
 
 pub use fields::{FieldSet, FieldsError};
@@ -490,17 +491,23 @@ fn fields_of_client_side_apply(cursor: SchemaCursor<'_>, live: &Value) -> FieldS
     fields
 }
 
-/// Updates the annotation of client-side `kubectl apply`, if it exists.
+/// Updates the annotation of client-side `kubectl apply`, if it exists. It is removed if the
+/// annotations would get too large, which is why users switch to server-side apply.
 fn update_last_applied_annotation(object: &mut Value, config: &Value) {
-    let annotation = object
-        .pointer_mut("/metadata/annotations")
-        .and_then(|a| a.get_mut(LAST_APPLIED));
-    if let Some(annotation) = annotation {
-        let mut applied = config.clone();
-        if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {
-            annotations.remove(LAST_APPLIED);
-        }
-        *annotation = Value::String(format!("{applied}\n"));
+    let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") else {
+        return;
+    };
+    let Some(annotation) = annotations.get_mut(LAST_APPLIED).filter(|a| **a != "") else {
+        return;
+    };
+    let mut applied = config.clone();
+    if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {
+        annotations.remove(LAST_APPLIED);
+    }
+    *annotation = Value::String(format!("{applied}\n"));
+    let size = |(key, value): (&String, &Value)| key.len() + value.as_str().map_or(0, str::len);
+    if annotations.iter().map(size).sum::<usize>() > ANNOTATIONS_BYTES_MAX {
+        annotations.remove(LAST_APPLIED);
     }
 }
 

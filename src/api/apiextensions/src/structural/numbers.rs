@@ -25,12 +25,12 @@ pub(super) fn canonicalize(number: &mut Number) {
     }
 }
 
-/// [`canonicalize`] for all numbers of a value.
-pub(super) fn canonicalize_all(value: &mut Value) {
+/// Normalizes all numbers of a value as Go encodes them: `2.0` becomes `2`.
+pub fn canonicalize_numbers(value: &mut Value) {
     match value {
         Value::Number(n) => canonicalize(n),
-        Value::Array(items) => items.iter_mut().for_each(canonicalize_all),
-        Value::Object(map) => map.values_mut().for_each(canonicalize_all),
+        Value::Array(items) => items.iter_mut().for_each(canonicalize_numbers),
+        Value::Object(map) => map.values_mut().for_each(canonicalize_numbers),
         _ => {}
     }
 }
@@ -84,7 +84,7 @@ mod tests {
             1e100,
             u64::MAX
         ]);
-        canonicalize_all(&mut v);
+        canonicalize_numbers(&mut v);
         let text = v.to_string();
         assert!(
             text.starts_with("[2,2.5,-3,12345678901234567000,1e"),

@@ -104,7 +104,7 @@ impl Pruning {
                         Some(node) => {
                             self.prune_nested_value(node, item, &value_path, preserves_unknown)?;
                         }
-                        None if preserves_unknown => numbers::canonicalize_all(item),
+                        None if preserves_unknown => numbers::canonicalize_numbers(item),
                         None => self.prune_without_schema(item, &value_path),
                     }
                 }
@@ -151,7 +151,7 @@ impl Pruning {
                 (None, AdditionalProperties::Allowed) => {
                     self.prune_without_schema(value, &value_path);
                 }
-                (None, _) if preserves_unknown => numbers::canonicalize_all(value),
+                (None, _) if preserves_unknown => numbers::canonicalize_numbers(value),
                 (None, _) => {
                     self.report(&value_path);
                     return false;

@@ -2,14 +2,12 @@
 
 use kontiki_api::labels::REQUIREMENTS_MAX;
 use kontiki_api::names;
+use kontiki_api::well_known::ANNOTATIONS_BYTES_MAX;
 use kontiki_model::meta_v1::{LabelSelector, LabelSelectorOperator as Operator, ObjectMeta};
 use kontiki_model::{Field, Json, Map, Report};
 
 use super::Errors;
 use super::checks::Checks;
-
-/// The size of all keys and values of annotations.
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// An annotation, which is not set if the object lacks it.
 pub(crate) fn annotation<'a>(metadata: Field<'a, ObjectMeta>, key: &'a str) -> Field<'a, str> {

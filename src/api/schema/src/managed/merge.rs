@@ -8,6 +8,7 @@ use kontiki_json::{Map, Value};
 
 use super::fields::{FieldSet, field_path_element};
 use super::list_items::{is_atomic_list, is_atomic_map, item_step};
+use crate::SchemaType;
 use crate::cursor::SchemaCursor;
 
 /// The live value with the fields of the configuration, which takes precedence.
@@ -190,7 +191,8 @@ pub(super) fn without_fields(
 }
 
 /// Removes the nulls that merging and removing have left in place of fields. Without a schema, null
-/// is data: it stays if one of the `sources`, the applied and the live value, has it.
+/// is data: it stays if one of the `sources`, the applied and the live value, has it. A null in a
+/// map of scalars stays, too, and is decoded as in any other write: `labels: {a: null}` is `""`.
 pub(super) fn drop_nulls(
     cursor: Option<SchemaCursor<'_>>,
     value: &mut Value,
@@ -199,10 +201,13 @@ pub(super) fn drop_nulls(
     let sources_of = |name: &str| sources.map(|source| source?.get(name));
     match (value, cursor) {
         (Value::Object(map), _) => {
+            let is_map = cursor.is_some_and(|c| c.ty() == SchemaType::Map);
+            let is_scalar =
+                |ty| !matches!(ty, SchemaType::Struct | SchemaType::Map | SchemaType::Array);
             map.retain(|name, value| {
                 !value.is_null()
                     || match cursor.and_then(|s| s.field(name)) {
-                        Some(field) => field.is_nullable(),
+                        Some(field) => field.is_nullable() || is_map && is_scalar(field.ty()),
                         None => sources_of(name).contains(&Some(&Value::Null)),
                     }
             });

@@ -6,7 +6,7 @@ use kontiki_json::Value;
 
 use super::MANAGED_FIELDS;
 use super::fields::FieldSet;
-use super::managers::{self, Manager};
+use super::managers::{self, Manager, ManagerOperation};
 
 const SCALE_API_VERSION: &str = "autoscaling/v1";
 
@@ -33,7 +33,9 @@ pub fn copy_managers_from_scale(
     path: ReplicasPath<'_>,
 ) {
     let mut in_scale = managers_of(scale);
-    in_scale.retain(|owner| field_set(".spec.replicas").is_subset(&owner.fields));
+    let has_replicas = |owner: &Manager| field_set(".spec.replicas").is_subset(&owner.fields);
+    // As in upstream, an applier keeps the replicas while it applies anything to the scale.
+    in_scale.retain(|owner| has_replicas(owner) || owner.operation == ManagerOperation::Apply);
     let mut owners = managers_of(workload);
     for owner in &mut owners {
         let replicas = owned_replicas(owner, path);
@@ -41,7 +43,7 @@ pub fn copy_managers_from_scale(
             owner.fields.subtract(&replicas);
         }
     }
-    for gained in in_scale {
+    for gained in in_scale.into_iter().filter(has_replicas) {
         let has_replicas = |o: &Manager| !owned_replicas(o, path).is_empty();
         if !owners
             .iter()

@@ -264,13 +264,7 @@ fn apply_element_orders(
         let old = take_list(original, name)?;
         let new = take_list(patch, name)?;
         if old.is_some() || new.is_some() {
-            let merged = lists::merge_in_order(
-                cursor,
-                old.unwrap_or_default(),
-                new,
-                &order,
-                remerged_bytes,
-            )?;
+            let merged = lists::merge_in_order(cursor, old, new, &order, remerged_bytes)?;
             original.insert(name.to_owned(), Value::Array(merged));
         }
     }

@@ -197,7 +197,12 @@ pub(super) fn patch(
         PatchType::Json => Patch::Json(bytes),
         PatchType::Merge => Patch::Merge(bytes),
         PatchType::Strategic => Patch::Strategic(bytes),
-        PatchType::Apply => Patch::Apply(parse_yaml(&bytes, validation, &mut warnings)?),
+        PatchType::Apply => {
+            let mut config = parse_yaml(&bytes, validation, &mut warnings)?;
+            // `2.0` is stored as `2`, and must not conflict with that.
+            kontiki_apiextensions::canonicalize_numbers(&mut config);
+            Patch::Apply(config)
+        }
     };
     Ok((patch, warnings))
 }

@@ -59,7 +59,7 @@ fn replacement(mut patch: Vec<Value>) -> Vec<Value> {
 /// the patch.
 pub(super) fn merge_in_order(
     cursor: Option<SchemaCursor<'_>>,
-    original: Vec<Value>,
+    original: Option<Vec<Value>>,
     patch: Option<Vec<Value>>,
     order: &[Value],
     remerged_bytes: &mut usize,
@@ -71,12 +71,34 @@ pub(super) fn merge_in_order(
         None
     };
     validate_order(items, order, key.as_deref())?;
-    let live = original.clone();
-    let merged = match patch {
-        Some(patch) => merge(cursor, original, patch, false, remerged_bytes)?,
-        None => original,
+    let live = match (&original, &key) {
+        (Some(original), Some(key)) => live_order(original, items, key),
+        _ => original.clone().unwrap_or_default(),
+    };
+    let merged = match (original, patch) {
+        (Some(original), Some(patch)) => merge(cursor, original, patch, false, remerged_bytes)?,
+        (None, Some(patch)) => replacement(patch),
+        (original, None) => original.unwrap_or_default(),
     };
     order_items(merged, order, &live, key.as_deref())
+}
+
+/// The live items for ordering. Upstream merges in place, so added items take the room of deleted
+/// ones at the end, and stay behind the items of other clients. `$(VAR)` can depend on that.
+fn live_order(original: &[Value], patch: &[Value], key: &str) -> Vec<Value> {
+    let identity = |item: &Value| item[key].to_string();
+    let deletions = patch
+        .iter()
+        .filter(|item| item[PATCH_DIRECTIVE] == "delete");
+    let deleted: HashSet<String> = deletions.map(identity).collect();
+    let kept = original
+        .iter()
+        .filter(|item| !deleted.contains(&identity(item)));
+    let mut known: HashSet<String> = kept.clone().map(identity).collect();
+    let added = patch
+        .iter()
+        .filter(|item| item[PATCH_DIRECTIVE].is_null() && known.insert(identity(item)));
+    kept.chain(added).take(original.len()).cloned().collect()
 }
 
 /// The merge key of a list of objects; `None` for scalars.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use kontiki_api::names;
 use kontiki_api::object::{name, namespace, uid};
+use kontiki_api::well_known::ANNOTATIONS_BYTES_MAX;
 use kontiki_json::{Map, Value, json};
 use kontiki_model::apiextensions_v1::ConversionReview;
 use kontiki_model::meta_v1::TypeMeta;
@@ -13,8 +14,6 @@ use crate::egress::webhook_client::ReviewVersion;
 
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "ConversionReview";
-/// The maximum total size of an object's annotations.
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// The body of the request to the webhook.
 pub(super) fn encode(
@@ -123,7 +122,7 @@ pub(super) fn validate_converted_object(
     if kind.is_empty() {
         return Err(format!(
             "Object 'Kind' is missing in '{}'",
-            truncated_text(&converted)
+            kontiki_api::field::abbreviate(&converted.to_string(), 256)
         ));
     }
     let version = TypeMeta::of(&converted).api_version().get();
@@ -226,12 +225,6 @@ fn validate_labels_or_annotations(
         [one] => Err(one.clone()),
         several => Err(format!("[{}]", several.join(", "))),
     }
-}
-
-/// The start of a value, for messages.
-fn truncated_text(value: &Value) -> String {
-    const CHARS_MAX: usize = 256;
-    value.to_string().chars().take(CHARS_MAX).collect()
 }
 
 /// The Go type name that upstream's messages use for a value.
