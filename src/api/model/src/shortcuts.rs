@@ -39,6 +39,13 @@ impl<'a> Field<'a, ObjectMeta> {
     pub fn is_deleting(&self) -> bool {
         self.deletion_timestamp().is_set()
     }
+
+    /// Whether one of these annotations is `true`.
+    pub fn is_marked_by(&self, keys: &[&'a str]) -> bool {
+        let annotations = self.annotations();
+        keys.iter()
+            .any(|key| annotations.entry(key).get() == "true")
+    }
 }
 
 impl Labels for Field<'_, Map<str>> {
@@ -74,6 +81,27 @@ impl<'a> Field<'a, Pod> {
     pub fn has_finished(&self) -> bool {
         let phase = self.status().phase();
         phase.is(PodPhase::Succeeded) || phase.is(PodPhase::Failed)
+    }
+}
+
+impl FieldMut<'_, Pod> {
+    /// Replaces the condition of the same type, or appends it. The time of the transition stays if
+    /// the status does (upstream's `UpdatePodCondition`).
+    pub fn set_condition(&mut self, condition: Value) {
+        let new = PodCondition::of(&condition);
+        let mut status = self.status();
+        let is_same = |old: &FieldMut<'_, PodCondition>| old.read().type_().equals(new.type_());
+        if let Some(mut old) = status.conditions().items().find(is_same) {
+            let mut updated = condition.clone();
+            if old.read().status().equals(new.status()) {
+                let time = old.read().last_transition_time();
+                PodCondition::of_mut(&mut updated)
+                    .last_transition_time()
+                    .copy_from(time);
+            }
+            return old.set_json(updated);
+        }
+        status.conditions().push_json(condition);
     }
 }
 
@@ -144,9 +172,7 @@ impl<'a> Field<'a, PersistentVolumeClaim> {
     /// The StorageClass. The deprecated annotation takes precedence over the field.
     pub fn class(&self) -> &'a str {
         let annotations = self.metadata().annotations();
-        match annotations.entry(STORAGE_CLASS_ANNOTATION).get() {
-            "" => self.spec().storage_class_name().get(),
-            class => class,
-        }
+        let class = annotations.entry(STORAGE_CLASS_ANNOTATION).opt();
+        class.unwrap_or(self.spec().storage_class_name().get())
     }
 }

@@ -64,6 +64,21 @@ pub(crate) fn row(kind: &str, object: &Value, now: Timestamp, cells: Vec<Value>)
     row
 }
 
+/// As [`row`], with `(default)` after the name if one of these annotations is `true`.
+pub(crate) fn row_of_class(
+    kind: &str,
+    class: &Value,
+    now: Timestamp,
+    cells: Vec<Value>,
+    annotations: &[&str],
+) -> Vec<Value> {
+    let mut row = row(kind, class, now, cells);
+    if metadata(class).is_marked_by(annotations) {
+        row[0] = format!("{} (default)", name(class)).into();
+    }
+    row
+}
+
 /// A duration as `kubectl get` prints it: at most two units, as in `3d4h`.
 pub(crate) fn human_duration(seconds: i64) -> String {
     if seconds < -1 {

@@ -14,6 +14,7 @@ use super::admissionpolicy::UNSET_CELL_TEXT;
 use super::policy_validation::{
     validate_match_resources, validate_mutating_operations, validate_param_ref,
 };
+use crate::printers::cells::selector_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -61,14 +62,14 @@ impl Strategy for AdmissionPolicyBinding {
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Binding::of(object).spec();
-        let param_ref = spec
-            .param_ref()
-            .present()
-            .map_or(UNSET_CELL_TEXT.to_owned(), |p| match p.namespace().get() {
-                "" => p.name().get().to_owned(),
-                ns => format!("{ns}/{}", p.name().get()),
-            });
-        vec![spec.policy_name().get().into(), param_ref.into()]
+        let params = spec.param_ref();
+        let param_ref = match (params.namespace().get(), params.name().get()) {
+            (_, "") if params.selector().is_set() => selector_cell(params.selector()),
+            (_, "") => UNSET_CELL_TEXT.into(),
+            ("", name) => format!("*/{name}").into(),
+            (namespace, name) => format!("{namespace}/{name}").into(),
+        };
+        vec![spec.policy_name().get().into(), param_ref]
     }
 }
 

@@ -223,7 +223,12 @@ fn status_cell(job: Field<'_, batch_v1::Job>) -> &'static str {
         SuccessCriteriaMet,
     ]
     .into_iter();
-    match kinds.find(|kind| true_condition(job.status(), *kind).is_some()) {
+    // Of conditions with the same type, the first counts.
+    let is_true = |kind: &JobConditionType| {
+        let condition = job.status().conditions().find(|c| c.type_().is(*kind));
+        condition.status().is(ConditionStatus::True)
+    };
+    match kinds.find(is_true) {
         Some(kind @ (Complete | Failed)) => kind.as_str(),
         _ if !job.metadata().deletion_timestamp().is_empty() => "Terminating",
         kind => kind.map_or("Running", Enum::as_str),

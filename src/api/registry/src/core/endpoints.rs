@@ -97,7 +97,8 @@ fn endpoints_cell(object: &Value) -> Value {
         shown.extend(endpoints.take(SHOWN_MAX - shown.len()));
     }
     match count - shown.len() {
-        0 => text_or_none_cell(&shown.join(",")),
+        0 if core_v1::Endpoints::of(object).subsets().is_empty() => text_or_none_cell(""),
+        0 => shown.join(",").into(),
         more => format!("{} + {more} more...", shown.join(",")).into(),
     }
 }

@@ -172,31 +172,32 @@ impl Strategy for Event {
         }
         let event = core_v1::Event::of(&object);
         let first = first_non_empty(event.first_timestamp(), event.event_time());
-        let last = match event.series().last_observed_time().get() {
-            "" => first_non_empty(event.last_timestamp(), event.event_time()),
-            series => series,
+        let (last, count) = match (event.series().present(), event.last_timestamp().get()) {
+            (Some(series), _) => (series.last_observed_time().get(), series.count().get()),
+            (None, last) => {
+                let count = event.count().opt().filter(|n| *n != 0);
+                (
+                    if last.is_empty() { first } else { last },
+                    count.unwrap_or(1),
+                )
+            }
         };
-        let count = event
-            .series()
-            .count()
-            .opt()
-            .or(event.count().opt().filter(|n| *n != 0));
         let involved = event.involved_object();
+        let kind = involved.kind().get().to_lowercase();
+        let target = match involved.name().get() {
+            "" => kind,
+            name => format!("{kind}/{name}"),
+        };
         vec![
             format_time_since(last, now).into(),
             event.type_().get().into(),
             event.reason().get().into(),
-            format!(
-                "{}/{}",
-                involved.kind().get().to_lowercase(),
-                involved.name().get()
-            )
-            .into(),
+            target.into(),
             involved.field_path().get().into(),
             source(event).into(),
             event.message().get().trim().into(),
             format_time_since(first, now).into(),
-            count.unwrap_or(1).into(),
+            count.into(),
         ]
     }
 }

@@ -168,7 +168,8 @@ impl Strategy for Node {
         let info = node.status().node_info();
         let or_unknown = |s: &str| Value::from(if s.is_empty() { "<unknown>" } else { s });
         let kernel = match (info.kernel_version().get(), info.architecture().get()) {
-            (k, "") | (k @ "", _) => k.to_owned(),
+            (k, "") => k.to_owned(),
+            ("", a) => format!("<unknown> ({a})"),
             (k, a) => format!("{k} ({a})"),
         };
         vec![

@@ -112,17 +112,21 @@ impl Strategy for PersistentVolumeClaim {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let claim = Claim::root(object);
         let spec = claim.spec();
-        let bound = if spec.volume_name().is_empty() {
-            Field::unset()
+        let (bound, no_capacity) = if spec.volume_name().is_empty() {
+            (Field::unset(), "")
         } else {
-            claim.status()
+            (claim.status(), "0")
         };
         vec![
             phase_cell(claim.metadata(), claim.status().phase().get()),
             spec.volume_name().get().into(),
-            storage(bound.capacity()).cast::<str>().get().into(),
+            storage(bound.capacity())
+                .cast::<str>()
+                .opt()
+                .unwrap_or(no_capacity)
+                .into(),
             short_access_modes(bound.access_modes()).into(),
-            spec.storage_class_name().get().into(),
+            claim.class().into(),
             spec.volume_attributes_class_name()
                 .opt()
                 .unwrap_or("<unset>")

@@ -99,10 +99,10 @@ impl Strategy for EndpointSlice {
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let slice = discovery_v1::EndpointSlice::of(object);
-        let ports = slice
-            .ports()
-            .iter()
-            .map(|p| p.port().opt().map_or("*".into(), |n| n.to_string()));
+        let ports = slice.ports().iter().map(|p| match p.port().opt() {
+            Some(number) => number.to_string(),
+            None => p.name().opt().unwrap_or("*").to_owned(),
+        });
         let addresses = slice.endpoints().iter().flat_map(|e| e.addresses().texts());
         vec![
             slice.address_type().get().into(),

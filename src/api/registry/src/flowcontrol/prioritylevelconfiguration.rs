@@ -108,11 +108,7 @@ impl Strategy for PriorityLevelConfiguration {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let spec = Level::of(object).spec();
         let queuing = spec.limited().limit_response().queuing();
-        let shares = spec
-            .limited()
-            .nominal_concurrency_shares()
-            .opt()
-            .or(spec.exempt().nominal_concurrency_shares().opt());
+        let shares = spec.limited().nominal_concurrency_shares().opt();
         let cell = |number: Option<i64>| number.map_or_else(|| text_or_none_cell(""), Value::from);
         vec![
             spec.type_().get().into(),

@@ -109,7 +109,7 @@ impl Strategy for Ingress {
         vec![
             text_or_none_cell(class),
             truncated_list_cell(hosts.filter(|host| !host.is_empty()), "*"),
-            joined(addresses.filter(|a| !a.is_empty())).into(),
+            joined(addresses).into(),
             ports.into(),
         ]
     }

@@ -2,11 +2,12 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_api::well_known::DEFAULT_INGRESS_CLASS_ANNOTATION;
 use kontiki_json::Value;
 use kontiki_model::{Report, networking_v1};
 
 use super::ingress::validate_reference;
-use crate::printers::text_or_none_cell;
+use crate::printers::{self, text_or_none_cell};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -68,7 +69,7 @@ impl Strategy for IngressClass {
         errors
     }
 
-    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+    fn row(&self, kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
         let spec = networking_v1::IngressClass::of(object).spec();
         let parameters =
             spec.parameters()
@@ -77,10 +78,17 @@ impl Strategy for IngressClass {
                     "" => format!("{}/{}", p.kind().get(), p.name().get()),
                     group => format!("{}.{group}/{}", p.kind().get(), p.name().get()),
                 });
-        vec![
+        let cells = vec![
             spec.controller().get().into(),
             text_or_none_cell(&parameters),
-        ]
+        ];
+        printers::row_of_class(
+            kind,
+            object,
+            now,
+            cells,
+            &[DEFAULT_INGRESS_CLASS_ANNOTATION],
+        )
     }
 }
 

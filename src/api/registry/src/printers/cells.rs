@@ -1,6 +1,7 @@
 //! Cells of table rows, from typed fields.
 
 use std::borrow::Borrow;
+use std::collections::BTreeSet;
 
 use kontiki_api::labels;
 use kontiki_json::Value;
@@ -19,27 +20,28 @@ pub(crate) fn joined<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     Vec::from_iter(texts).join(",")
 }
 
-/// The first items and the number of the others; `empty` if there are none.
+/// The first items and the number of the others; `empty` if there is nothing to show.
 pub(crate) fn truncated_list_cell<T: Borrow<str>>(
     mut items: impl Iterator<Item = T>,
     empty: &str,
 ) -> Value {
     let first: Vec<T> = items.by_ref().take(SHOWN_MAX).collect();
     match items.count() {
-        0 if first.is_empty() => empty.into(),
+        0 if first.len() < 2 && first.iter().all(|item| item.borrow().is_empty()) => empty.into(),
         0 => first.join(",").into(),
         more => format!("{} + {more} more...", first.join(",")).into(),
     }
 }
 
-/// The address, or else the host name, of each ingress point of a Service or an Ingress.
+/// The address, or else the host name, of each ingress point of a Service or an Ingress, sorted.
 pub(crate) fn load_balancer_addresses(
     status: Field<'_, LoadBalancerStatus>,
 ) -> impl Iterator<Item = &str> {
-    status.ingress().iter().map(|point| match point.ip().get() {
+    let addresses = status.ingress().iter().map(|point| match point.ip().get() {
         "" => point.hostname().get(),
         ip => ip,
-    })
+    });
+    BTreeSet::from_iter(addresses.filter(|address| !address.is_empty())).into_iter()
 }
 
 /// A number or a percentage as text; `unset` if there is none.

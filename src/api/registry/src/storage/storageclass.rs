@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use jiff::Timestamp;
 use kontiki_api::field::Error;
 use kontiki_api::names;
-use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
+use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATIONS;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
     PersistentVolumeReclaimPolicy as ReclaimPolicy, TopologySelectorTerm,
@@ -17,7 +17,6 @@ use crate::printers;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::labels::annotation;
 use crate::validation::node_labels::node_label_deprecation;
 use crate::validation::seen::Seen;
 use crate::validation::warnings::warning;
@@ -91,11 +90,7 @@ impl Strategy for StorageClass {
             class.volume_binding_mode().get().into(),
             class.allow_volume_expansion().get().into(),
         ];
-        let mut row = printers::row(kind, object, now, cells);
-        if annotation(class.metadata(), DEFAULT_STORAGE_CLASS_ANNOTATION).get() == "true" {
-            row[0] = format!("{} (default)", class.metadata().name().get()).into();
-        }
-        row
+        printers::row_of_class(kind, object, now, cells, &DEFAULT_STORAGE_CLASS_ANNOTATIONS)
     }
 }
 
@@ -171,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_row_marks_the_default_class() {
-        let o = json!({"metadata": {"name": "a", "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: "true"}}});
+        let o = json!({"metadata": {"name": "a", "annotations": {"storageclass.beta.kubernetes.io/is-default-class": "true"}}});
         assert_eq!(
             StorageClass.row("StorageClass", &o, Timestamp::UNIX_EPOCH)[0],
             "a (default)"

@@ -17,7 +17,8 @@ const METRICS_SHOWN: usize = 2;
 /// The metrics with their current and target values. `object` may have either version.
 pub(super) fn targets_cell(object: &Value) -> String {
     let mut object = Cow::Borrowed(object);
-    if HorizontalPodAutoscaler::of(&object).api_version().get() == "autoscaling/v1" {
+    let is_v1 = HorizontalPodAutoscaler::of(&object).api_version().get() == "autoscaling/v1";
+    if is_v1 {
         conversion::to_v2(object.to_mut());
     }
     let autoscaler = HorizontalPodAutoscaler::of(&object);
@@ -29,17 +30,15 @@ pub(super) fn targets_cell(object: &Value) -> String {
         .take(METRICS_SHOWN)
         .map(|(i, metric)| {
             // Version 1 moves the CPU to the end of the spec's metrics, but not of the status.
-            let mut candidates = [current.item(i)]
-                .into_iter()
-                .chain(current.iter())
-                .map(|c| c.cast());
-            let status = candidates.find(|c| metric_identity(*c) == metric_identity(metric));
-            format_metric(
-                metric,
-                status.map_or(Field::unset(), |s| {
-                    source(s).cast::<ObjectMetricStatus>().current()
-                }),
-            )
+            let is_same =
+                |c: &Field<'_, MetricSpec>| metric_identity(*c) == metric_identity(metric);
+            let mut status = current.item(i).cast();
+            if is_v1 && !is_same(&status) {
+                let found = current.iter().map(|c| c.cast()).find(is_same);
+                status = found.unwrap_or(Field::unset());
+            }
+            let status = source_of_type(status, metric).cast::<ObjectMetricStatus>();
+            format_metric(metric, status.current())
         });
     let shown = Vec::from_iter(cells).join(", ");
     match metrics.len() {
@@ -64,12 +63,11 @@ fn format_metric(metric: Field<'_, MetricSpec>, current: Field<'_, MetricValueSt
         [_, "", _] => String::new(),
         [_, resource, _] => format!("{resource}: "),
     };
-    if let Some(percent) = target.average_utilization().opt() {
-        let current = current
-            .average_utilization()
-            .opt()
-            .map_or("<unknown>".into(), |n| format!("{n}%"));
-        return format!("{name}{current}/{percent}%");
+    if !name.is_empty() && !target.average_value().is_set() {
+        let percent = |n: Field<'_, i64>| n.opt().map(|n| format!("{n}%"));
+        let current = percent(current.average_utilization()).unwrap_or("<unknown>".into());
+        let target = percent(target.average_utilization()).unwrap_or("<auto>".into());
+        return format!("{name}{current}/{target}");
     }
     let (current, target, per_pod) = match metric.type_().variant() {
         _ if !target.average_value().is_set() => (current.value(), target.value(), ""),
@@ -78,14 +76,22 @@ fn format_metric(metric: Field<'_, MetricSpec>, current: Field<'_, MetricValueSt
         }
         _ => (current.average_value(), target.average_value(), ""),
     };
-    let current = current.cast::<str>().opt().unwrap_or("<unknown>");
-    format!("{name}{current}/{}{per_pod}", target.cast::<str>().get())
+    let [current, target] = [current, target].map(|q| q.cast::<str>().opt().unwrap_or("<unknown>"));
+    format!("{name}{current}/{target}{per_pod}")
 }
 
 fn source(metric: Field<'_, MetricSpec>) -> Field<'_, ObjectMetricSource> {
+    source_of_type(metric, metric)
+}
+
+/// The source in `metric` that the type of `like` names.
+fn source_of_type<'a>(
+    metric: Field<'a, MetricSpec>,
+    like: Field<'_, MetricSpec>,
+) -> Field<'a, ObjectMetricSource> {
     let found = sources(metric)
         .into_iter()
-        .find(|(kind, _)| metric.type_().is(*kind));
+        .find(|(kind, _)| like.type_().is(*kind));
     found.map_or(Field::unset(), |(_, source)| source)
 }
 

@@ -48,7 +48,7 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         ready,
         restarts,
     } = summary(pod, &true_conditions);
-    let restarts = match restarts.last {
+    let restarts = match restarts.last.filter(|_| restarts.count != 0) {
         Some(time) => {
             let ago = human_duration(now.as_second() - time.as_second());
             format!("{} ({ago} ago)", restarts.count)
@@ -119,7 +119,7 @@ fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
     }
     if !is_initializing || true_conditions.contains(PodConditionType::Initialized.as_str()) {
         restarts = sidecar_restarts;
-        let mut is_running = false;
+        let (mut is_running, mut failure) = (false, None);
         for container in status.container_statuses().iter().rev() {
             restarts.add(container);
             let state = container.state();
@@ -127,15 +127,23 @@ fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
                 reason = state.waiting().reason().get().into();
             } else if state.terminated().is_set() {
                 reason = exit_reason(state.terminated());
+                if state.terminated().exit_code().get() != 0 {
+                    failure = Some(reason.clone());
+                }
             } else if container.ready().get() && state.running().is_set() {
                 is_running = true;
                 ready += 1;
             }
         }
-        if reason == "Completed" && is_running {
-            // One container has terminated, another still runs.
+        if reason == "Completed" {
+            // Another container may still run, or have failed.
             let is_ready = true_conditions.contains(PodConditionType::Ready.as_str());
-            reason = if is_ready { "Running" } else { "NotReady" }.into();
+            reason = match failure {
+                _ if is_running && is_ready => "Running".into(),
+                Some(failure) => failure,
+                None if is_running => "NotReady".into(),
+                None => reason,
+            };
         }
     }
     if pod.metadata().deletion_timestamp().is_set() {
