@@ -116,7 +116,9 @@ impl Schedule {
         }
         let mut values = [Values::default(); 5];
         for ((values, text), field) in values.iter_mut().zip(fields).zip(&FIELDS) {
-            for part in text.split(',') {
+            // Empty parts are skipped, but one must remain.
+            let parts = text.split(',').filter(|part| !part.is_empty());
+            for part in parts.chain(text.bytes().all(|b| b == b',').then_some("")) {
                 let range = parse_range(part, field)?;
                 values.bits |= range.bits;
                 values.is_star |= range.is_star;

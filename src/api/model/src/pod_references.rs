@@ -87,19 +87,33 @@ fn secrets_of(volume: Field<'_, Volume>) -> [Field<'_, str>; 10] {
     ]
 }
 
-/// The resource behind the first projected source that names no object. Mirror pods may have no
-/// such source.
-pub fn unnamed_projected_resource(pod: &Value) -> Option<&'static str> {
-    let volumes = Pod::of(pod).spec().volumes().iter();
-    let sources = volumes.flat_map(|v| v.projected().sources().iter());
-    let mut uses = sources.flat_map(|s| {
+/// The resource of something that a pod needs from the API, if there is any. Static pods and their
+/// mirror pods may need nothing (upstream's `HasAPIObjectReference`).
+pub fn needed_resource(pod: &Value) -> Option<String> {
+    if let Some(named) = referenced_objects(pod).first() {
+        return named.split('/').next().map(str::to_owned);
+    }
+    let volumes = || Pod::of(pod).spec().volumes().iter();
+    let of_volumes = volumes().flat_map(|volume| {
         [
-            (s.service_account_token().is_set(), "serviceaccounts"),
-            (s.cluster_trust_bundle().is_set(), "clustertrustbundles"),
-            (s.pod_certificate().is_set(), "podcertificaterequests"),
+            (volume.csi().is_set(), "csidrivers"),
+            (volume.glusterfs().is_set(), "endpoints"),
         ]
     });
-    uses.find_map(|(is_used, resource)| is_used.then_some(resource))
+    let sources = volumes().flat_map(|volume| volume.projected().sources().iter());
+    let of_sources = sources.flat_map(|source| {
+        [
+            (source.service_account_token().is_set(), "serviceaccounts"),
+            (
+                source.cluster_trust_bundle().is_set(),
+                "clustertrustbundles",
+            ),
+            (source.pod_certificate().is_set(), "podcertificaterequests"),
+            (!source.downward_api().is_set(), "unknown projected sources"),
+        ]
+    });
+    let mut needs = of_volumes.chain(of_sources);
+    needs.find_map(|(is_needed, resource)| is_needed.then(|| resource.to_owned()))
 }
 
 #[cfg(test)]
@@ -144,7 +158,24 @@ mod tests {
                 "serviceaccounts/robot",
             ]
         );
-        assert_eq!(unnamed_projected_resource(&pod), Some("serviceaccounts"));
         assert_eq!(referenced_objects(&json!({})), [""; 0]);
+    }
+
+    #[test]
+    fn some_volumes_need_the_api_without_naming_an_object() {
+        for (volume, expected) in [
+            (json!({"csi": {"driver": "a"}}), Some("csidrivers")),
+            (
+                json!({"projected": {"sources": [{"serviceAccountToken": {}}]}}),
+                Some("serviceaccounts"),
+            ),
+            (
+                json!({"projected": {"sources": [{"downwardAPI": {}}]}}),
+                None,
+            ),
+        ] {
+            let pod = json!({"spec": {"volumes": [volume]}});
+            assert_eq!(needed_resource(&pod).as_deref(), expected);
+        }
     }
 }

@@ -144,6 +144,7 @@ pub use certificates::certificatesigningrequest::parse_request as read_certifica
 pub use conversion::{convert, storage_resource};
 pub use kinds::{SharedStrategy, strategy, unsupported_feature_warnings};
 pub use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};
+pub use pod_spec::defaults::default_pod_level_resources;
 pub use printers::Column;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;
 pub use strategy::{

@@ -91,6 +91,9 @@ pub struct KindOptions {
     /// The finalizer that a deletion adds, for kinds whose objects are kept until a controller has
     /// cleaned up after them.
     pub deletion_finalizer: Option<&'static str>,
+    /// The plural of a kind in the same group whose object of the same name is deleted after this
+    /// one is removed.
+    pub companion: Option<&'static str>,
     /// Whether a deletion returns the object instead of a `Status`.
     pub returns_deleted_object: bool,
     /// The default propagation policy of deletions.
@@ -125,6 +128,7 @@ impl Default for KindOptions {
             allow_unqualified_finalizers: false,
             status_metadata: WritableMetadata::Except(&[]),
             deletion_finalizer: None,
+            companion: None,
             returns_deleted_object: false,
             garbage_collection: GarbageCollectionPolicy::DeleteDependents,
             propagation_warning: None,

@@ -192,7 +192,7 @@ impl<'a> RequestContext<'a> {
         let mut bytes_remaining =
             WARNINGS_BYTES_MAX.saturating_sub(collected.iter().map(String::len).sum());
         for w in warnings {
-            if w.len() <= bytes_remaining
+            if (1..=bytes_remaining).contains(&w.len())
                 && collected.len() < WARNINGS_MAX
                 && !collected.contains(&w)
             {

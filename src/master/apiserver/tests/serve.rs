@@ -61,6 +61,9 @@ mod resource_metrics;
 // The list of upstream's validation rules.
 #[path = "serve/rules.rs"]
 mod rules;
+// Sequences of requests with the answers of kube-apiserver.
+#[path = "serve/sequences.rs"]
+mod sequences;
 #[path = "serve/stored_errors.rs"]
 mod stored_errors;
 #[path = "serve/streams.rs"]

@@ -50,7 +50,8 @@ pub fn username(namespace: &str, name: &str) -> String {
 
 /// Namespace and name of the service account with this user name.
 pub fn split_username(username: &str) -> Option<(&str, &str)> {
-    username.strip_prefix(USERNAME_PREFIX)?.split_once(':')
+    let (namespace, name) = username.strip_prefix(USERNAME_PREFIX)?.split_once(':')?;
+    (!name.contains(':')).then_some((namespace, name))
 }
 
 /// The groups of the service accounts of a namespace.

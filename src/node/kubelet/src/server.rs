@@ -48,6 +48,7 @@ mod cpu_rates;
 mod node_logs;
 // The client of a TLS connection, as its certificate identifies it.
 mod peer;
+pub(crate) mod pod_resources;
 mod port_forward;
 mod query;
 mod remote_command;
@@ -59,7 +60,6 @@ mod stats;
 // The client of the runtime's streaming server.
 mod streaming_client;
 // The handlers of `/exec`, `/attach` and `/portForward`.
-pub(crate) mod pod_resources;
 mod streams;
 mod summary;
 // The usage of disks in `/stats/summary`.

@@ -122,6 +122,14 @@ impl Strategy for Pod {
     }
 
     fn referenced_objects(&self, object: &Value) -> Vec<String> {
+        // A mirror pod runs from a file, so its node needs nothing for it.
+        let annotations = core_v1::Pod::of(object).metadata().annotations();
+        if annotations
+            .entry(kontiki_api::well_known::MIRROR_POD_ANNOTATION)
+            .is_set()
+        {
+            return Vec::new();
+        }
         kontiki_model::pod_references::referenced_objects(object)
     }
 

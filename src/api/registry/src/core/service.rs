@@ -38,6 +38,7 @@ impl Strategy for Service {
             categories: &["all"],
             allow_create_on_update: true,
             returns_deleted_object: true,
+            companion: Some("endpoints"),
             ..KindOptions::default()
         }
     }
@@ -219,7 +220,7 @@ fn external_ips(service: Field<'_, core_v1::Service>) -> Value {
 
 fn port_list(spec: Field<'_, ServiceSpec>) -> Value {
     let ports = spec.ports().iter().map(|p| match p.node_port().get() {
-        0 => format!("{}/{}", p.port().get(), p.protocol().get()),
+        ..=0 => format!("{}/{}", p.port().get(), p.protocol().get()),
         node => format!("{}:{node}/{}", p.port().get(), p.protocol().get()),
     });
     text_or_none_cell(&Vec::from_iter(ports).join(","))

@@ -129,7 +129,7 @@ fn default_requests_to_limits(
 
 /// Pod-level requests default to the sum of the containers' requests, or else to the pod-level
 /// limits. Huge pages default to the sum of the containers' limits.
-fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
+pub fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
     let add = |mut amounts: FieldMut<'_, Map<Quantity>>, name: &str, total: Quantity| {
         if !amounts.read().entry(name).is_set() {
             amounts.insert(name, total.to_string());

@@ -62,7 +62,8 @@ fn connect_options(kind: &str, path: &ResourcePath, query: &RequestQuery) -> Val
     if !command.is_empty() {
         options.insert("command".into(), command.into());
     }
-    let ports: Vec<i64> = query.all("ports").filter_map(|p| p.parse().ok()).collect();
+    let ports = query.all("ports").flat_map(|list| list.split(','));
+    let ports: Vec<i64> = ports.filter_map(|p| p.parse().ok()).collect();
     if !ports.is_empty() {
         options.insert("ports".into(), ports.into());
     }

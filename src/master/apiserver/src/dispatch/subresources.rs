@@ -120,6 +120,10 @@ impl AuthorizedOperation<'_> {
             decode::decode(self.content_type, bytes, schema, expected, validation)?;
         self.context.warn(warnings);
         kontiki_schema::default(schema, &mut object);
+        if !self.path.namespace.is_empty() {
+            let mut metadata = kontiki_model::metadata_mut(&mut object);
+            metadata.namespace().default_zero_to(&self.path.namespace);
+        }
         Ok(object)
     }
 
@@ -130,7 +134,10 @@ impl AuthorizedOperation<'_> {
             namespace: &self.path.namespace,
             name: pod,
         };
-        self.engine.bind(target, binding, &self.context).await?;
+        let sent_to = (self.kind, self.path.subresource.as_str());
+        self.engine
+            .bind(sent_to, target, binding, &self.context)
+            .await?;
         Ok(success_status_reply())
     }
 

@@ -1,17 +1,22 @@
 //! The `binding` subresource: sets a pod's `spec.nodeName` and its `PodScheduled` condition in the
 //! store.
 
+use std::sync::Arc;
+
 use kontiki_api::{ApiError, Reason, object};
 use kontiki_json::{Value, json};
 use kontiki_model::Report;
-use kontiki_model::core_v1::{Binding, Pod, PodConditionType};
+use kontiki_model::core_v1::{Binding, Pod};
 
 use super::{Engine, RequestContext, TargetObject, metadata, object_modified};
+use crate::kinds::kind::Kind;
 
 impl Engine {
-    /// Binds a pod to the node that the `Binding` names.
+    /// Binds a pod to the node that the `Binding` names. `sent_to` is the resource and the
+    /// subresource of the request: `pods` and `binding`, or `bindings` and none.
     pub(crate) async fn bind(
         &self,
+        sent_to: (&Arc<Kind>, &str),
         pod: TargetObject<'_>,
         binding: &Value,
         call: &RequestContext<'_>,
@@ -25,7 +30,15 @@ impl Engine {
             return Err(ApiError::bad_request(why));
         }
         let admitted = self
-            .admit_subresource(pod, "binding", binding, call)
+            .admit_subresource(
+                TargetObject {
+                    kind: sent_to.0,
+                    ..pod
+                },
+                sent_to.1,
+                binding,
+                call,
+            )
             .await?;
         let sent = Binding::of(&admitted).metadata();
         let target = Binding::of(&admitted).target();
@@ -89,12 +102,8 @@ impl Engine {
             for (key, value) in sent.labels().iter() {
                 bound.metadata().labels().insert(key, value.get());
             }
-            let mut status = bound.status();
-            status.nominated_node_name().remove();
-            status
-                .conditions()
-                .retain(|c| !c.type_().is(PodConditionType::PodScheduled));
-            status.conditions().push_json(json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now}));
+            bound.status().nominated_node_name().remove();
+            bound.set_condition(json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now}));
             Ok(new)
         };
         self.update_without_validation(pod, call, &mut build_new)

@@ -192,6 +192,7 @@ impl Engine {
             if kind.cache.get(namespace, &name).is_some() {
                 return Err(exists());
             }
+            let new = self.converter.through_storage(kind, new).await?;
             let object = new.to_vec().into();
             return Ok(Some(WriteResult {
                 object,

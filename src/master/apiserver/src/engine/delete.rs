@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use kontiki_api::{ApiError, Resource, object};
+use futures::future::BoxFuture;
+use kontiki_api::{ApiError, Resource, UserInfo, object};
 use kontiki_json::{Value, json};
 use kontiki_registry::GarbageCollectionPolicy;
 
@@ -15,7 +16,7 @@ use super::{
     object_modified,
 };
 use crate::admission::{AdmissionOperation, AdmissionRequest};
-use crate::engine::options::{DeleteOptions, Propagation};
+use crate::engine::options::{DeleteOptions, Propagation, WriteOptions};
 use crate::kinds::kind::Kind;
 use crate::storage::cache::Entry;
 
@@ -77,6 +78,33 @@ impl Engine {
         Err(object_modified(resource, target.name))
     }
 
+    /// Deletes the object that goes with a removed one, as the Endpoints go with a Service. A
+    /// failure does not undo the removal, and becomes a warning.
+    pub(super) fn delete_companion<'a>(
+        &'a self,
+        removed: TargetObject<'a>,
+        plural: &'a str,
+        call: &'a RequestContext<'_>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let kind = &self
+                .kinds
+                .built_in_kind(removed.kind.resource.group, plural);
+            let server = UserInfo::api_server();
+            let options = WriteOptions {
+                skips_webhooks: true,
+                ..WriteOptions::default()
+            };
+            let own_call = RequestContext::new(&server, options).with_fence(call.fence);
+            let (target, options) = (TargetObject { kind, ..removed }, DeleteOptions::default());
+            if let Err(e) = self.delete(target, &options, &own_call).await
+                && !e.is_not_found()
+            {
+                call.warn(vec![format!("{plural} {:?} remain: {e}", removed.name)]);
+            }
+        })
+    }
+
     /// Deletes an object at this revision; `None` if it has changed meanwhile.
     async fn delete_entry(
         &self,
@@ -91,9 +119,20 @@ impl Engine {
             namespace: &entry.namespace,
             name: &entry.name,
         };
+        let plan = plan_delete(kind, &old, options, self.now());
+        // As in upstream, webhooks and policies do not see the repetition of a graceful deletion.
+        // The built-in plugins do, because the answer shows the object.
+        let grace = kontiki_model::metadata(&old).deletion_grace_period_seconds();
+        let is_repeated = matches!(plan, DeletePlan::Unchanged)
+            && (grace.get() > 0 || kind.options.has_spec_finalizers);
+        let repetition = is_repeated.then(|| WriteOptions {
+            skips_webhooks: true,
+            ..call.options.clone()
+        });
         let request = AdmissionRequest {
             name: target.name,
             old_object: Some(&old),
+            options: repetition.as_ref().unwrap_or(&call.options),
             delete_options: Some(options),
             ..call.admission_request(AdmissionOperation::Delete, kind, target.namespace)
         };
@@ -105,7 +144,6 @@ impl Engine {
                 Ok(None)
             };
         }
-        let now = self.now();
         let is_dry_run = options.dry_run || call.options.dry_run;
         let still_deleting = |object| {
             Some(DeleteResult {
@@ -113,7 +151,7 @@ impl Engine {
                 is_removed: false,
             })
         };
-        match plan_delete(kind, &old, options, now) {
+        match plan {
             DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
             DeletePlan::Unchanged => Ok(still_deleting(entry.bytes())),
             DeletePlan::SetDeletionTimestamp(new) if is_dry_run => Ok(still_deleting(
@@ -285,7 +323,7 @@ fn plan_delete(
     let mut new = without_resource_version(old);
     // Only Namespaces have `spec.finalizers`.
     if kind.options.has_spec_finalizers {
-        return plan_namespace_deletion(new, now);
+        return plan_namespace_deletion(new, options, now);
     }
     let deleting = object::get(old, &["metadata", "deletionTimestamp"]).is_some();
     if let (Some(finalizer), false) = (kind.options.deletion_finalizer, deleting) {
@@ -307,12 +345,7 @@ fn plan_delete(
     }
     let finalizers = finalizers_with_propagation(old, options, kind.options.garbage_collection);
     let has_finalizers = !finalizers.is_empty();
-    let meta = metadata::get_mut(&mut new);
-    if has_finalizers {
-        meta.insert("finalizers".into(), json!(finalizers));
-    } else {
-        meta.remove("finalizers");
-    }
+    set_finalizers(&mut new, &finalizers);
     let mut grace_seconds = grace.unwrap_or(0);
     if grace.is_some() || has_finalizers {
         if deleting {
@@ -332,11 +365,19 @@ fn plan_delete(
 }
 
 /// A deleted namespace is `Terminating` until its content and finalizers are gone.
-fn plan_namespace_deletion(mut value: Value, now: jiff::Timestamp) -> DeletePlan {
+fn plan_namespace_deletion(
+    mut value: Value,
+    options: &DeleteOptions,
+    now: jiff::Timestamp,
+) -> DeletePlan {
     let before = value.clone();
-    let meta = metadata::get_mut(&mut value);
-    meta.entry("deletionTimestamp")
-        .or_insert_with(|| object::time_text(now).into());
+    if !kontiki_model::metadata(&value).is_deleting() {
+        let policy = GarbageCollectionPolicy::DeleteDependents;
+        let finalizers = finalizers_with_propagation(&value, options, policy);
+        set_finalizers(&mut value, &finalizers);
+        let meta = metadata::get_mut(&mut value);
+        meta.insert("deletionTimestamp".into(), object::time_text(now).into());
+    }
     object::map_mut(&mut value, &["status"]).insert("phase".into(), "Terminating".into());
     if is_ready_for_removal(&value) {
         DeletePlan::Remove(value)
@@ -412,6 +453,15 @@ fn sets_deletion_timestamp(new: &Value, old: &Value) -> bool {
             .map(|k| object::get(v, &["metadata", k]).cloned())
     };
     deletion_fields(new) != deletion_fields(old)
+}
+
+fn set_finalizers(value: &mut Value, finalizers: &[String]) {
+    let meta = metadata::get_mut(value);
+    if finalizers.is_empty() {
+        meta.remove("finalizers");
+    } else {
+        meta.insert("finalizers".into(), json!(finalizers));
+    }
 }
 
 fn present_finalizers(value: &Value) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! The `eviction` subresource: deletes a pod unless a PodDisruptionBudget forbids it, and updates
 //! the budget's status (upstream's `pkg/registry/core/pod/storage/eviction.go`).
 
-use kontiki_api::{ApiError, Cause, object};
+use kontiki_api::{ApiError, Cause, UserInfo, object};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Pod, PodConditionType, PodPhase};
 use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
@@ -47,36 +47,35 @@ impl Engine {
             let why = "name in URL does not match name in Eviction object";
             return Err(ApiError::bad_request(why));
         }
-        let mut options = DeleteOptions::from_value(
-            Eviction::of(eviction)
-                .delete_options()
-                .json()
-                .unwrap_or(&Value::Null),
-        )?;
+        self.wait_for_read_index().await?;
+        let pod = self.get_cached_syncing_on_miss(target).await?.decode();
+        let request = AdmissionRequest {
+            subresource: "eviction",
+            name: target.name,
+            object: Some(eviction.clone()),
+            old_object: Some(&pod),
+            ..call.admission_request(AdmissionOperation::Create, target.kind, target.namespace)
+        };
+        let admitted = self.admit_and_validate(request, call).await?;
+        let options = Eviction::of(&admitted).delete_options().json();
+        let mut options = DeleteOptions::from_value(options.unwrap_or(&Value::Null))?;
         options.dry_run |= call.options.dry_run;
-        let eviction_call = &RequestContext::new(
-            call.user,
-            WriteOptions {
-                dry_run: options.dry_run,
-                ..call.options.clone()
-            },
-        )
-        .with_fence(call.fence)
-        .with_audit(call.audit);
-        let result = self
-            .evict_with_retries(target, eviction, options, eviction_call)
-            .await;
-        call.warn(eviction_call.take_warnings());
-        call.add_webhook_time(eviction_call.webhook_time());
-        result
+        check_preconditions(target.kind, &pod, &options)?;
+        // The decision applies only to this pod, not to a later pod of the same name.
+        options.uid = Some(object::uid(&pod).to_owned());
+        let write_options = WriteOptions {
+            dry_run: options.dry_run,
+            ..call.options.clone()
+        };
+        let call = &RequestContext::new(call.user, write_options).with_fence(call.fence);
+        self.evict_with_retries(target, &options, call).await
     }
 
-    /// Admits the eviction and deletes the pod. Repeats both while other clients change the pod.
+    /// Consults the budget and deletes the pod. Repeats both while other clients change the pod.
     async fn evict_with_retries(
         &self,
         target: TargetObject<'_>,
-        eviction: &Value,
-        mut options: DeleteOptions,
+        options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let mut grounds = None;
@@ -85,29 +84,13 @@ impl Engine {
             self.wait_for_read_index().await?;
             let entry = self.get_cached_syncing_on_miss(target).await?;
             let pod = entry.decode();
-            check_preconditions(target.kind, &pod, &options)?;
-            // The decision applies only to this pod, not to a later pod of the same name.
-            options
-                .uid
-                .get_or_insert_with(|| object::uid(&pod).to_owned());
+            check_preconditions(target.kind, &pod, options)?;
             if !matches!(grounds, Some(EvictionGrounds::Budget)) {
-                let request = AdmissionRequest {
-                    subresource: "eviction",
-                    name: target.name,
-                    object: Some(eviction.clone()),
-                    old_object: Some(&pod),
-                    ..call.admission_request(
-                        AdmissionOperation::Create,
-                        target.kind,
-                        target.namespace,
-                    )
-                };
-                self.admit_and_validate(request, call).await?;
                 grounds = Some(self.decide_eviction(target, &pod, call).await?);
             }
             let requires_same_state = matches!(grounds, Some(EvictionGrounds::PodState));
             if self
-                .delete_evicted(target, &entry, &options, requires_same_state, call)
+                .delete_evicted(target, &entry, options, requires_same_state, call)
                 .await?
             {
                 return Ok(());
@@ -212,7 +195,9 @@ impl Engine {
             field_manager: SERVER_FIELD_MANAGER.into(),
             ..call.options.clone()
         };
-        let budget_call = &RequestContext::new(call.user, options).with_fence(call.fence);
+        // Policies that guard the status of budgets expect the server, as in upstream.
+        let server = UserInfo::api_server();
+        let budget_call = &RequestContext::new(&server, options).with_fence(call.fence);
         self.guaranteed_update(
             target,
             WritablePart::Status,
@@ -315,13 +300,7 @@ fn explain_budget(budget: &Value) -> String {
 
 /// Sets the condition `DisruptionTarget`.
 fn set_disruption_target_condition(pod: &mut Value, now: &str) {
-    let kind = PodConditionType::DisruptionTarget;
-    if Pod::of(pod).has_condition(kind) {
-        return;
-    }
-    let mut pod = Pod::of_mut(pod);
-    pod.status().conditions().retain(|c| !c.type_().is(kind));
-    pod.status().conditions().push_json(json!({
+    Pod::of_mut(pod).set_condition(json!({
         "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         "lastProbeTime": null, "lastTransitionTime": now,
     }));

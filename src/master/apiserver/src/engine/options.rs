@@ -27,6 +27,8 @@ pub(crate) enum FieldValidation {
 pub(crate) struct WriteOptions {
     /// Whether nothing is stored.
     pub(crate) dry_run: bool,
+    /// Whether the request is a POST.
+    pub(crate) is_post: bool,
     /// The owner of the written fields.
     pub(crate) field_manager: String,
     /// What happens to unknown fields.
@@ -100,6 +102,7 @@ impl WriteOptions {
         };
         Ok(WriteOptions {
             dry_run,
+            is_post: verb == WriteVerb::Create,
             field_manager,
             field_validation,
             force: query.flag("force"),

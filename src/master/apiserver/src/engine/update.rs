@@ -124,6 +124,7 @@ impl Engine {
                     }
                 }
                 UpdatePlan::Put(new, _) | UpdatePlan::Remove(new) if dry_run => {
+                    let new = self.converter.through_storage(target.kind, new).await?;
                     Some(encode_with_resource_version(new, revision))
                 }
                 UpdatePlan::Put(new, extras) => put(new, extras).await?,
@@ -216,7 +217,9 @@ impl Engine {
             _ => self.admit(&mut request, call).await?,
         };
         let mut new = request.object.take().unwrap_or_default();
-        if admitted.is_mutated_by_admission {
+        // LimitRanger changes a resize, too.
+        if admitted.is_mutated_by_admission || part == WritablePart::Resize {
+            create::ensure_request_namespace(&mut new, kind, target.namespace)?;
             part.reset_other_fields(kind, &mut new, old);
             metadata::keep_system_fields(&mut new, old);
             metadata::remove_duplicate_owners(&mut new, call);

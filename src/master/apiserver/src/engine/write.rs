@@ -178,7 +178,11 @@ impl Engine {
         let written = self
             .write(target, None, expected_revision, extras, call)
             .await?;
-        Ok(written.into_written())
+        let removed_at = written.into_written();
+        if let (Some(_), Some(plural)) = (removed_at, target.kind.options.companion) {
+            self.delete_companion(target, plural, call).await;
+        }
+        Ok(removed_at)
     }
 
     async fn write(

@@ -192,6 +192,21 @@ impl Converter {
         Ok(Cow::Owned(object))
     }
 
+    /// The object as it would be read after it was stored, for the answer to a dry run.
+    ///
+    /// # Errors
+    /// A conversion webhook fails.
+    pub(crate) async fn through_storage(
+        &self,
+        kind: &Kind,
+        object: Value,
+    ) -> Result<Value, ApiError> {
+        let Cow::Owned(stored) = self.to_storage(kind, &object).await? else {
+            return Ok(object);
+        };
+        self.convert_to_served_version(kind, stored).await
+    }
+
     /// Decodes an object without waiting. If it needs a webhook and no request has converted it
     /// yet, it keeps its stored version.
     pub(crate) fn decode_without_webhook(&self, kind: &Kind, entry: &Arc<Entry>) -> Value {

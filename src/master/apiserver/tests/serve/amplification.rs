@@ -77,6 +77,30 @@ async fn the_refusal_of_a_pod_does_not_repeat_a_long_text() {
 }
 
 #[tokio::test]
+async fn the_defaults_of_a_limit_range_are_not_repeated_without_bound() {
+    let c = start_apiserver().await;
+    let account = json!({"metadata": {"name": "default"}});
+    send(
+        &c,
+        &format!("POST {NAMESPACE}/serviceaccounts"),
+        JSON,
+        account,
+    )
+    .await;
+    let amounts = (0..200).map(|n| (format!("example.com/n{n}"), "1".into()));
+    let limit = json!({"type": "Container", "default": kontiki_json::Map::from_iter(amounts)});
+    let range = json!({"metadata": {"name": "a"}, "spec": {"limits": [limit]}});
+    send(&c, &format!("POST {NAMESPACE}/limitranges"), JSON, range).await;
+    for (count, status) in [(2, 201), (200, 403)] {
+        let containers = many(count, |name| json!({"name": name, "image": "i"}));
+        let pod = json!({"metadata": {"generateName": "a"}, "spec": {"containers": containers}});
+        let answer = send(&c, &format!("POST {NAMESPACE}/pods"), JSON, pod).await;
+        assert_eq!(answer.status, status, "{count}");
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
 async fn the_names_in_managed_fields_are_validated() {
     let c = start_apiserver().await;
     for (field, text, status) in [

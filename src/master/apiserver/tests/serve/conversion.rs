@@ -457,6 +457,11 @@ async fn a_faulty_webhook_fails_only_requests_that_need_conversion() {
         let message = refused.json()["message"].to_string();
         assert_eq!(refused.status, 500, "{path}: {message}");
         assert!(message.contains(why), "{path}: {message}");
+        let new = json!({"apiVersion": "example.com/v2", "kind": "Host", "metadata": {"name": "n"}, "host": "x"});
+        let dry_run = c
+            .send_as_admin(Method::POST, &format!("{V2}?dryRun=All"), new)
+            .await;
+        assert_eq!(dry_run.status, 500, "{path}");
         let stored = c.send_as_admin(Method::GET, V1, Value::Null).await.json();
         assert_eq!(names(&stored), ["a"], "{path}");
     }

@@ -88,7 +88,7 @@ impl FakeWebhookServer {
         let mut response = json!({"uid": request["uid"], "allowed": true});
         let patched = |response: &mut Value, patch: Value| {
             response["patchType"] = "JSONPatch".into();
-            response["patch"] = STANDARD.encode(patch.to_string()).into();
+            response["patch"] = format!("{}\n", STANDARD.encode(patch.to_string())).into();
         };
         let plain = |status: u16, body: String| {
             Ok(Response::builder()
@@ -100,7 +100,7 @@ impl FakeWebhookServer {
         match path.as_str() {
             "/allow" => {}
             "/warn" => {
-                response["warnings"] = json!(["mind the gap"]);
+                response["warnings"] = json!([null, "", "mind the gap"]);
                 response["auditAnnotations"] = json!({"reason": "gap", "not valid": "x"});
             }
             "/deny" => {
@@ -147,7 +147,7 @@ impl FakeWebhookServer {
             ),
             "/hang" => std::future::pending().await,
             "/redirect" => return plain(307, String::new()),
-            "/large" => return plain(200, " ".repeat(4 << 20)),
+            "/large" => return plain(200, " ".repeat(9 << 20)),
             "/garbage" => return plain(200, "<html>".into()),
             "/broken" => return plain(500, "out of order".into()),
             "/close" => return Err(std::io::Error::other("closed")),
@@ -369,7 +369,7 @@ async fn faulty_webhooks_fail_requests_according_to_their_failure_policy() {
     let undecodable = "received undecodable patch in webhook response: ";
     for (path, expected) in [
         ("redirect", "failed to call webhook: the server answered with a redirect (307), which is not followed".to_owned()),
-        ("large", post("large", "the response is longer than 3145728 bytes")),
+        ("large", post("large", "the response is longer than 8388608 bytes")),
         ("garbage", "failed to call webhook: couldn't get version/kind; json parse error: ".to_owned()),
         ("broken", "failed to call webhook: an error on the server (\"out of order\") has prevented the request from succeeding".to_owned()),
         ("close", post("close", "EOF")),

@@ -32,7 +32,7 @@ pub(super) fn status(
         errors.push(missing_roles.to_string());
     }
     let mut status = json!({
-        "resourceRules": to_values(resource), "nonResourceRules": to_values(non_resource), "incomplete": !errors.is_empty(),
+        "resourceRules": to_values(resource), "nonResourceRules": to_values(non_resource), "incomplete": node_identity(user).is_some(),
     });
     if !errors.is_empty() {
         SubjectRulesReviewStatus::of_mut(&mut status)

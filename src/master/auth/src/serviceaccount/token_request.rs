@@ -180,13 +180,13 @@ fn bound_object<'a>(
         return Ok(None);
     }
     let [kind, name, uid] = [reference.kind(), reference.name(), reference.uid()].map(|f| f.get());
-    let (plural, namespace) = match kind {
-        "Pod" => ("pods", namespace),
-        "Secret" => ("secrets", namespace),
-        "Node" => ("nodes", ""),
+    let api_version = reference.api_version().get();
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let (plural, namespace) = match (group, kind) {
+        ("", "Pod") => ("pods", namespace),
+        ("", "Secret") => ("secrets", namespace),
+        ("", "Node") => ("nodes", ""),
         _ => {
-            let api_version = reference.api_version().get();
-            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             return Err(ApiError::bad_request(format!(
                 "cannot bind token to object of type {group}/{version}, Kind={kind}"
             )));

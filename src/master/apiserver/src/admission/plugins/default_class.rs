@@ -6,18 +6,18 @@ use kontiki_api::ObjectReader;
 use kontiki_api::object::name;
 use kontiki_model::metadata;
 
-/// Returns the class with this annotation. If there are several, the newest wins, then the first by
-/// name. `built_in` names a class that Kontiki itself creates; it is chosen only if no other class
-/// is marked.
+/// Returns the class with one of these annotations. If there are several, the newest wins, then the
+/// first by name. `built_in` names a class that Kontiki itself creates; it is chosen only if no
+/// other class is marked.
 pub(in crate::admission) fn default_class(
     objects: &dyn ObjectReader,
     (group, plural): (&str, &str),
-    annotation: &str,
+    annotations: &[&str],
     built_in: Option<&str>,
 ) -> Option<String> {
     let mut defaults = Vec::new();
     objects.for_each(group, plural, &mut |class| {
-        if metadata(class).annotations().entry(annotation).get() == "true" {
+        if metadata(class).is_marked_by(annotations) {
             let (name, created) = (name(class), metadata(class).creation_timestamp().get());
             defaults.push((
                 Some(name) != built_in,

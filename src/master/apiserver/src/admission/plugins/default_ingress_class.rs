@@ -35,9 +35,12 @@ impl AdmissionPlugin for DefaultIngressClass {
         }
         let classes = ("networking.k8s.io", "ingressclasses");
         // `None`: no class is ranked last for being built in.
-        if let Some(class) =
-            default_class(cx.objects, classes, DEFAULT_INGRESS_CLASS_ANNOTATION, None)
-        {
+        if let Some(class) = default_class(
+            cx.objects,
+            classes,
+            &[DEFAULT_INGRESS_CLASS_ANNOTATION],
+            None,
+        ) {
             ingress.spec().ingress_class_name().set(&class);
         }
         Ok(())

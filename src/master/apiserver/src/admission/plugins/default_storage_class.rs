@@ -2,7 +2,7 @@
 //! PersistentVolumeClaim that names no class.
 
 use async_trait::async_trait;
-use kontiki_api::well_known::{DEFAULT_STORAGE_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
+use kontiki_api::well_known::{DEFAULT_STORAGE_CLASS_ANNOTATIONS, STORAGE_CLASS_ANNOTATION};
 use kontiki_api::{ApiError, local_volumes};
 use kontiki_model::core_v1::PersistentVolumeClaim;
 
@@ -39,7 +39,7 @@ impl AdmissionPlugin for DefaultStorageClass {
         if let Some(class) = default_class(
             cx.objects,
             classes,
-            DEFAULT_STORAGE_CLASS_ANNOTATION,
+            &DEFAULT_STORAGE_CLASS_ANNOTATIONS,
             Some(local_volumes::BUILT_IN_CLASS_NAME),
         ) {
             claim.spec().storage_class_name().set(&class);
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn a_claim_gets_the_newest_default_class_other_than_the_built_in_one() {
         let class = |name: &str, created: &str, default: &str| {
-            let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: default}});
+            let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {(DEFAULT_STORAGE_CLASS_ANNOTATIONS[0]): default}});
             (
                 "storage.k8s.io",
                 "storageclasses",

@@ -19,6 +19,10 @@ pub(in crate::admission) struct LimitRanger;
 /// The annotation that lists the defaults that a pod was given.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
+/// Each container repeats the defaults. No more are added once their list cannot fit into the
+/// annotations of a pod.
+const DEFAULTS_BYTES_MAX: usize = 256 << 10;
+
 #[async_trait]
 impl AdmissionPlugin for LimitRanger {
     fn name(&self) -> &'static str {
@@ -44,8 +48,13 @@ impl AdmissionPlugin for LimitRanger {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        if request.creates("", "pods") {
-            set_defaults(cx, request.namespace, request.object_mut());
+        let is_deleting = |old: &Value| metadata(old).is_deleting();
+        if request.is_for("", "pods")
+            && !request.old_object.is_some_and(is_deleting)
+            && set_defaults(cx, request.namespace, request.object_mut()) > DEFAULTS_BYTES_MAX
+        {
+            let why = "the defaults of the LimitRanges make the pod too large";
+            return Err(request.forbidden(why));
         }
         Ok(())
     }
@@ -68,8 +77,10 @@ impl AdmissionPlugin for LimitRanger {
     }
 }
 
-/// Gives the containers of a new pod the default requests and limits of its namespace.
-fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) {
+/// Gives the containers of a new or resized pod the default requests and limits of its namespace.
+/// Returns the length of the notes about them, in bytes.
+fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) -> usize {
+    let mut bytes = 0;
     let (objects, effects) = (cx.objects, &mut cx.effects);
     // Admission runs again if a LimitRange is added (`collection_dependencies`) or changed
     // (`make_write_depend_on`) before the write commits.
@@ -86,6 +97,9 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
         let mut notes = Vec::new();
         let mut add_to = |containers: FieldMut<'_, List<Container>>, noun: &str| {
             for mut container in containers.items() {
+                if bytes > DEFAULTS_BYTES_MAX {
+                    return;
+                }
                 let name = container.read().name().get().to_owned();
                 let mut resources = container.resources();
                 let added = [
@@ -93,7 +107,9 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
                     ("limit", add_missing(resources.limits(), &limits)),
                 ];
                 for (field, names) in added.iter().filter(|(_, names)| !names.is_empty()) {
-                    notes.push(format!("{} {field} for {noun} {name}", names.join(", ")));
+                    let note = format!("{} {field} for {noun} {name}", names.join(", "));
+                    bytes += note.len();
+                    notes.push(note);
                 }
             }
         };
@@ -103,8 +119,11 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
         if !notes.is_empty() {
             let note = format!("LimitRanger plugin set: {}", notes.join("; "));
             pod.metadata().annotations().insert(ANNOTATION, note);
+            // The requests of the pod as a whole follow from those of its containers.
+            kontiki_registry::default_pod_level_resources(&mut pod.spec());
         }
     });
+    bytes
 }
 
 /// Adds the default requests or limits that a container lacks, and returns the names of the added
@@ -125,8 +144,8 @@ fn check(
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
     let (mut refusal, effects) = (None, &mut cx.effects);
-    // For a new pod, the mutating phase has already made the write depend on all LimitRanges.
-    if !request.creates("", "pods") {
+    // For a pod, the mutating phase has already made the write depend on all LimitRanges.
+    if !request.is_for("", "pods") {
         let collection = ("", "limitranges", request.namespace.to_owned());
         effects.collection_dependencies.push(collection);
     }

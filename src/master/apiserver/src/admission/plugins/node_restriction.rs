@@ -19,7 +19,7 @@ use super::service_account::is_mirror_pod;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
-use kontiki_model::pod_references::{claim_of, referenced_objects, unnamed_projected_resource};
+use kontiki_model::pod_references::{claim_of, needed_resource};
 use kontiki_registry::read_certificate_request;
 
 pub(in crate::admission) mod addresses;
@@ -232,11 +232,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node} UID mismatch: expected {owner_uid} got {uid}"
         ));
     }
-    // References have the form `plural/name`. Projected tokens, trust bundles and certificates use
-    // a resource without naming an object.
-    let references = referenced_objects(pod);
-    let referenced = references.first().and_then(|r| r.split('/').next());
-    match referenced.or(unnamed_projected_resource(pod)) {
+    match needed_resource(pod) {
         Some(resource) => forbid(format!(
             "node {node:?} can not create pods that reference {resource}"
         )),

@@ -1,5 +1,5 @@
 //! The `Priority` admission plugin: sets a pod's priority and preemption policy from its
-//! PriorityClass.
+//! PriorityClass, and refuses a second default class.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -23,7 +23,7 @@ impl AdmissionPlugin for Priority {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.is_for("", "pods")
+        (request.is_for("", "pods") || request.is_for(GROUP, "priorityclasses"))
             && request.subresource.is_empty()
             && request.operation != AdmissionOperation::Delete
     }
@@ -33,6 +33,9 @@ impl AdmissionPlugin for Priority {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
+        if !request.is_for("", "pods") {
+            return Ok(());
+        }
         if let Some(old) = request.old_object {
             keep_priority(request.object_mut(), old);
             return Ok(());
@@ -76,6 +79,25 @@ impl AdmissionPlugin for Priority {
         pod.spec().priority().set(value);
         pod.spec().preemption_policy().set(default);
         Ok(())
+    }
+
+    async fn validate(
+        &self,
+        request: &AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let is_default = |class: &Value| PriorityClass::of(class).global_default().get();
+        // A class that is a default already stays writable, also if it is not the only one.
+        let becomes_default = request.is_for(GROUP, "priorityclasses")
+            && request.object.as_ref().is_some_and(is_default)
+            && !request.old_object.is_some_and(is_default);
+        match becomes_default.then(|| default_class(cx)).flatten() {
+            Some(other) => Err(request.forbidden(format!(
+                "PriorityClass {} is already marked as default. Only one default can exist",
+                name(&other)
+            ))),
+            None => Ok(()),
+        }
     }
 }
 

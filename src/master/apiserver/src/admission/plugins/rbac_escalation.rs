@@ -36,6 +36,7 @@ impl AdmissionPlugin for RbacEscalation {
             resource: request.resource,
             namespace: request.namespace,
             name: request.name,
+            is_post: request.options.is_post,
             new: object,
             old: request.old_object,
         };

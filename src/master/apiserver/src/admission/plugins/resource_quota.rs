@@ -116,7 +116,10 @@ fn extended_resource_usage_inputs(
 /// Whether an update changes nothing that quotas count.
 fn is_exempt_update(request: &AdmissionRequest<'_>, new: &Value, old: &Value) -> bool {
     // Removing the last finalizer of a terminating object deletes the object.
-    let is_removed = metadata(new).is_deleting() && metadata(new).finalizers().is_empty();
+    let meta = metadata(new);
+    let is_removed = meta.is_deleting()
+        && meta.deletion_grace_period_seconds().get() == 0
+        && meta.finalizers().is_empty();
     let is_pod = request.resource.plural == "pods" && request.subresource.is_empty();
     // `activeDeadlineSeconds` decides between the quota scopes `Terminating` and `NotTerminating`.
     let keeps_scope = is_pod && quota::has_active_deadline(new) == quota::has_active_deadline(old);

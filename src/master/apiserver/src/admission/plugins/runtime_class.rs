@@ -1,15 +1,21 @@
 //! The `RuntimeClass` admission plugin: applies the overhead and the scheduling constraints of a
 //! RuntimeClass to a new pod.
 
+use std::collections::HashSet;
+
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_json::Value;
-use kontiki_model::core_v1::Pod;
+use kontiki_model::core_v1::{Pod, TaintEffect, Toleration, TolerationOperator};
 use kontiki_model::node_v1::RuntimeClass;
+use kontiki_model::{Field, List};
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 pub(in crate::admission) struct RuntimeClassAdmission;
+
+/// In longer lists only equal tolerations are merged, because the others are compared in pairs.
+const COMPARED_TOLERATIONS_MAX: usize = 256;
 
 #[async_trait]
 impl AdmissionPlugin for RuntimeClassAdmission {
@@ -60,15 +66,58 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
         }
         spec.node_selector().insert(key, value);
     }
-    for toleration in class.scheduling().tolerations().items() {
-        if !spec.read().tolerations().items().contains(toleration) {
-            spec.tolerations().push_json(toleration.clone());
+    if class.scheduling().is_set() {
+        let own = spec.read().tolerations();
+        let merged = merge_tolerations(own, class.scheduling().tolerations());
+        if !merged.is_empty() {
+            spec.tolerations().set_json(merged);
         }
     }
     if overhead.is_set() {
         spec.overhead().copy_from(overhead);
     }
     Ok(())
+}
+
+/// Both lists without the tolerations that another one covers (upstream's `MergeTolerations`).
+fn merge_tolerations<'a>(
+    first: Field<'a, List<Toleration>>,
+    second: Field<'a, List<Toleration>>,
+) -> Vec<Value> {
+    let mut seen = HashSet::new();
+    let all = first.items().iter().chain(second.items());
+    let all = Vec::from_iter(all.filter(|toleration| seen.insert(*toleration)));
+    let mut merged = Vec::new();
+    for (index, &toleration) in all.iter().enumerate() {
+        let mut later = all[index + 1..].iter().copied();
+        let is_covered = all.len() <= COMPARED_TOLERATIONS_MAX
+            && (merged.iter().any(|kept| covers(kept, toleration))
+                || later.any(|other| covers(other, toleration)));
+        if !is_covered {
+            merged.push(toleration.clone());
+        }
+    }
+    merged
+}
+
+/// Whether `wide` tolerates everything that `narrow` does.
+fn covers(wide: &Value, narrow: &Value) -> bool {
+    let (wide, narrow) = (Toleration::of(wide), Toleration::of(narrow));
+    let is_exists = wide.operator().is(TolerationOperator::Exists);
+    let is_equal = wide.operator().is_empty() || wide.operator().is(TolerationOperator::Equal);
+    let lasts = match wide.toleration_seconds().opt() {
+        Some(seconds) if wide.effect().is(TaintEffect::NoExecute) => narrow
+            .toleration_seconds()
+            .opt()
+            .is_some_and(|s| s <= seconds),
+        _ => true,
+    };
+    let has_value = narrow.operator().is(TolerationOperator::Equal)
+        && narrow.value().get() == wide.value().get();
+    lasts
+        && (wide.key().get() == narrow.key().get() || wide.key().is_empty() && is_exists)
+        && (wide.effect().get() == narrow.effect().get() || wide.effect().is_empty())
+        && (is_exists || is_equal && has_value)
 }
 
 #[cfg(test)]

@@ -50,9 +50,7 @@ impl AdmissionPlugin for ServiceAccount {
             name => name.to_owned(),
         };
         let Some(account) = cx.objects.get("", "serviceaccounts", namespace, &name) else {
-            return Err(request.forbidden(format!(
-                "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
-            )));
+            return Err(missing_account_error(request, &name));
         };
         let (mut pod, account) = (Pod::of_mut(pod), core_v1::ServiceAccount::of(&account));
         let mut spec = pod.spec();
@@ -88,10 +86,17 @@ impl AdmissionPlugin for ServiceAccount {
         let account = cx
             .objects
             .get("", "serviceaccounts", request.namespace, name);
-        let refusal =
-            account.and_then(|account| secrets::disallowed_reference_error(&uses, &account));
+        let account = account.ok_or_else(|| missing_account_error(request, name))?;
+        let refusal = secrets::disallowed_reference_error(&uses, &account);
         refusal.map_or(Ok(()), |why| Err(request.forbidden(why)))
     }
+}
+
+fn missing_account_error(request: &AdmissionRequest<'_>, name: &str) -> ApiError {
+    request.forbidden(format!(
+        "error looking up service account {}/{name}: serviceaccount {name:?} not found",
+        request.namespace
+    ))
 }
 
 /// Whether the pod has the annotation of mirror pods, with any value.

@@ -17,8 +17,9 @@ use crate::admission::{AdmissionEffects, AdmissionPhase, AdmissionRequest};
 use crate::egress::webhook_client::{PostError, WebhookClient, WebhookPost};
 use crate::metrics::WebhookObservation;
 
-/// The maximum size of a response. It must fit a base64 patch that replaces the largest object.
-const RESPONSE_BYTES_MAX: usize = 3 << 20;
+/// The maximum size of a response. It must fit a base64 patch that replaces the largest object,
+/// beside the request with both objects, which many webhooks send back.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// A webhook that is called for a request.
 pub(in crate::admission) struct WebhookCall<'a> {

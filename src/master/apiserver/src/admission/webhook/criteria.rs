@@ -118,9 +118,11 @@ impl MatchCriteria {
         let matches = |o: Option<&Value>| {
             o.is_some_and(|o| has_metadata && matches_object_labels(selector, o))
         };
-        Ok(selector.is_everything()
-            || matches(request.object.as_ref())
-            || matches(request.old_object))
+        // Only built-in plugins see the pod of an eviction.
+        let old_object = request
+            .old_object
+            .filter(|_| request.operation != AdmissionOperation::Create);
+        Ok(selector.is_everything() || matches(request.object.as_ref()) || matches(old_object))
     }
 
     /// Whether the namespace selector matches. A Namespace is matched by its own labels; other

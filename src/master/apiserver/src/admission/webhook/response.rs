@@ -38,7 +38,7 @@ struct ResponseBody {
     status: Option<Value>,
     patch: Option<String>,
     patch_type: Option<String>,
-    warnings: Vec<String>,
+    warnings: Vec<Option<String>>,
     audit_annotations: BTreeMap<String, String>,
 }
 
@@ -99,7 +99,8 @@ pub(super) fn parse_response(
     if version == ReviewVersion::V1 {
         check_patch_type(&patch, response.patch_type.as_deref(), phase).map_err(invalid)?;
     }
-    let patch = BASE64_STANDARD.decode(patch);
+    // Some encoders break lines, which Go ignores.
+    let patch = BASE64_STANDARD.decode(patch.replace(['\r', '\n'], ""));
     let patch =
         patch.map_err(|e| format!("failed to call webhook: the patch is not base64: {e}"))?;
     Ok(ReviewResponse {
@@ -109,7 +110,7 @@ pub(super) fn parse_response(
             AdmissionPhase::Mutating => patch,
             AdmissionPhase::Validating => Vec::new(),
         },
-        warnings: response.warnings,
+        warnings: response.warnings.into_iter().flatten().collect(),
         audit_annotations: response.audit_annotations,
     })
 }

@@ -45,6 +45,8 @@ pub struct RoleWrite<'a> {
     pub namespace: &'a str,
     /// The object's name.
     pub name: &'a str,
+    /// Whether the request has no name in its path, so that no rule with `resourceNames` applies.
+    pub is_post: bool,
     /// The object to be stored.
     pub new: &'a Value,
     /// The stored object; `None` for a creation.
@@ -87,7 +89,8 @@ pub fn check(
         })?;
         return check_covered(write, rbac, &rules);
     }
-    if is_authorized(&with_verb("escalate", write.resource.plural, write.name)) {
+    let name_in_path = if write.is_post { "" } else { write.name };
+    if is_authorized(&with_verb("escalate", write.resource.plural, name_in_path)) {
         return Ok(());
     }
     check_covered(write, rbac, &PolicyRule::parse_all(write.new))?;
@@ -208,6 +211,7 @@ mod tests {
     ) -> Result<(), String> {
         let (rbac, user) = authorizer_and_pod_reader();
         let w = RoleWrite {
+            is_post: false,
             user: &user,
             resource: catalogue::by_name(GROUP, "v1", plural).expect("in the catalogue"),
             namespace: "",

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
+use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATIONS;
 use kontiki_api::{ObjectMeta, local_volumes};
 use kontiki_reconcile::volumes::find_matching_volumes;
 
@@ -29,9 +29,8 @@ pub(super) fn default_class(
     }
     let all = classes.iter().rev().map(|c| &c.metadata);
     let defaults = all.filter(|m| {
-        m.annotations
-            .get(DEFAULT_STORAGE_CLASS_ANNOTATION)
-            .is_some_and(|v| v == "true")
+        let is_true = |key: &&str| m.annotations.get(*key).is_some_and(|v| v == "true");
+        DEFAULT_STORAGE_CLASS_ANNOTATIONS.iter().any(is_true)
     });
     let newest = defaults.max_by_key(|m| {
         (

@@ -11,7 +11,7 @@ use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::meta_v1;
 use kontiki_model::metadata;
-use kontiki_model::pod_references::{referenced_objects, unnamed_projected_resource};
+use kontiki_model::pod_references::needed_resource;
 use kontiki_registry::Context;
 use kontiki_schema::{ExpectedKind, Schemas, Strictness, yaml};
 use sha2::{Digest, Sha256};
@@ -195,12 +195,8 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
     if !errors.is_empty() {
         return Err(ManifestError::Invalid(errors.join(", ")));
     }
-    let referenced = referenced_objects(pod);
-    let resource = referenced.first().and_then(|r| r.split('/').next());
-    // Some projected sources, such as `serviceAccountToken`, need the API without referring to an
-    // object by name.
-    match resource.or(unnamed_projected_resource(pod)) {
-        Some(resource) => Err(ManifestError::Reference(resource.to_owned())),
+    match needed_resource(pod) {
+        Some(resource) => Err(ManifestError::Reference(resource)),
         None => Ok(()),
     }
 }

@@ -42,22 +42,23 @@ pub(super) fn secret_uses<'a>(pod: &'a Value, subresource: &str) -> Vec<SecretUs
         return uses;
     }
     for volume in spec.volumes().iter() {
-        add(
-            &mut uses,
-            volume.secret().secret_name(),
-            SecretUseSource::Volume,
-        );
+        let name = volume.secret().present().map(|s| s.secret_name().get());
+        add(&mut uses, name, SecretUseSource::Volume);
     }
     add_environment(&mut uses, spec.init_containers(), "init container");
     add_environment(&mut uses, spec.containers(), "container");
     for (index, secret) in spec.image_pull_secrets().iter().enumerate() {
-        add(&mut uses, secret.name(), SecretUseSource::ImagePull(index));
+        add(
+            &mut uses,
+            Some(secret.name().get()),
+            SecretUseSource::ImagePull(index),
+        );
     }
     uses
 }
 
-fn add<'a>(uses: &mut Vec<SecretUse<'a>>, secret: Field<'a, str>, source: SecretUseSource<'a>) {
-    uses.extend(secret.opt().map(|secret| SecretUse { secret, source }));
+fn add<'a>(uses: &mut Vec<SecretUse<'a>>, secret: Option<&'a str>, source: SecretUseSource<'a>) {
+    uses.extend(secret.map(|secret| SecretUse { secret, source }));
 }
 
 fn add_environment<'a>(
@@ -72,11 +73,13 @@ fn add_environment<'a>(
             variable,
         };
         for variable in container.env().iter() {
-            let secret = variable.value_from().secret_key_ref().name();
+            let secret = variable.value_from().secret_key_ref().present();
+            let secret = secret.map(|s| s.name().get());
             add(uses, secret, place(Some(variable.name().get())));
         }
         for source in container.env_from().iter() {
-            add(uses, source.secret_ref().name(), place(None));
+            let secret = source.secret_ref().present();
+            add(uses, secret.map(|s| s.name().get()), place(None));
         }
     }
 }

@@ -1,0 +1,284 @@
+# Sequences of requests with the answers of kube-apiserver 1.36.2, for rules that depend on other objects, on the user or on earlier requests.
+# The name of a case is that of its namespace. `serve/sequences.rs` describes the steps.
+
+a-service-takes-its-endpoints:
+  - {send: POST ~/services, body: {metadata: &a {name: a}, spec: &service {ports: [{port: 81}]}}}
+  - {send: POST ~/endpoints, body: {metadata: *a}}
+  - {send: "DELETE ~/services/a?dryRun=All"}
+  - {send: GET ~/endpoints/a}
+  - {send: DELETE ~/services/a}
+  - {send: GET ~/endpoints/a, status: 404}
+  - {send: POST ~/services, body: {metadata: {name: a, finalizers: [example.com/a]}, spec: *service}}
+  - {send: POST ~/endpoints, body: {metadata: *a}}
+  - {send: DELETE ~/services/a}
+  - {send: GET ~/endpoints/a}
+  - {send: PATCH ~/services/a, body: {metadata: {finalizers: null}}}
+  - {send: GET ~/endpoints/a, status: 404}
+
+a-namespace-orphans-its-dependents:
+  - {send: "DELETE ~?propagationPolicy=Orphan", has: {/metadata/finalizers: [orphan]}}
+
+a-terminating-pod-is-charged-for-a-resize:
+  - send: POST ~/pods
+    body: {metadata: *a, spec: {nodeName: b, containers: [{name: a, image: a, resources: {requests: {cpu: "1"}}}]}}
+  - {send: POST /api/v1/nodes, body: {metadata: {name: b}, status: {allocatable: {cpu: "99"}}}}
+  - {send: POST ~/resourcequotas, body: {metadata: *a, spec: {hard: {cpu: "2"}}}}
+  - {send: PATCH ~/resourcequotas/a/status, body: {status: {hard: {cpu: "2"}, used: {cpu: "1"}}}}
+  - {send: "DELETE ~/pods/a?gracePeriodSeconds=9999"}
+  - {send: "PATCH ~/pods/a/resize?dryRun=All", body: &resize {spec: {containers: [{name: a, image: a, resources: {requests: {cpu: "3"}}}]}}, status: 403, has: {/reason: Forbidden}}
+
+a-resize-gets-the-defaults-of-a-limit-range:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {containers: [{name: a, image: a, resources: {requests: {cpu: "1"}}}]}}}
+  - {send: POST ~/limitranges, body: {metadata: *a, spec: {limits: [{type: Container, default: {cpu: "4"}}]}}}
+  - {send: "PATCH ~/pods/a/resize?dryRun=All", body: *resize, has: {/spec/containers/0/resources/limits/cpu: "4", /metadata/annotations: null}}
+
+a-pod-requests-what-a-limit-range-gives-its-containers:
+  - {send: POST ~/limitranges, body: {metadata: *a, spec: {limits: [{type: Container, defaultRequest: {cpu: 500m}}]}}}
+  - send: "POST ~/pods?dryRun=All"
+    body: {metadata: *a, spec: {containers: [{name: a, image: a}], resources: {limits: {memory: 2Gi}}}}
+    has: {/spec/resources/requests/cpu: 500m}
+
+escalate-for-one-name-allows-no-post:
+  - send: POST /apis/rbac.authorization.k8s.io/v1/clusterroles
+    body:
+      metadata: {name: escalator}
+      rules: [{apiGroups: ["*"], resources: [clusterroles], verbs: [create, update]}, {apiGroups: ["*"], resources: [clusterroles], verbs: [escalate], resourceNames: [all]}]
+  - send: POST /apis/rbac.authorization.k8s.io/v1/clusterrolebindings
+    body: {metadata: {name: escalator}, roleRef: {kind: ClusterRole, name: escalator}, subjects: [{kind: User, name: escalator}]}
+  - {send: "PUT /apis/rbac.authorization.k8s.io/v1/clusterroles/all?dryRun=All", user: [escalator], body: &all {metadata: {name: all}, rules: [{apiGroups: ["*"], resources: ["*"], verbs: ["*"]}]}}
+  - {send: POST /apis/rbac.authorization.k8s.io/v1/clusterroles, user: [escalator], body: *all, status: 403}
+
+a-mirror-pod-gives-its-node-no-access:
+  - {send: POST ~/configmaps, body: {metadata: *a}}
+  - {send: POST ~/configmaps, body: {metadata: {name: b}}}
+  - send: POST ~/pods
+    body: {metadata: {name: a, annotations: {kubernetes.io/config.mirror: a}}, spec: {nodeName: a, containers: &containers [{name: a, image: a}], volumes: [{name: a, configMap: *a}]}}
+  - {send: POST ~/pods, body: {metadata: {name: b}, spec: {nodeName: a, containers: *containers, volumes: [{name: a, configMap: {name: b}}]}}}
+  - {send: GET ~/configmaps/b, user: &kubelet ["system:node:a", "system:nodes"]}
+  - {send: GET ~/configmaps/a, user: *kubelet, status: 403}
+
+there-is-one-default-priority-class:
+  - {send: POST /apis/scheduling.k8s.io/v1/priorityclasses, body: {metadata: *a, value: 1, globalDefault: true}}
+  - {send: "POST /apis/scheduling.k8s.io/v1/priorityclasses?dryRun=All", body: {metadata: {name: b}, value: -5, globalDefault: true}, status: 403}
+  - {send: PATCH /apis/scheduling.k8s.io/v1/priorityclasses/a, body: {description: a}}
+  - {send: DELETE /apis/scheduling.k8s.io/v1/priorityclasses/a}
+
+an-ephemeral-container-needs-the-account-for-a-secret:
+  - {send: POST ~/pods, body: &pod {metadata: {name: a, labels: {a: a}}, spec: {containers: *containers}}}
+  - {send: DELETE ~/serviceaccounts/default}
+  - {send: "PATCH ~/pods/a/ephemeralcontainers?dryRun=All", body: {spec: {ephemeralContainers: [{name: b, image: a, envFrom: [{secretRef: *a}]}]}}, status: 403}
+
+the-beta-annotation-marks-a-default-class:
+  - {send: POST /apis/storage.k8s.io/v1/storageclasses, body: {metadata: {name: a, annotations: {storageclass.beta.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/a}}
+  - send: "POST ~/persistentvolumeclaims?dryRun=All"
+    body: {metadata: *a, spec: &claim {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
+    has: {/spec/storageClassName: a}
+  - {send: DELETE /apis/storage.k8s.io/v1/storageclasses/a}
+
+a-runtime-class-adds-no-covered-toleration:
+  - {send: POST /apis/node.k8s.io/v1/runtimeclasses, body: {metadata: *a, handler: a, scheduling: {tolerations: [{key: a, operator: Exists}]}}}
+  - send: "POST ~/pods?dryRun=All"
+    body: {metadata: *a, spec: {runtimeClassName: a, containers: *containers, tolerations: [{operator: Exists}]}}
+    has: {/spec/tolerations: [{operator: Exists}]}
+
+a-token-is-bound-to-core-kinds-only:
+  - {send: POST ~/pods, body: *pod}
+  - {send: POST ~/serviceaccounts/default/token, body: {spec: {boundObjectRef: {apiVersion: example.com/v1, kind: Pod, name: a}}}, status: 400}
+
+eviction-by-the-server:
+  - {send: POST ~/pods, body: {metadata: {name: a, labels: {a: a}}, spec: {nodeName: a, containers: *containers}}}
+  - {send: PATCH ~/pods/a/status, body: {status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}}
+  - send: POST /apis/policy/v1/namespaces/eviction-by-the-server/poddisruptionbudgets
+    body: {metadata: *a, spec: {selector: {matchLabels: {a: a}}}}
+  - send: PATCH /apis/policy/v1/namespaces/eviction-by-the-server/poddisruptionbudgets/a/status
+    body: {status: {observedGeneration: 1, disruptionsAllowed: 1}}
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: budgets}
+      spec:
+        matchConstraints: {resourceRules: [{apiGroups: [policy], apiVersions: [v1], operations: [UPDATE], resources: [poddisruptionbudgets/status]}]}
+        validations: [{expression: "request.userInfo.username == 'system:apiserver'"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: budgets}, spec: {policyName: budgets, validationActions: [Deny]}}}
+  - {send: "PATCH /apis/policy/v1/namespaces/eviction-by-the-server/poddisruptionbudgets/a/status?dryRun=All", body: {}, status: 422}
+  - {send: POST ~/pods/a/eviction, body: &eviction {apiVersion: policy/v1, kind: Eviction, metadata: *a}}
+
+an-eviction-replaces-the-condition-in-place:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {nodeName: a, containers: *containers}}}
+  - send: PATCH ~/pods/a/status
+    body: {status: {conditions: [{type: DisruptionTarget, status: "True", reason: Other, lastTransitionTime: &past "2020-01-02T03:04:05Z"}, {type: Ready, status: "False"}]}}
+  - {send: POST ~/pods/a/eviction, body: *eviction}
+  - {send: GET ~/pods/a, has: {/status/conditions/0/reason: EvictionByEvictionAPI, /status/conditions/0/lastTransitionTime: *past}}
+
+policy-with-optional-fields-of-null:
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: owners}
+      spec:
+        matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [secrets], resourceNames: [owned]}]}
+        validations: [{expression: "oldObject.?metadata.?labels[?'owner'].orValue('') == '' && has(object.data)"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: owners}, spec: {policyName: owners, validationActions: [Deny]}}}
+  - {send: "POST ~/secrets?dryRun=All", body: {metadata: {name: owned}}, status: 422}
+  - {send: POST ~/secrets, body: {metadata: {name: owned}, data: {a: YQ==}}}
+
+an-applier-of-a-scale-keeps-the-replicas:
+  - {send: POST /apis/apps/v1/namespaces/default/deployments, body: {metadata: *a, spec: {selector: {matchLabels: {a: a}}, template: *pod}}}
+  - {send: "PATCH /apis/apps/v1/namespaces/default/deployments/a/scale?fieldManager=a&force=true", body: {apiVersion: autoscaling/v1, kind: Scale, metadata: *a, spec: {replicas: 0}}}
+  - {send: "PATCH /apis/apps/v1/namespaces/default/deployments/a/scale?fieldManager=a", body: {apiVersion: autoscaling/v1, kind: Scale, metadata: {name: a, annotations: {}}}}
+  - {send: GET /apis/apps/v1/namespaces/default/deployments/a, has: {/metadata/managedFields/0/manager: a}}
+
+custom-resource-with-unicode-classes:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: tags.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Tag, plural: tags}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  key: {type: string, maxLength: 63, x-kubernetes-validations: [{rule: 'self.matches(r"^[\p{L}\p{N}]{1,63}$")'}]}
+                  value: {type: string, pattern: '^[\p{L}\p{Z}\p{N}_.:/=+\-@]{0,256}$'}
+  - {send: "POST /apis/example.com/v1/tags?dryRun=All", body: {apiVersion: example.com/v1, kind: Tag, metadata: *a, key: Größe, value: 東京 1}}
+  - {send: POST /apis/example.com/v1/tags, body: {apiVersion: example.com/v1, kind: Tag, metadata: *a, value: €}, status: 422}
+
+applies-of-a-whole-float-do-not-conflict:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: weights.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Weight, plural: weights}
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: number}}}}}]
+  - {send: GET /apis/example.com/v1/weights}
+  - {send: "PATCH /apis/example.com/v1/weights/a?fieldManager=a", body: &float '{"apiVersion": "example.com/v1", "kind": "Weight", "metadata": {"name": "a"}, "a": 2.0}'}
+  - {send: "PATCH /apis/example.com/v1/weights/a?fieldManager=b", body: *float}
+
+an-applied-null-in-a-map-is-empty:
+  - {send: "PATCH ~/configmaps/a?fieldManager=a", body: {apiVersion: v1, kind: ConfigMap, metadata: *a, data: {a: null}}, has: {/data/a: ""}}
+
+table-of-a-pod-with-a-failed-container:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {restartPolicy: Never, containers: [{name: a, image: a}, {name: b, image: a}]}}}
+  - send: PATCH ~/pods/a/status
+    body:
+      status:
+        phase: Failed
+        containerStatuses:
+          - {name: a, state: {terminated: {exitCode: 0, reason: Completed}}, lastState: {terminated: {exitCode: 1, finishedAt: *past}}}
+          - {name: b, state: {terminated: {exitCode: 137, reason: OOMKilled}}}
+    has: {/rows/0/cells/2: OOMKilled, /rows/0/cells/3: "0"}
+
+table-of-an-autoscaler-with-metrics-of-one-name:
+  - send: POST /apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers
+    body:
+      metadata: *a
+      spec:
+        maxReplicas: 3
+        scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: a}
+        metrics: [{type: External, external: {metric: *a, target: {type: Value, value: "1"}}}, {type: External, external: {metric: *a, target: {type: Value, value: "2"}}}]
+  - send: PATCH /apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/a/status
+    body: {status: {currentMetrics: [{type: ""}, {type: External, external: {metric: *a, current: {value: "7"}}}]}}
+    has: {/rows/0/cells/2: "<unknown>/1, 7/2"}
+
+table-of-a-load-balancer:
+  - {send: POST ~/services, body: {metadata: *a, spec: {type: LoadBalancer, ports: [{port: 81}]}}}
+  - send: PATCH ~/services/a/status
+    body: {status: {loadBalancer: {ingress: [{ip: 192.0.2.9}, {ip: 192.0.2.1}, {ip: 192.0.2.9}]}}}
+    has: {/rows/0/cells/3: "192.0.2.1,192.0.2.9"}
+
+table-of-a-job-with-a-repeated-condition:
+  - {send: POST /apis/batch/v1/namespaces/default/jobs, body: {metadata: *a, spec: {template: {spec: {restartPolicy: Never, containers: *containers}}}}}
+  - send: PATCH /apis/batch/v1/namespaces/default/jobs/a/status
+    body: {status: {conditions: [{type: Suspended}, {type: Suspended, status: "True"}]}}
+    has: {/rows/0/cells/1: Running}
+
+table-of-an-event-without-a-name:
+  - {send: POST /api/v1/namespaces/default/events, body: {metadata: *a, involvedObject: {kind: Node}, series: {}}, has: {/rows/0/cells/3: node, /rows/0/cells/8: 0}}
+
+table-of-a-claim:
+  - send: POST ~/persistentvolumeclaims
+    body: {metadata: {name: a, annotations: {volume.beta.kubernetes.io/storage-class: b}}, spec: *claim}
+    has: {/rows/0/cells/5: b}
+
+table-of-a-default-ingress-class:
+  - send: "POST /apis/networking.k8s.io/v1/ingressclasses?dryRun=All"
+    body: {metadata: {name: a, annotations: {ingressclass.kubernetes.io/is-default-class: "true"}}, spec: {controller: example.com/a}}
+    has: {/rows/0/cells/0: a (default)}
+
+policies-for-evictions-and-bindings:
+  - {send: POST ~/pods, body: &bound {metadata: {name: a, labels: {a: a}}, spec: {nodeName: a, containers: *containers}}}
+  - {send: POST ~/pods, body: {metadata: {name: b}, spec: {containers: *containers}}}
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: labelled}
+      spec:
+        matchConstraints:
+          namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: policies-for-evictions-and-bindings}}
+          objectSelector: {matchLabels: {a: a}}
+          resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE, DELETE], resources: [pods, pods/eviction, bindings]}]
+        validations: [{expression: "false"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: labelled}, spec: {policyName: labelled, validationActions: [Deny]}}}
+  - {send: "DELETE ~/pods/a?dryRun=All", status: 422}
+  - {send: PATCH ~/pods/a/status, body: {status: {phase: Running}}}
+  # The selector does not see the labels of the pod.
+  - {send: POST ~/pods/a/eviction, body: *eviction}
+  # A repeated deletion is not admitted again.
+  - {send: DELETE ~/pods/a}
+  - {send: POST ~/bindings, body: {metadata: {name: b, labels: {a: a}}, target: *a}, status: 422}
+
+kubectl-apply-keeps-the-variables-of-others-first:
+  - {send: POST ~/podtemplates, body: {metadata: *a, template: {spec: {containers: [{name: a, image: a, env: [{name: OLD}, {name: OTHER}]}]}}}}
+  - send: PATCH ~/podtemplates/a
+    body: {template: {spec: {containers: [{name: a, $setElementOrder/env: [{name: NEW}], env: [{name: NEW}, {name: OLD, $patch: delete}]}]}}}
+    has: {/template/spec/containers/0/env: [{name: OTHER}, {name: NEW}]}
+
+kubectl-apply-adds-one-port-with-two-protocols:
+  - {send: POST ~/podtemplates, body: {metadata: *a, template: {spec: {containers: *containers}}}}
+  - send: PATCH ~/podtemplates/a
+    body: {template: {spec: {containers: [{name: a, $setElementOrder/ports: [{containerPort: 53}, {containerPort: 53}], ports: &dns [{containerPort: 53, protocol: TCP}, {containerPort: 53, protocol: UDP}]}]}}}
+    has: {/template/spec/containers/0/ports: *dns}
+
+a-missing-role-leaves-a-rules-review-complete:
+  - send: POST /apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings
+    body: {metadata: *a, roleRef: {kind: Role, name: missing}, subjects: [{kind: User, name: reviewer}]}
+  - send: POST /apis/authorization.k8s.io/v1/selfsubjectrulesreviews
+    user: [reviewer]
+    body: {spec: {namespace: default}}
+    has: {/status/incomplete: false}
+
+a-name-with-another-colon-is-no-service-account:
+  - {send: POST /apis/authentication.k8s.io/v1/selfsubjectreviews, user: ["system:serviceaccount:a:b:c"], body: {}, has: {/status/userInfo/groups: ["system:authenticated"]}}
+
+a-schedule-may-have-an-empty-part:
+  - send: POST /apis/batch/v1/namespaces/default/cronjobs
+    body: {metadata: *a, spec: {schedule: "1,,2, * * * *", jobTemplate: {spec: {template: {spec: {restartPolicy: Never, containers: *containers}}}}}}
+
+a-policy-changes-an-eviction:
+  - {send: POST ~/pods, body: *bound}
+  - {send: PATCH ~/pods/a/status, body: {status: {phase: Running}}}
+  - send: POST /apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies
+    body:
+      metadata: {name: patient}
+      spec:
+        matchConstraints:
+          namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: a-policy-changes-an-eviction}}
+          resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods/eviction, configmaps]}]
+        reinvocationPolicy: Never
+        mutations:
+          - patchType: JSONPatch
+            jsonPatch:
+              expression: >
+                object.metadata.namespace == request.namespace && request.subResource == 'eviction' ?
+                [JSONPatch{op: 'add', path: '/deleteOptions', value: {'gracePeriodSeconds': 77}}] : []
+        matchConditions: [{name: a, expression: "request.resource.resource == 'pods' || object.missing"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings, body: {metadata: {name: patient}, spec: {policyName: patient}}}
+  # The policy is in force once its condition fails for a ConfigMap.
+  - {send: "POST ~/configmaps?dryRun=All", body: {metadata: *a}, status: 403}
+  - {send: POST ~/pods/a/eviction, body: *eviction}
+  - {send: GET ~/pods/a, has: {/metadata/deletionGracePeriodSeconds: 77}}

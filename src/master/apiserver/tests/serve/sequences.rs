@@ -1,0 +1,142 @@
+//! Replays the cases of `tests/sequences.yaml`, whose answers are those of kube-apiserver 1.36.2.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::*;
+
+/// A request and what its answer has to be.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Step {
+    /// The method and the path. `~` stands for the path of the case's namespace.
+    send: String,
+    /// The impersonated user, and its group if it has one.
+    #[serde(default)]
+    user: Vec<String>,
+    #[serde(default)]
+    body: Value,
+    /// Any success if it is missing.
+    status: Option<u16>,
+    /// Values by JSON pointer; null for one that is missing. With `/rows`, a table is requested.
+    #[serde(default)]
+    has: BTreeMap<String, Value>,
+}
+
+impl Step {
+    /// Sends the request once, and describes an answer that is not the expected one.
+    async fn check(&self, c: &TestApiServer, namespace: &str) -> Result<(), String> {
+        let line = self
+            .send
+            .replace('~', &format!("/api/v1/namespaces/{namespace}"));
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let content_type = match method {
+            "PATCH" if path.contains("fieldManager") => "application/apply-patch+yaml",
+            "PATCH" if self.body.to_string().contains("$setElementOrder") => {
+                "application/strategic-merge-patch+json"
+            }
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let mut request = Request::builder().method(method).uri(path);
+        request = request
+            .header("host", "localhost")
+            .header("content-type", content_type);
+        if self.has.keys().any(|pointer| pointer.starts_with("/rows")) {
+            request = request.header("accept", "application/json;as=Table;g=meta.k8s.io;v=v1");
+        }
+        for (header, name) in ["impersonate-user", "impersonate-group"]
+            .iter()
+            .zip(&self.user)
+        {
+            request = request.header(*header, name);
+        }
+        let body = match &self.body {
+            Value::Null => String::new(),
+            Value::String(raw) => raw.clone(),
+            body => body.to_string(),
+        };
+        let request = request.body(Full::new(body.into())).expect("a request");
+        let mut sender = c.connect(Some(&c.admin_identity())).await;
+        let response = sender.send_request(request).await.expect("an answer");
+        let status = response.status();
+        let body = response.collect().await.expect("a body").to_bytes();
+        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let has =
+            |(at, value): (&String, &Value)| answer.pointer(at).unwrap_or(&Value::Null) == value;
+        if self.status.map_or(status.is_success(), |s| s == status) && self.has.iter().all(has) {
+            return Ok(());
+        }
+        Err(format!("{namespace}: {line}: {status} {answer}"))
+    }
+}
+
+#[tokio::test]
+async fn each_sequence_gets_the_answers_of_upstream() {
+    // `yaml::decode` would drop the nulls.
+    let cases =
+        kontiki_schema::yaml::parse(include_bytes!("../sequences.yaml")).expect("it is YAML");
+    let cases: BTreeMap<String, Vec<Value>> =
+        kontiki_json::from_value(cases).expect("it has cases");
+    let c = start_apiserver().await;
+    let mut failures = Vec::new();
+    for (namespace, steps) in cases {
+        let set_up = [
+            json!({"send": "POST /api/v1/namespaces", "body": {"metadata": {"name": namespace}}}),
+            json!({"send": "POST ~/serviceaccounts", "body": {"metadata": {"name": "default"}}}),
+        ];
+        for step in set_up.into_iter().chain(steps) {
+            let step: Step = kontiki_json::from_value(step).expect("a step");
+            // Definitions, policies and roles take effect after the answer to their write.
+            let is_repeatable = step.send.starts_with("GET") || step.send.contains("dryRun");
+            let checked = if is_repeatable {
+                let check = || step.check(&c, &namespace);
+                WAIT.try_until(&step.send, check)
+                    .await
+                    .map_err(|e| e.to_string())
+            } else {
+                step.check(&c, &namespace).await
+            };
+            if let Err(failure) = checked {
+                failures.push(failure);
+                break;
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_large_server_side_apply_removes_the_annotation_of_a_client_side_one() {
+    const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+    let c = start_apiserver().await;
+    let small = json!({"metadata": {"name": "a", "annotations": {LAST_APPLIED: "{}"}}});
+    c.send_as_admin(Method::POST, CONFIGMAPS, small).await;
+    let data = json!({"a": "x".repeat(300_000)});
+    let large =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": data});
+    let line = format!("PATCH {CONFIGMAPS}/a?fieldManager=kubectl");
+    let applied = requests::send(&c, &line, "application/apply-patch+yaml", large).await;
+    assert_eq!(applied.status, 200);
+    assert_eq!(applied.json()["metadata"]["annotations"], Value::Null);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_kubelet_cannot_read_a_terminating_pod_of_another_node_by_deleting_it() {
+    let spec = json!({"nodeName": "a", "serviceAccountName": "a", "containers": [{"name": "a", "image": "a"}]});
+    let c = start_apiserver().await;
+    for step in [
+        json!({"send": "POST ~/serviceaccounts", "body": {"metadata": {"name": "a"}}}),
+        json!({"send": "POST ~/pods", "body": {"metadata": {"name": "a"}, "spec": spec}}),
+        json!({"send": "DELETE ~/pods/a"}),
+        json!({"send": "DELETE ~/pods/a", "user": ["system:node:a", "system:nodes"]}),
+        json!({"send": "DELETE ~/pods/a", "user": ["system:node:b", "system:nodes"], "status": 403}),
+    ] {
+        let step: Step = kontiki_json::from_value(step).expect("a step");
+        assert_eq!(step.check(&c, "default").await, Ok(()));
+    }
+    c.tasks.stop().await;
+}
