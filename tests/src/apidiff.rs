@@ -7,6 +7,8 @@
 // An answer without the values that differ from server to server.
 mod answer;
 mod compare;
+// Namespaces with policies, and users.
+mod environments;
 // The differences that the documentation lists with a reason.
 mod explained;
 // Groups differences, and prints them.
@@ -31,6 +33,7 @@ use rand::rngs::StdRng;
 use sha2::{Digest, Sha256};
 
 use crate::host::TestHost;
+use environments::{ENVIRONMENTS, Environment};
 use findings::Findings;
 use servers::Servers;
 
@@ -47,7 +50,8 @@ pub struct DiffPlan {
     pub objects: usize,
     /// The number of requests in sequences.
     pub requests: usize,
-    /// Kinds or API groups (`core` for the one without a name), in any case. Empty selects all.
+    /// Kinds or API groups (`core` for the one without a name), in any case, or the namespaces of
+    /// environments. Empty selects all.
     pub only: Vec<String>,
 }
 
@@ -72,7 +76,10 @@ impl DiffPlan {
 /// The plan selects no kind, or a server does not start or stops answering.
 pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
     let mut kinds = objects::kinds();
-    kinds.retain(|k| plan.selects(k.resource.group, k.resource.kind));
+    kinds.retain(|k| {
+        plan.selects(k.resource.group, k.resource.kind)
+            || plan.only.contains(&k.environment.namespace)
+    });
     let mut subjects = sequences::subjects();
     subjects.retain(|s| plan.selects(s.group(), s.kind()));
     ensure!(
@@ -82,14 +89,15 @@ pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
     );
     let _host = TestHost::enter_new_network_namespace()?;
     let mut servers = Servers::start(&plan.kontiki, &plan.reference)?;
-    servers.create_fixtures(&sequences::fixtures())?;
+    let fixtures = ENVIRONMENTS.iter().flat_map(Environment::fixtures);
+    servers.create_fixtures(&Vec::from_iter(fixtures.chain(sequences::fixtures())))?;
     print(&format!("seed {}, {}", plan.seed, servers.versions()?));
 
     let mut findings = Findings::default();
     let weights: usize = kinds.iter().map(objects::Kind::weight).sum();
     for kind in kinds.iter().filter(|_| plan.objects > 0) {
         let count = (plan.objects * kind.weight()).div_ceil(weights);
-        let name = format!("{} {}", kind.resource.api_version(), kind.resource.kind);
+        let name = format!("{} {}", kind.resource.api_version(), kind.name);
         kind.explore(&mut servers, &mut findings, &mut plan.rng(&name), count)?;
         print(&findings.progress(&name));
     }

@@ -9,7 +9,7 @@ use kontiki_schema::{protobuf, yaml};
 use regex::Regex;
 
 /// The kinds whose status a controller in the API server writes at a time of its own.
-const KINDS_WITH_CONTROLLERS: [&str; 4] = [
+pub(super) const KINDS_WITH_CONTROLLERS: [&str; 4] = [
     "APIService",
     "CustomResourceDefinition",
     "FlowSchema",
@@ -17,13 +17,15 @@ const KINDS_WITH_CONTROLLERS: [&str; 4] = [
 ];
 
 /// Uids, times of this century's remaining decades (generated times are earlier or later), ages in
-/// tables, and the random suffixes of generated names.
+/// tables, the random suffixes of generated names, and cluster IPs and node ports in tables.
 static VARYING_TEXT: LazyLock<Regex> = LazyLock::new(|| {
     let patterns = [
         "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
         "20(2[5-9]|[3-9][0-9])-[0-9-]{5}T[0-9:.]+Z",
         "^[0-9]+s$",
         "^kube-api-access-.{5}$",
+        r"^10\.(9[6-9]|1[01][0-9])\.[0-9.]+$",
+        ":3[0-9]{4}/",
     ];
     Regex::new(&patterns.join("|")).expect("the patterns are valid")
 });
@@ -117,6 +119,11 @@ impl ServerValues {
                 managers.retain(|m| m["subresource"] != "status");
             }
         }
+        if value["kind"] == "ResourceQuotaList" {
+            // The versions and managers of fixtures depend on earlier cases.
+            let quotas = list(value, &["items"]).iter();
+            *value = quotas.map(|quota| quota["status"].clone()).collect();
+        }
         match value {
             Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(item)),
             Value::Object(fields) => {
@@ -179,6 +186,10 @@ fn normalize_field(name: &str, field: &mut Value) {
         }),
         ("f:volumes", Value::Object(volumes)) => {
             volumes.retain(|key, _| !key.contains("kube-api-access-"));
+        }
+        ("f:ownerReferences", Value::Object(owners)) => {
+            let same = |(key, owner): (String, _)| (VARYING_TEXT.replace(&key, "").into(), owner);
+            *owners = std::mem::take(owners).into_iter().map(same).collect();
         }
         ("resourceRules" | "nonResourceRules", Value::Array(rules)) => {
             rules.sort_by_cached_key(Value::to_string);

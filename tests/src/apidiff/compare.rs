@@ -1,4 +1,5 @@
-//! Compares the answers of the two servers. The wording of messages is not compared.
+//! Compares the answers of the two servers. The wording of messages is not compared, except where
+//! nothing else tells what admission has found.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -14,6 +15,9 @@ const BODY_DIFFERENCES_MAX: usize = 4;
 
 /// The length of the part of a message that tells refusals without causes apart.
 const MESSAGE_CHARS_MAX: usize = 60;
+
+/// Mark the messages that [`finding_difference`] compares.
+const FINDING_WORDS: [&str; 4] = ["PodSecurity", "usage per ", "ratio per ", "quota: "];
 
 /// The answers to one request.
 #[derive(Clone, Debug, Default)]
@@ -67,6 +71,9 @@ impl Answers {
             differences = body_differences(&upstream.body, &kontiki.body);
             signatures.extend(warning_difference(&upstream.warnings, &kontiki.warnings));
         }
+        if differences.is_empty() && signatures.is_empty() {
+            signatures.extend(finding_difference(upstream, kontiki));
+        }
         differences.extend(signatures.into_iter().map(|signature| Difference {
             signature,
             detail: String::new(),
@@ -92,6 +99,33 @@ fn warning_difference(upstream: &[String], kontiki: &[String]) -> Option<String>
     let extra = more.iter().find(|w| !fewer.contains(w)).unwrap_or(&more[0]);
     let side = side(upstream.len() > kontiki.len());
     Some(format!("{} (warning only {side})", gist(extra)))
+}
+
+/// Compares the words in which Pod Security, LimitRanges and quotas say what they have found. Their
+/// order does not count, as upstream lists resources in a random one.
+fn finding_difference(upstream: &Answer, kontiki: &Answer) -> Option<String> {
+    let quota = |answer: &Answer| {
+        let (_, rest) = text(&answer.body, &["message"]).split_once("quota: ")?;
+        rest.split([',', ':']).next().map(str::to_owned)
+    };
+    // Upstream names any of the quotas that refuse a write.
+    if quota(upstream)
+        .zip(quota(kontiki))
+        .is_some_and(|(a, b)| a != b)
+    {
+        return None;
+    }
+    let [expected, found] = [upstream, kontiki].map(|answer| {
+        let refusal = text(&answer.body, &["message"]).split_once("is forbidden: ");
+        let texts = refusal.map(|(_, why)| why).into_iter();
+        let texts = texts.chain(answer.warnings.iter().map(String::as_str));
+        let findings = texts.filter(|t| FINDING_WORDS.iter().any(|word| t.contains(word)));
+        let words = findings.flat_map(|finding| finding.split([' ', ',', '[', ']']));
+        let mut words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+        words.sort_unstable();
+        words
+    });
+    (expected != found).then(|| "other findings of admission".to_owned())
 }
 
 fn body_differences(upstream: &Value, kontiki: &Value) -> Vec<Difference> {

@@ -3,6 +3,7 @@
 //! A cause removes its difference from the two answers before they are compared, so that it cannot
 //! hide another one.
 
+mod environments;
 mod kinds;
 
 use kontiki_api::object::{list, text};
@@ -48,6 +49,8 @@ const CAUSES: &[(&str, Remove)] = &[
     ("replicas_of_a_bookmark", replicas_of_a_bookmark),
     ("old_etcd", old_etcd),
     ("panics", panics),
+    ("nulls_in_custom_resources", nulls_in_custom_resources),
+    ("removed_api_version", removed_api_version),
     ("zero_times", zero_times),
     ("items_without_keys", items_without_keys),
     ("form_of_refusals", form_of_refusals),
@@ -57,7 +60,10 @@ const CAUSES: &[(&str, Remove)] = &[
 
 /// Removes the known differences from the answers, and returns their names.
 pub(super) fn remove(request: &Request, answers: &mut Answers) -> Vec<&'static str> {
-    let causes = CAUSES.iter().chain(kinds::CAUSES);
+    let causes = CAUSES
+        .iter()
+        .chain(kinds::CAUSES)
+        .chain(environments::CAUSES);
     let found = causes.filter(|(_, remove)| remove(request, answers));
     found.map(|(name, _)| *name).collect()
 }
@@ -123,6 +129,8 @@ fn internal_errors(request: &Request, answers: &mut Answers) -> bool {
         "strconv.ParseUint",
         "content is not a list",
         "resource name may not be empty",
+        "invalid resource name",
+        "does not reference that secret",
         "invalid group/version: autoscaling/v1",
         "finalizers: duplicate entries for key",
     ];
@@ -158,9 +166,15 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
         (422, 422) if text(&answers.upstream.body, &["message"]).contains("strict decoding") => {
             answers.kontiki.causes().iter().any(|c| c.0 == "apiVersion")
         }
+        (409, 422) if request.path.ends_with("/scale") => {
+            text(&answers.upstream.body, &["message"]).contains("UID in precondition")
+        }
         (400 | 404 | 409, 422) => answers.kontiki.causes().iter().any(|c| c.0 == "kind"),
         (404, 400) => text(&answers.kontiki.body, &["message"]).contains("includeObject"),
-        (403, 422) => request.path.ends_with("/resize"),
+        (403, 422) => {
+            request.path.ends_with("/resize")
+                || text(&answers.upstream.body, &["message"]).contains("does not reference that")
+        }
         (405, 405) | (406 | 415, 400..=500) | (400..500, 406) => true,
         _ => false,
     };
@@ -188,7 +202,7 @@ fn needless_writes(request: &Request, answers: &mut Answers) -> bool {
     };
     let is_version =
         |d: &Difference| signature_in_object(d) == "metadata.resourceVersion: value differs";
-    matches!(request.method, "PUT" | "PATCH" | "DELETE")
+    request.method != "POST"
         && writes(&answers.upstream.body) > writes(&answers.kontiki.body)
         && answers.differences().iter().all(is_version)
         && (adopt(answers, "/metadata/resourceVersion")
@@ -232,7 +246,10 @@ fn time_of_a_scaler(_: &Request, answers: &mut Answers) -> bool {
 
 fn columns_of_a_scale(request: &Request, answers: &mut Answers) -> bool {
     let is_scale = request.path.contains("/widgets/") && request.path.ends_with("/scale");
-    is_scale && adopt(answers, "/columnDefinitions")
+    let desired = "/rows/0/cells/1";
+    let is_zero = answers.upstream.body.pointer(desired) == Some(&Value::Null)
+        && answers.kontiki.body.pointer(desired) == Some(&json!(0));
+    is_scale && adopt(answers, "/columnDefinitions") | (is_zero && adopt(answers, desired))
 }
 
 fn status_in_another_version(request: &Request, answers: &mut Answers) -> bool {
@@ -333,7 +350,7 @@ fn uid_in_a_scale(request: &Request, answers: &mut Answers) -> bool {
     let is_known = request.method == "PATCH"
         && request.path.starts_with("/apis/example.com/")
         && request.path.ends_with("/scale")
-        && answers.upstream.is_success()
+        && matches!(answers.upstream.code, 200 | 422)
         && text(&answers.kontiki.body, &["message"]).contains("UID in precondition");
     skip_if(is_known, answers)
 }
@@ -349,7 +366,8 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
     let is_pod = request.method == "DELETE" && request.path.contains("/pods/");
     let is_dry_run = request.method == "DELETE"
         && !request.is_write()
-        && answers.upstream.body["metadata"]["deletionTimestamp"].is_string()
+        && answers.upstream.is_success()
+        && answers.upstream.body["kind"] != "Status"
         && answers.kontiki.body["status"] == "Success";
     skip_if(
         drops_finalizers && (is_dry_run || is_pod && answers.differences().iter().all(is_known)),
@@ -448,6 +466,35 @@ fn panics(request: &Request, answers: &mut Answers) -> bool {
         _ => false,
     };
     skip_if(is_known, answers)
+}
+
+fn nulls_in_custom_resources(request: &Request, answers: &mut Answers) -> bool {
+    let has_null = |name| {
+        request
+            .body
+            .get(name)
+            .is_some_and(|v| v.to_string().contains("null"))
+    };
+    let is_known = match answers.upstream.code {
+        409 => ["metadata", "spec", "status"].into_iter().any(has_null),
+        422 => ["spec", "status"].into_iter().any(has_null),
+        _ => false,
+    };
+    let is_applied = request.content_type == APPLY && request.path.contains("/widgets");
+    skip_if(is_applied && is_known, answers)
+}
+
+fn removed_api_version(request: &Request, answers: &mut Answers) -> bool {
+    let sent = request.body.to_string();
+    let is_removed =
+        sent.contains(r#""apiVersion":null"#) || sent.contains(r#""/apiVersion","value":null"#);
+    let is_patch = request.method == "PATCH" && request.content_type != APPLY;
+    // The lost manager would show only in the next request.
+    answers.diverges |= is_removed && request.path.ends_with("/scale");
+    skip_if(
+        is_patch && is_removed && matches!(answers.upstream.code, 400 | 422 | 500),
+        answers,
+    )
 }
 
 fn zero_times(request: &Request, answers: &mut Answers) -> bool {
@@ -551,7 +598,11 @@ mod tests {
     #[test]
     fn each_cause_is_documented() {
         let document = include_str!("../../../docs/reference/api-differences.md");
-        for (name, _) in CAUSES.iter().chain(kinds::CAUSES) {
+        for (name, _) in CAUSES
+            .iter()
+            .chain(kinds::CAUSES)
+            .chain(environments::CAUSES)
+        {
             assert!(document.contains(&format!("| `{name}` |")), "{name}");
         }
     }

@@ -16,7 +16,7 @@ use super::shrink::shrink;
 const SHRUNK_MAX: usize = 300;
 
 /// Longer messages and values are cut in the report.
-const LINE_CHARS_MAX: usize = 400;
+const LINE_CHARS_MAX: usize = 800;
 
 /// A difference in a pod template is one of the kind Pod.
 const POD_TEMPLATES: [&str; 3] = [

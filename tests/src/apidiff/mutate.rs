@@ -70,6 +70,10 @@ impl Fields {
         self.0.len()
     }
 
+    pub(super) fn has_below(&self, prefix: &str) -> bool {
+        self.0.iter().any(|field| field.name.starts_with(prefix))
+    }
+
     /// A field at or below a path, if there is one.
     pub(super) fn choose_below(&self, rng: &mut StdRng, prefix: &str) -> Option<usize> {
         let below: Vec<usize> = (0..self.len())

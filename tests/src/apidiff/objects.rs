@@ -1,4 +1,4 @@
-//! Explores the rules of one kind. A round starts from a valid object of `objects.yaml`, and
+//! Explores the rules of one kind. A round starts from a valid object of an environment, and
 //! changes one field at a time: first in creates, then in updates of the stored object and of its
 //! subresources. A change that both servers accept is kept, so that objects grow. After a refusal,
 //! the next changes often aim at the refused field, to get past required and dependent fields.
@@ -7,15 +7,17 @@ use anyhow::Result;
 use kontiki_api::catalogue::{self, Resource};
 use kontiki_api::object::{self, text};
 use kontiki_json::Value;
-use kontiki_schema::{Schemas, yaml};
+use kontiki_schema::{Schemas, protobuf};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
+use super::answer::KINDS_WITH_CONTROLLERS;
 use super::compare::{general, json_patch};
+use super::environments::{ENVIRONMENTS, Environment};
 use super::findings::Findings;
 use super::mutate::Fields;
-use super::request::{DRY_RUN, JSON, JSON_PATCH, NAMESPACE, Request, object_path};
+use super::request::{DRY_RUN, JSON, JSON_PATCH, Request, TABLE, object_path};
 use super::servers::{Exchange, Servers};
 
 const CREATES_PER_ROUND: usize = 18;
@@ -32,30 +34,36 @@ const SUBRESOURCES: [(&str, &str); 4] = [
     ("resize", "spec.containers.res"),
 ];
 
-/// A built-in kind in one version.
+/// A built-in kind in one version and one environment.
 #[derive(Debug)]
 pub(super) struct Kind {
     pub(super) resource: &'static Resource,
+    pub(super) environment: &'static Environment,
+    /// As in `Pod`, or `Pod with quotas`.
+    pub(super) name: String,
     bases: Vec<Value>,
     fields: Fields,
 }
 
-/// The kinds of `objects.yaml`.
+/// The kinds of which the environments have objects.
 pub(super) fn kinds() -> Vec<Kind> {
-    let bases: Vec<Value> =
-        yaml::decode(include_str!("objects.yaml")).expect("the objects are valid");
-    let kind = |resource: &'static Resource| {
+    let kind = |environment: &'static Environment, resource: &'static Resource| {
         let is_of_kind =
             |o: &&Value| o["kind"] == resource.kind && o["apiVersion"] == resource.api_version();
-        let bases: Vec<Value> = bases.iter().filter(is_of_kind).cloned().collect();
+        let bases = Vec::from_iter(environment.objects.iter().filter(is_of_kind).cloned());
         let schema = Schemas::builtin().get(resource.group, resource.version, resource.kind)?;
         (!bases.is_empty()).then(|| Kind {
             resource,
+            environment,
+            name: format!("{} {}", resource.kind, environment.name)
+                .trim_end()
+                .to_owned(),
             bases,
             fields: Fields::of(schema),
         })
     };
-    catalogue::all().iter().filter_map(kind).collect()
+    let of_environment = |e| catalogue::all().iter().filter_map(move |r| kind(e, r));
+    ENVIRONMENTS.iter().flat_map(of_environment).collect()
 }
 
 impl Kind {
@@ -107,7 +115,7 @@ impl Round<'_> {
             .bases
             .choose(self.rng)
             .expect("a kind has objects");
-        let collection = resource.path(Some(NAMESPACE), None);
+        let collection = resource.path(Some(&self.kind.environment.namespace), None);
         let create =
             |object: &Value| Request::new("POST", &collection).with_body(JSON, object.clone());
         let creates = CREATES_PER_ROUND.min(self.remaining.div_ceil(2));
@@ -120,6 +128,10 @@ impl Round<'_> {
         let Some(mut stored) = self.write(create(&grown))? else {
             return Ok(());
         };
+        let object_path = object_path(&collection, name);
+        if !self.read(&object_path)? {
+            return Ok(());
+        }
         let mut parts = vec![("", "")];
         parts.extend(
             SUBRESOURCES
@@ -128,7 +140,7 @@ impl Round<'_> {
         );
         // The second pass finds the rules for changes of what the first has written.
         for (subresource, prefix) in parts.repeat(2) {
-            let path = format!("{}/{subresource}", object_path(&collection, name));
+            let path = format!("{object_path}/{subresource}");
             // A patch leaves each server its own uid, resourceVersion and allocated values.
             let update = |object: &Value| {
                 Request::new("PATCH", path.trim_end_matches('/'))
@@ -137,8 +149,8 @@ impl Round<'_> {
             let grown = self.grow(&stored, prefix, UPDATES_PER_SUBRESOURCE, &update)?;
             if grown != stored {
                 match self.write(update(&grown))? {
-                    Some(updated) => stored = updated,
-                    None => break,
+                    Some(updated) if self.read(&object_path)? => stored = updated,
+                    _ => break,
                 }
             }
         }
@@ -166,6 +178,9 @@ impl Round<'_> {
             };
             repairs = if repair.is_some() { repairs + 1 } else { 0 };
             let (mut object, field) = repair.take().unwrap_or_else(|| {
+                let focus = self.kind.environment.focus.iter();
+                let focus = focus.filter(|f| prefix.is_empty() && fields.has_below(f));
+                let prefix = focus.choose(self.rng).map_or(prefix, String::as_str);
                 (
                     accepted.clone(),
                     fields.choose(self.rng, &accepted, prefix, previous),
@@ -174,7 +189,11 @@ impl Round<'_> {
             fields.mutate(self.rng, &mut object, field, hostility);
             previous = Some(field);
             self.remaining -= 1;
-            let (exchange, _) = self.send(&request(&object).with_option(DRY_RUN))?;
+            let request = Request {
+                user: self.kind.environment.user(),
+                ..request(&object).with_option(DRY_RUN)
+            };
+            let (exchange, _) = self.send(&request)?;
             let upstream = &exchange.answers.upstream;
             if upstream.is_success()
                 && exchange.answers.kontiki.is_success()
@@ -197,6 +216,23 @@ impl Round<'_> {
         self.history.push(request);
         let is_stored = text(&exchange.object, &["kind"]) == self.kind.resource.kind;
         Ok((is_equal && is_stored && !exchange.answers.diverges).then_some(exchange.object))
+    }
+
+    /// Reads a stored object as kubectl or client-go does, and what quotas have charged for it.
+    /// Returns whether the round can go on.
+    fn read(&mut self, path: &str) -> Result<bool> {
+        let has_controller = KINDS_WITH_CONTROLLERS.contains(&self.kind.resource.kind);
+        let mut request = Request::new("GET", path).with_option("includeObject=None");
+        request.accept = if has_controller || self.rng.random_bool(0.3) {
+            protobuf::MEDIA_TYPE
+        } else {
+            TABLE
+        };
+        self.send(&request)?;
+        match self.kind.environment.read_quotas() {
+            Some(request) => Ok(self.send(&request)?.1),
+            None => Ok(true),
+        }
     }
 
     /// Also returns whether the answers are equal.

@@ -6,8 +6,11 @@ use kontiki_api::object::text;
 use kontiki_json::Value;
 use kontiki_schema::{protobuf, yaml};
 
-/// The namespace of all generated objects.
+/// The namespace without policies.
 pub(super) const NAMESPACE: &str = "apidiff";
+
+/// The user of most requests.
+pub(super) const ADMINISTRATOR: &str = "apidiff";
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const YAML: &str = "application/yaml";
@@ -15,6 +18,7 @@ pub(super) const APPLY: &str = "application/apply-patch+yaml";
 pub(super) const JSON_PATCH: &str = "application/json-patch+json";
 pub(super) const MERGE_PATCH: &str = "application/merge-patch+json";
 pub(super) const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
+pub(super) const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 pub(super) const DRY_RUN: &str = "dryRun=All";
 
 /// A key with this suffix is sent without it, so that a body can have a key twice.
@@ -31,6 +35,8 @@ pub(super) struct Request {
     /// Empty if the header is not sent.
     pub(super) content_type: &'static str,
     pub(super) accept: &'static str,
+    /// Is authorized for everything, so that only admission tells users apart.
+    pub(super) user: &'static str,
     /// Null is no body, and a string is sent as it is.
     pub(super) body: Value,
 }
@@ -43,6 +49,7 @@ impl Request {
             query: Vec::new(),
             content_type: "",
             accept: JSON,
+            user: ADMINISTRATOR,
             body: Value::Null,
         }
     }
@@ -102,6 +109,9 @@ impl fmt::Display for Request {
         }
         if self.accept != JSON {
             write!(f, " (Accept: {})", self.accept)?;
+        }
+        if self.user != ADMINISTRATOR {
+            write!(f, " (as {})", self.user)?;
         }
         match &self.body {
             Value::Null => Ok(()),

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::compare::json_patch;
 use super::findings::Findings;
 use super::request::{
-    AGAIN, APPLY, JSON, JSON_PATCH, MERGE_PATCH, NAMESPACE, Request, STRATEGIC_PATCH, YAML,
+    AGAIN, APPLY, JSON, JSON_PATCH, MERGE_PATCH, NAMESPACE, Request, STRATEGIC_PATCH, TABLE, YAML,
 };
 use super::servers::Servers;
 
@@ -38,7 +38,7 @@ const ACCEPTED_TYPES: [&str; 10] = [
     "*/*",
     "text/html",
     "text/html, application/json;q=0.5",
-    "application/json;as=Table;g=meta.k8s.io;v=v1",
+    TABLE,
     "application/json;as=Table;g=meta.k8s.io;v=v2",
     "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
@@ -72,7 +72,9 @@ struct Options {
 }
 
 static MATERIAL: std::sync::LazyLock<Material> = std::sync::LazyLock::new(|| {
-    yaml::decode(include_str!("sequences.yaml")).expect("the material is valid")
+    // `yaml::decode` would drop the nulls.
+    let material = yaml::parse(include_bytes!("sequences.yaml")).expect("it is YAML");
+    kontiki_json::from_value(material).expect("the material is valid")
 });
 
 /// A kind on which sequences run.
@@ -375,6 +377,11 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
+
+    #[test]
+    fn parts_can_be_null() {
+        assert!(MATERIAL.unusual_parts.contains(&json!({"spec": null})));
+    }
 
     #[test]
     fn requests_depend_only_on_the_seed() {

@@ -1,8 +1,6 @@
 # What request sequences are made of. $UID and $VERSION stand for the newest uid and resourceVersion that a server has
 # returned in the sequence, $FIRST_UID and $FIRST_VERSION for the oldest, and $CONTINUE for its last continue token.
 fixtures:
-  - [/api/v1/namespaces, {metadata: {name: apidiff}}]
-  - [/api/v1/namespaces/apidiff/serviceaccounts, {metadata: {name: default}}]
   - - /apis/apiextensions.k8s.io/v1/customresourcedefinitions
     - metadata: {name: widgets.example.com}
       spec:
@@ -146,6 +144,8 @@ subjects:
       - {spec: {replicas: 2}}
       - {spec: {replicas: 0}}
       - {spec: {paused: false}}
+      - {spec: {replicas: null, strategy: null}}
+      - {spec: {template: {spec: {nodeSelector: {a: null}, containers: [{name: a, image: a, args: null, resources: {limits: {cpu: null}}}]}}}}
       - {spec: {strategy: {type: Recreate}}}
       - {spec: {template: {spec: {containers: [{name: a, image: b, args: [a]}]}}}}
       - {spec: {template: {spec: {containers: [{name: b, image: b, ports: [{containerPort: 80}]}, {name: a, image: a}]}}}}
@@ -203,6 +203,7 @@ subjects:
       - {spec: {hosts: [c]}}
       - {spec: {whole: {a: a}}}
       - {spec: {whole: {b: b}}}
+      - {spec: {whole: {b: null}}}
       - {spec: {free: {a: {b: [1]}}}}
       - {spec: {free: null}}
       - {spec: {ports: [{name: a, port: 1}]}}

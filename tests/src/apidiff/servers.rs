@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 
 use super::answer::{self, Answer, ServerValues};
 use super::compare::Answers;
+use super::environments::{ENVIRONMENTS, Environment};
 use super::explained;
 use super::request::{DRY_RUN, JSON, JSON_PATCH, MERGE_PATCH, Request, object_path};
 use crate::bench::http::{ApiClientConfig, Connection};
@@ -77,9 +78,12 @@ impl Servers {
     pub(super) fn create_fixtures(&mut self, requests: &[Request]) -> Result<()> {
         for client in [&mut self.upstream, &mut self.kontiki] {
             for request in requests {
-                wait::until(&request.path, START_DEADLINE, || {
+                let created = wait::until(&request.path, START_DEADLINE, || {
                     self.runtime.block_on(client.expect_success(request))
                 })?;
+                if created["kind"] == "Node" {
+                    client.node_uid = object::uid(&created).to_owned();
+                }
             }
         }
         Ok(())
@@ -141,6 +145,8 @@ struct Client {
     access: ApiClientConfig,
     connection: Option<Connection>,
     values: ServerValues,
+    /// That of the Node among the fixtures, for which `$NODE_UID` stands.
+    node_uid: String,
     /// The paths of the objects of the case.
     created: BTreeSet<String>,
 }
@@ -151,6 +157,7 @@ impl Client {
             access,
             connection: None,
             values: ServerValues::default(),
+            node_uid: String::new(),
             created: BTreeSet::new(),
         }
     }
@@ -166,12 +173,19 @@ impl Client {
             .header("accept", request.accept)
             .header("user-agent", "apidiff")
             // Some answers name the user.
-            .header("impersonate-user", "apidiff")
+            .header("impersonate-user", request.user)
             .header("impersonate-group", "system:masters");
+        if request.user.starts_with("system:node:") {
+            http = http.header("impersonate-group", "system:nodes");
+        }
         if !request.content_type.is_empty() {
             http = http.header("content-type", request.content_type);
         }
-        let body = request.encode_body(|text| self.values.substitute(text));
+        let body = request.encode_body(|text| {
+            self.values
+                .substitute(text)
+                .replace("$NODE_UID", &self.node_uid)
+        });
         let http = http.body(Full::new(Bytes::from(body)))?;
         let mut connection = match self.connection.take() {
             Some(open) if !open.is_closed() => open,
@@ -187,10 +201,10 @@ impl Client {
             }))
     }
 
-    async fn expect_success(&mut self, request: &Request) -> Result<()> {
+    async fn expect_success(&mut self, request: &Request) -> Result<Value> {
         let answer = self.send(request).await?;
         ensure!(answer.is_success(), "{}", answer.body);
-        Ok(())
+        Ok(answer.body)
     }
 
     fn observe(&mut self, request: &Request, answer: &mut Answer) {
@@ -203,7 +217,11 @@ impl Client {
             let names = [&answer.body, &request.body].map(object::name);
             let name = names.into_iter().find(|name| !name.is_empty());
             self.created.insert(match request.method {
-                "POST" => object_path(&request.path, name.unwrap_or("unnamed")),
+                "POST" => {
+                    // Upstream also creates a custom resource that is sent to a name.
+                    let collection = request.path.split_inclusive("/widgets").next();
+                    object_path(collection.unwrap_or_default(), name.unwrap_or("unnamed"))
+                }
                 _ => request.path.clone(),
             });
         }
@@ -212,10 +230,11 @@ impl Client {
 
     async fn reset(&mut self) -> Result<()> {
         self.values = ServerValues::default();
-        for path in std::mem::take(&mut self.created) {
+        let created = std::mem::take(&mut self.created);
+        for path in &created {
             if path.contains("/customresourcedefinitions/") {
                 // With a stored version that the spec lacks, the finalizer could not be removed.
-                let get = self.send(&Request::new("GET", &path)).await?.body;
+                let get = self.send(&Request::new("GET", path)).await?.body;
                 let versions = object::list(&get, &["spec", "versions"]).iter();
                 let patch = json!({"status": {"storedVersions": Vec::from_iter(versions.map(|v| &v["name"]))}});
                 self.send(
@@ -223,19 +242,19 @@ impl Client {
                 )
                 .await?;
             }
-            let delete = Request::new("DELETE", &path).with_option("gracePeriodSeconds=0");
+            let delete = Request::new("DELETE", path).with_option("gracePeriodSeconds=0");
             let mut object = self.send(&delete).await?.body;
             if !object::list(&object, &["metadata", "finalizers"]).is_empty() {
                 // A write to `status` can set an invalid `generateName`, which blocks updates.
                 let patch = json!({"metadata": {"finalizers": null, "generateName": null}});
-                let patch = Request::new("PATCH", &path).with_body(MERGE_PATCH, patch);
+                let patch = Request::new("PATCH", path).with_body(MERGE_PATCH, patch);
                 object = self.send(&patch).await?.body;
             }
             if object["code"] == 422 && path.contains("/controllerrevisions/") {
                 // `spaces_in_revisions`: a patch encodes `data` again, which can count as a change.
-                let mut stored = self.send(&Request::new("GET", &path)).await?.body;
+                let mut stored = self.send(&Request::new("GET", path)).await?.body;
                 stored["metadata"]["finalizers"] = json!([]);
-                let update = Request::new("PUT", &path).with_body(JSON, stored);
+                let update = Request::new("PUT", path).with_body(JSON, stored);
                 self.send(&update).await?;
             } else if object["code"] == 422 {
                 // A Node can be created with a status that its updates refuse.
@@ -249,6 +268,15 @@ impl Client {
                 object["spec"] = json!({});
                 let finalize = Request::new("PUT", format!("{path}/finalize"));
                 self.send(&finalize.with_body(JSON, object)).await?;
+            }
+        }
+        let is_used = |environment: &&Environment| {
+            let part = format!("/namespaces/{}/", environment.namespace);
+            created.iter().any(|path| path.contains(&part))
+        };
+        for environment in ENVIRONMENTS.iter().filter(is_used) {
+            for request in environment.release_quotas() {
+                self.expect_success(&request).await?;
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_tests::apidiff::{DiffPlan, run};
 
-const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--only KIND-OR-GROUP,…]";
+const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--only KIND-GROUP-OR-NAMESPACE,…]";
 
 fn plan() -> Result<DiffPlan> {
     let mut kontiki = None;

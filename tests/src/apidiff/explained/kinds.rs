@@ -18,7 +18,9 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("node_port_errors", node_port_errors),
     ("family_of_a_headless_service", family_of_a_headless_service),
     ("further_causes", further_causes),
+    ("rules_without_a_name", rules_without_a_name),
     ("causes_in_long_lists", causes_in_long_lists),
+    ("inside_unsupported_keywords", inside_unsupported_keywords),
     ("more_causes_in_kontiki", more_causes_in_kontiki),
     ("attribute_names", attribute_names),
     ("order_of_claim_templates", order_of_claim_templates),
@@ -38,7 +40,6 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("dropped_device_fields", dropped_device_fields),
     ("empty_values", empty_values),
     ("order_in_annotations", order_in_annotations),
-    ("inside_unsupported_keywords", inside_unsupported_keywords),
     ("unused_generate_name", unused_generate_name),
     ("stored_errors", stored_errors),
     ("echoed_status", echoed_status),
@@ -51,7 +52,11 @@ fn is_for(request: &Request, plural: &str) -> bool {
 
 /// Removes the causes whose field and message match from one server's refusal. If they were its
 /// only ones and the other server accepts, both count as refusing, so that the change is not kept.
-fn remove_causes(answers: &mut Answers, of: Side, is_known: impl Fn(&str, &str) -> bool) -> bool {
+pub(super) fn remove_causes(
+    answers: &mut Answers,
+    of: Side,
+    is_known: impl Fn(&str, &str) -> bool,
+) -> bool {
     let (own, other) = match of {
         Side::Upstream => (&mut answers.upstream, &mut answers.kontiki),
         Side::Kontiki => (&mut answers.kontiki, &mut answers.upstream),
@@ -74,7 +79,7 @@ fn remove_causes(answers: &mut Answers, of: Side, is_known: impl Fn(&str, &str) 
 }
 
 #[derive(Clone, Copy)]
-enum Side {
+pub(super) enum Side {
     Upstream,
     Kontiki,
 }
@@ -186,8 +191,9 @@ fn dropped_device_fields(request: &Request, answers: &mut Answers) -> bool {
 
 fn empty_values(request: &Request, answers: &mut Answers) -> bool {
     let sent = request.body.to_string();
-    let has_empty_bundle =
-        sent.contains(r#"caBundle":"""#) || sent.contains(r#"caBundle","value":"""#);
+    let has_empty_bundle = ["caBundle", "certificate"].iter().any(|name| {
+        sent.contains(&format!(r#"{name}":"""#)) || sent.contains(&format!(r#"{name}","value":"""#))
+    });
     let has_empty_list = sent.contains(":[]");
     let is_sent_empty = |field: &str| {
         let name = field.rsplit('.').next().unwrap_or(field);
@@ -217,6 +223,7 @@ fn counts_generation(answers: &mut Answers) -> bool {
 /// and a part of the message.
 const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
     (Side::Upstream, "", "dual stack with error"),
+    (Side::Upstream, "spec", "QOS Class may not change"),
     (Side::Upstream, "spec.podCIDRs", "no more than one CIDR"),
     (
         Side::Upstream,
@@ -282,6 +289,16 @@ fn further_causes(_: &Request, answers: &mut Answers) -> bool {
             || is_found
     };
     FURTHER_CAUSES.iter().fold(false, remove)
+}
+
+fn rules_without_a_name(_: &Request, answers: &mut Answers) -> bool {
+    answers
+        .kontiki
+        .causes()
+        .contains(&("metadata.name", "FieldValueRequired"))
+        && remove_causes(answers, Side::Upstream, |_, message| {
+            message.contains("rules were not checked")
+        })
 }
 
 fn causes_in_long_lists(_: &Request, answers: &mut Answers) -> bool {
