@@ -372,7 +372,8 @@ mod tests {
             (&json!("60s"), &json!("pod/p"), &json!("c, h"), &json!(2))
         );
         let new = json!({"regarding": {"kind": "Pod", "name": "p"}, "reportingController": "c", "reportingInstance": "i",
-            "note": "n ", "eventTime": "2020-01-01T00:00:30.000000Z", "series": {"count": 3}});
+            "note": "n ", "eventTime": "2020-01-01T00:00:10.000000Z",
+            "series": {"count": 3, "lastObservedTime": "2020-01-01T00:00:30.000000Z"}});
         let row = EVENTS_GROUP_EVENT.row("Event", &new, now);
         assert_eq!(
             (&row[0], &row[5], &row[6], &row[8]),
