@@ -17,17 +17,20 @@ pub(super) const KINDS_WITH_CONTROLLERS: [&str; 4] = [
 ];
 
 /// Uids, times of this century's remaining decades (generated times are earlier or later), ages in
-/// tables, the random suffixes of generated names, and cluster IPs and node ports in tables.
+/// tables, and the random suffixes of generated names.
 static VARYING_TEXT: LazyLock<Regex> = LazyLock::new(|| {
     let patterns = [
         "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
         "20(2[5-9]|[3-9][0-9])-[0-9-]{5}T[0-9:.]+Z",
         "^[0-9]+s$",
         "^kube-api-access-.{5}$",
-        r"^10\.(9[6-9]|1[01][0-9])\.[0-9.]+$",
-        ":3[0-9]{4}/",
     ];
     Regex::new(&patterns.join("|")).expect("the patterns are valid")
+});
+
+/// Cluster IPs and node ports in tables.
+static ALLOCATED_CELL: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"^10\.(9[6-9]|1[01][0-9])\.[0-9.]+$|:3[0-9]{4}/").expect("the pattern is valid")
 });
 
 /// A response.
@@ -193,6 +196,13 @@ fn normalize_field(name: &str, field: &mut Value) {
         }
         ("resourceRules" | "nonResourceRules", Value::Array(rules)) => {
             rules.sort_by_cached_key(Value::to_string);
+        }
+        ("cells", Value::Array(cells)) => {
+            for cell in cells {
+                if let Value::String(text) = cell {
+                    *text = ALLOCATED_CELL.replace_all(text, "ALLOCATED").into_owned();
+                }
+            }
         }
         ("clusterIPs", Value::Array(addresses)) => {
             for address in addresses {

@@ -477,7 +477,10 @@ fn nulls_in_custom_resources(request: &Request, answers: &mut Answers) -> bool {
     };
     let is_known = match answers.upstream.code {
         409 => ["metadata", "spec", "status"].into_iter().any(has_null),
-        422 => ["spec", "status"].into_iter().any(has_null),
+        422 => {
+            ["spec", "status"].into_iter().any(has_null)
+                && text(&answers.upstream.body, &["message"]).contains("null")
+        }
         _ => false,
     };
     let is_applied = request.content_type == APPLY && request.path.contains("/widgets");

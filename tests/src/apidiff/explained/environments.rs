@@ -91,12 +91,15 @@ fn more_telling_cells(request: &Request, answers: &mut Answers) -> bool {
             continue;
         };
         let is_in = |part: &str, index| column == index && request.path.contains(part);
+        let object = &answers.kontiki.body["rows"][0]["object"];
+        let is_annotated_class = object.is_null()
+            || object["metadata"]["annotations"]["kubernetes.io/ingress.class"] == found;
         let is_known = expected.starts_with("&LabelSelector{")
             || expected.replace("<nil>", "<unknown>") == found
             || is_in("/autoscaling/v1/", 2)
                 && expected.contains(", ")
                 && (expected.ends_with("more...") || parts(expected) == parts(found))
-            || is_in("/ingresses/", 1) && expected == "<none>"
+            || is_in("/ingresses/", 1) && expected == "<none>" && is_annotated_class
             || is_in("/ingresses/", 2)
                 && expected
                     .split_once(" + ")
