@@ -116,9 +116,10 @@ impl Schedule {
         }
         let mut values = [Values::default(); 5];
         for ((values, text), field) in values.iter_mut().zip(fields).zip(&FIELDS) {
-            // Empty parts are skipped, but one must remain.
-            let parts = text.split(',').filter(|part| !part.is_empty());
-            for part in parts.chain(text.bytes().all(|b| b == b',').then_some("")) {
+            if text.bytes().all(|b| b == b',') {
+                return Err(format!("the field {text:?} has no value"));
+            }
+            for part in text.split(',').filter(|part| !part.is_empty()) {
                 let range = parse_range(part, field)?;
                 values.bits |= range.bits;
                 values.is_star |= range.is_star;

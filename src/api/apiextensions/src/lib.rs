@@ -26,5 +26,5 @@ pub use definition::{
     ParseError, PrinterColumn, ScalePaths,
 };
 pub use json_path::JsonPath;
-pub use rules::Rules;
+pub use rules::{Rules, Violations};
 pub use structural::{EncodedDefault, StructuralSchema, canonicalize_numbers};

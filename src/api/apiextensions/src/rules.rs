@@ -23,6 +23,15 @@ pub struct Rules {
     root: Option<Arc<SchemaRules>>,
 }
 
+/// The result of validating a custom resource.
+#[derive(Debug, Default)]
+pub struct Violations {
+    /// The reasons to refuse the object.
+    pub errors: Vec<Error>,
+    /// The first few failures of rules for values that the update has not changed.
+    pub ratcheted: Vec<Error>,
+}
+
 /// The rules of a value and of its nested values.
 #[derive(Debug, Default)]
 struct SchemaRules {
@@ -74,10 +83,10 @@ impl Rules {
 
     /// Validates a new object or, with `old`, an update. Unchanged invalid values are tolerated
     /// (ratcheting). The object must already have the types of the schema.
-    pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<Error> {
+    pub fn validate(&self, new: &Value, old: Option<&Value>) -> Violations {
         match &self.root {
             Some(root) => evaluate::evaluate(root, new, old),
-            None => Vec::new(),
+            None => Violations::default(),
         }
     }
 }

@@ -8,7 +8,7 @@ use kontiki_json::Value;
 use kontiki_schema::Schema;
 
 use crate::linked_path::FieldPath;
-use crate::rules::Rules;
+use crate::rules::{Rules, Violations};
 
 // Converts to the `Schema` type that built-in kinds use.
 mod builtin_schema;
@@ -131,17 +131,16 @@ impl StructuralSchema {
 
     /// Validates a new object or, with `old`, an update. Unchanged invalid values are tolerated
     /// (ratcheting).
-    pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<Error> {
+    pub fn validate(&self, new: &Value, old: Option<&Value>) -> Violations {
         let root = self.root();
         let mut errors = validate_value(root, new, old);
         metadata::validate_embedded(root, new, &Path::root(), &mut errors);
-        self.validate_relations(new, old, &mut errors);
-        errors
+        self.validate_relations(new, old, errors)
     }
 
     /// Validates an update of the `status` subresource: only the status must match its schema.
     /// Field names in messages are relative to it, as in upstream.
-    pub fn validate_status(&self, new: &Value, old: &Value) -> Vec<Error> {
+    pub fn validate_status(&self, new: &Value, old: &Value) -> Violations {
         let mut errors = Vec::new();
         if let (Some(node), Some(status)) = (self.root().property("status"), new.get("status")) {
             errors = validate_value(node, status, old.get("status"));
@@ -152,26 +151,33 @@ impl StructuralSchema {
                 };
             }
         }
-        self.validate_relations(new, Some(old), &mut errors);
-        errors
+        self.validate_relations(new, Some(old), errors)
     }
 
     /// Adds the errors that involve several values: duplicates in lists of type set or map, and CEL
     /// rules.
-    fn validate_relations(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<Error>) {
+    fn validate_relations(
+        &self,
+        new: &Value,
+        old: Option<&Value>,
+        mut errors: Vec<Error>,
+    ) -> Violations {
         let root = self.root();
         let duplicates = lists::validate(root, new);
         let had_no_duplicates = |old| lists::validate(root, old).is_empty();
         if !duplicates.is_empty() && old.is_none_or(had_no_duplicates) {
             errors.extend(duplicates);
         }
+        let mut found = Violations::default();
         if root.has_rules {
             if errors.iter().any(blocks_rules) {
                 errors.push(rules_not_checked());
             } else {
-                errors.extend(self.rules().validate(new, old));
+                found = self.rules().validate(new, old);
             }
         }
+        errors.extend(found.errors);
+        Violations { errors, ..found }
     }
 }
 

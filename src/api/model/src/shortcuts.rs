@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use kontiki_api::labels::{self, Labels, Selector};
-use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
+use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 use kontiki_json::Value;
 use serde::Deserialize;
 
@@ -11,8 +11,8 @@ use crate::field::Field;
 use crate::field_mut::FieldMut;
 use crate::generated::core_v1::{
     ConditionStatus, Container, ContainerRestartPolicy, ContainerStatus, Node, NodeCondition,
-    NodeConditionType, PersistentVolumeClaim, Pod, PodCondition, PodConditionType, PodPhase,
-    PodSpec, PodStatus,
+    NodeConditionType, PersistentVolume, PersistentVolumeClaim, Pod, PodCondition,
+    PodConditionType, PodPhase, PodSpec, PodStatus,
 };
 use crate::generated::discovery_v1::EndpointSlice;
 use crate::generated::meta_v1::{LabelSelector, ObjectMeta, OwnerReference};
@@ -38,6 +38,11 @@ impl<'a> Field<'a, ObjectMeta> {
     /// Whether the object's deletion has begun.
     pub fn is_deleting(&self) -> bool {
         self.deletion_timestamp().is_set()
+    }
+
+    /// Whether the object has the annotation of mirror pods, with any value.
+    pub fn is_of_mirror_pod(&self) -> bool {
+        self.annotations().entry(MIRROR_POD_ANNOTATION).is_set()
     }
 
     /// Whether one of these annotations is `true`.
@@ -165,6 +170,13 @@ impl<'a> Field<'a, EndpointSlice> {
             let ip = endpoint.addresses().item(0).get().parse().ok()?;
             Some(SocketAddr::new(ip, port?.try_into().ok()?))
         })
+    }
+}
+
+impl<'a> Field<'a, PersistentVolume> {
+    /// The StorageClass, by the same rule as that of a claim.
+    pub fn class(&self) -> &'a str {
+        self.cast::<PersistentVolumeClaim>().class()
     }
 }
 

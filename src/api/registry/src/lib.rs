@@ -148,7 +148,8 @@ pub use pod_spec::defaults::default_pod_level_resources;
 pub use printers::Column;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;
 pub use strategy::{
-    Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy, WritableMetadata,
+    Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy, WarningRecorder,
+    WritableMetadata,
 };
 pub use unsupported::Unsupported;
 pub use validation::labels::validate_template_metadata as validate_labels_and_annotations;

@@ -31,6 +31,19 @@ pub struct Context<'a> {
     pub dry_run: bool,
     /// The other objects of the cluster.
     pub objects: &'a dyn ObjectReader,
+    /// Takes the warnings that [`Strategy::warnings`] cannot derive from the final object.
+    pub warnings: &'a dyn WarningRecorder,
+}
+
+/// Collects the warnings for the client of a request (upstream's `warning.Recorder`).
+pub trait WarningRecorder: Sync {
+    /// Adds warnings. One that is repeated is sent once.
+    fn warn(&self, warnings: Vec<String>);
+}
+
+/// Discards them, where there is no client.
+impl WarningRecorder for () {
+    fn warn(&self, _: Vec<String>) {}
 }
 
 /// What happens to the dependents of a deleted object if the client states no propagation policy

@@ -36,6 +36,7 @@ pub(crate) fn cx_with_objects(objects: &FakeObjectReader) -> Context<'_> {
         now: NOW,
         dry_run: false,
         objects,
+        warnings: &(),
     }
 }
 

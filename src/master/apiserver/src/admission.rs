@@ -224,8 +224,8 @@ pub(crate) struct AdmissionEffects {
     pub(crate) additional_writes: Vec<(&'static Resource, Value)>,
     /// Locks that are held until the write has completed.
     pub(crate) locks: Vec<OwnedMutexGuard<()>>,
-    /// Whether a webhook or a policy has changed the object, which may now have other values in
-    /// fields that clients cannot write.
+    /// Whether a webhook, a policy or a LimitRange has changed the object, which may now have other
+    /// values in fields that clients cannot write.
     pub(crate) is_mutated_by_admission: bool,
     /// Whether a webhook has refused the write, which is final. Other rejections may come from a
     /// stale cache, so admission is repeated after the cache has caught up with the store.

@@ -111,6 +111,8 @@ pub(crate) enum Reply {
     Value(StatusCode, Value),
     /// The request has to be forwarded, as those for logs and `exec` are.
     Forward(StreamUpstream),
+    /// The log of a pod without a node is empty.
+    NoContent,
     /// An extension server serves the group version.
     Extension(Arc<ApiService>),
 }
@@ -230,7 +232,7 @@ impl Dispatcher {
         if path.is_streaming_subresource() {
             self.admit_connection(&kind, &request).await?;
             let upstream = streams::locate_upstream(&self.engine, &kind, path, query).await?;
-            return Ok(Reply::Forward(upstream));
+            return Ok(upstream.map_or(Reply::NoContent, Reply::Forward));
         }
         check_verb(&kind, path, request.method, verb)?;
         response
@@ -354,6 +356,7 @@ fn record_result_in_audit(audit: &RequestAudit, result: &Result<Reply, DispatchE
         }),
         Ok(Reply::Value(code, value)) => audit.record_json_response(*code, value),
         Ok(Reply::Watch(..) | Reply::Forward(_)) => audit.record_status_code(StatusCode::OK),
+        Ok(Reply::NoContent) => audit.record_status_code(StatusCode::NO_CONTENT),
         Err(DispatchError::Forbidden(e) | DispatchError::Other(e)) => audit.record_error(e),
         // No `Status` to record: an unknown group gets only a status code, and an extension server
         // has not responded yet.
@@ -571,7 +574,7 @@ impl AuthorizedOperation<'_> {
     }
 
     async fn create(&self, body: ApiRequestBody<'_>) -> Result<Reply, ApiError> {
-        let object = self.read_object(body).await?;
+        let mut object = self.read_object(body).await?;
         let (resource, namespace) = (self.kind.resource, &self.path.namespace);
         if is_review(resource.group, resource.plural) {
             let reviewer = Reviewer {
@@ -580,7 +583,7 @@ impl AuthorizedOperation<'_> {
                 tokens: self.tokens,
                 authenticator: self.authenticator,
             };
-            let (user, mut object) = (self.context.user, object);
+            let user = self.context.user;
             let now = kontiki_api::object::time_text(self.engine.now());
             Engine::prepare_metadata(self.kind, namespace, &mut object, &self.context, &now)?;
             let admitted = self
@@ -596,6 +599,7 @@ impl AuthorizedOperation<'_> {
             if pod.is_empty() {
                 return Err(ApiError::bad_request("a Binding needs the name of its pod"));
             }
+            crate::engine::ensure_request_namespace(&mut object, self.kind, namespace)?;
             return self.bind(&pod, &object).await;
         }
         let call = &self.context;

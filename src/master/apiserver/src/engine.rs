@@ -33,11 +33,12 @@ use crate::storage::encryption;
 use crate::storage::keys;
 pub(crate) use crate::storage::store_error::store_api_error;
 use crate::storage::stored;
+pub(crate) use create::ensure_request_namespace;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, PodReferences};
 use kontiki_auth::authorizer::Authorizer;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
-use kontiki_registry::{Context, CustomResource, unsupported_feature_warnings};
+use kontiki_registry::{Context, CustomResource, WarningRecorder, unsupported_feature_warnings};
 
 mod admission;
 mod authorization;
@@ -114,6 +115,12 @@ pub(crate) struct RequestContext<'a> {
     warnings: Mutex<Vec<String>>,
     /// `None` if the request is not logged.
     audit: Option<&'a RequestAudit>,
+}
+
+impl WarningRecorder for RequestContext<'_> {
+    fn warn(&self, warnings: Vec<String>) {
+        RequestContext::warn(self, warnings);
+    }
 }
 
 impl<'a> RequestContext<'a> {
@@ -435,6 +442,7 @@ impl Engine {
             now,
             dry_run: call.options.dry_run,
             objects: self,
+            warnings: call,
         }
     }
 }

@@ -289,9 +289,11 @@ impl Api for InProcessApi {
         match reply {
             Reply::Object(_, kind, object) => Ok(kind.encode_in_served_version(object)),
             Reply::Value(_, v) => Ok(v.to_string().into()),
-            Reply::List(..) | Reply::Watch(..) | Reply::Forward(_) | Reply::Extension(_) => {
-                Err(call_error(method_not_allowed()))
-            }
+            Reply::List(..)
+            | Reply::Watch(..)
+            | Reply::Forward(_)
+            | Reply::NoContent
+            | Reply::Extension(_) => Err(call_error(method_not_allowed())),
         }
     }
 

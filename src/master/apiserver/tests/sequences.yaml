@@ -282,3 +282,92 @@ a-policy-changes-an-eviction:
   - {send: "POST ~/configmaps?dryRun=All", body: {metadata: *a}, status: 403}
   - {send: POST ~/pods/a/eviction, body: *eviction}
   - {send: GET ~/pods/a, has: {/metadata/deletionGracePeriodSeconds: 77}}
+
+a-ratcheted-rule-warns:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: sizes.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Size, plural: sizes}
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: integer}, b: {type: integer}}}}}]
+  - {send: GET /apis/example.com/v1/sizes}
+  - {send: POST /apis/example.com/v1/sizes, body: {apiVersion: example.com/v1, kind: Size, metadata: *a, a: 1}}
+  - send: PATCH /apis/apiextensions.k8s.io/v1/customresourcedefinitions/sizes.example.com
+    body:
+      spec:
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {a: {type: integer, x-kubernetes-validations: [{rule: self > 5, message: too small}]}, b: {type: integer}}}}
+  - {send: "PATCH /apis/example.com/v1/sizes/a?dryRun=All", body: {b: 1}, warnings: ["a: Invalid value: 1: too small"]}
+  - {send: "PATCH /apis/example.com/v1/sizes/a?dryRun=All", body: {a: 2}, status: 422, warnings: []}
+  - {send: "PATCH /apis/example.com/v1/sizes/a?dryRun=All", body: {a: 6}, warnings: []}
+
+apparmor-annotations-warn-without-the-field:
+  - send: "POST ~/pods?dryRun=All"
+    body: {metadata: &apparmor {name: a, annotations: {container.apparmor.security.beta.kubernetes.io/a: unconfined}}, spec: {containers: *containers}}
+    warnings: ['metadata.annotations[container.apparmor.security.beta.kubernetes.io/a]: deprecated since v1.30; use the "appArmorProfile" field instead']
+  - send: "POST ~/pods?dryRun=All"
+    body: {metadata: *apparmor, spec: {containers: [{name: a, image: a, securityContext: {appArmorProfile: {type: Unconfined}}}]}}
+    warnings: []
+
+variables-of-a-policy-are-present:
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: variables}
+      spec:
+        matchConstraints:
+          objectSelector: {matchLabels: {variables: "yes"}}
+          resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [configmaps]}]
+        variables: [{name: a, expression: object.metadata.name}]
+        validations: [{expression: "has(variables.a) && variables.?a.orValue('') == 'a' && variables.?a.hasValue()"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: variables}, spec: {policyName: variables, validationActions: [Deny]}}}
+  - {send: "POST ~/configmaps?dryRun=All", body: {metadata: {name: b, labels: {variables: "yes"}}}, status: 422}
+  - {send: "POST ~/configmaps?dryRun=All", body: {metadata: {name: a, labels: {variables: "yes"}}}}
+
+a-subresource-cannot-name-another-namespace:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {containers: *containers}}}
+  - {send: POST ~/pods/a/eviction, body: {apiVersion: policy/v1, kind: Eviction, metadata: &elsewhere {name: a, namespace: default}}, status: 400}
+  - {send: POST ~/serviceaccounts/default/token, body: {metadata: {namespace: default}, spec: {}}, status: 400}
+  - {send: POST ~/pods/a/binding, body: {metadata: *elsewhere, target: *a}, status: 400}
+  - {send: POST ~/bindings, body: {metadata: *elsewhere, target: *a}, status: 400}
+
+policies-see-the-namespace-of-a-binding:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {containers: *containers}}}
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: bindings}
+      spec:
+        matchConstraints:
+          objectSelector: {matchLabels: &checked {checked: "yes"}}
+          resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [bindings]}]
+        validations: [{expression: "object.metadata.namespace == request.namespace && object.target.name == 'a'"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: bindings}, spec: {policyName: bindings, validationActions: [Deny]}}}
+  - {send: "POST ~/bindings?dryRun=All", body: {metadata: {name: a, labels: *checked}, target: {name: b}}, status: 422}
+  - {send: POST ~/bindings, body: {metadata: {name: a, labels: *checked}, target: *a}}
+
+the-log-of-a-pending-pod-is-empty:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {containers: *containers}}}
+  - {send: GET ~/pods/a/log, status: 204}
+  - {send: "GET ~/pods/a/log?container=b", status: 400}
+
+a-named-read-is-no-watch:
+  - {send: "GET ~/serviceaccounts/default?watch=true&timeoutSeconds=1", has: {/kind: ServiceAccount}}
+
+a-definition-names-its-lists-and-stops-offering-writes:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: cows.lists.example.com}
+      spec:
+        group: lists.example.com
+        scope: Cluster
+        names: {kind: Cow, plural: cows, listKind: Herd}
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+  - {send: GET /apis/lists.example.com/v1/cows, has: {/kind: Herd}}
+  - {send: POST /apis/lists.example.com/v1/cows, body: {apiVersion: lists.example.com/v1, kind: Cow, metadata: {name: a, finalizers: [example.com/a]}}}
+  - {send: DELETE /apis/lists.example.com/v1/cows, has: {/kind: Herd}}
+  - {send: DELETE /apis/apiextensions.k8s.io/v1/customresourcedefinitions/cows.lists.example.com}
+  - {send: GET /apis/lists.example.com/v1, has: {/resources/0/verbs: [delete, deletecollection, get, list, watch]}}

@@ -63,7 +63,10 @@ fn validate_default(
         }
     }
     // `None`: there is no old value, as on a create.
-    for error in StructuralSchema::parse(schema.0).validate(value, None) {
+    for error in StructuralSchema::parse(schema.0)
+        .validate(value, None)
+        .errors
+    {
         let is_top_level = matches!(error.field.as_str(), "" | "<nil>");
         // Upstream accepts a null default, repeated items in a set or a map, and any type for
         // `x-kubernetes-int-or-string`.

@@ -6,7 +6,7 @@ use kontiki_cel::{EvaluationError, Value as Evaluated};
 use kontiki_json::Value;
 
 use super::correlation::{Correlation, NewAndOldValue, items_by_map_keys, map_keys_of};
-use super::{CompiledCelRule, SchemaRules};
+use super::{CompiledCelRule, SchemaRules, Violations};
 use crate::linked_path::FieldPath;
 
 /// The limit on the total cost of all rules for one object, in CEL cost units.
@@ -21,17 +21,23 @@ const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 /// The maximum size of the collected errors.
 const ERROR_BYTES_MAX: usize = 256 * 1024;
 
+/// The number of ratcheted errors that are collected.
+const RATCHETED_MAX: usize = 32;
+
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// No further rules are evaluated.
 struct Stopped;
 
-pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> Vec<Error> {
+pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> Violations {
     let mut evaluation = RuleEvaluation::new();
     // The reason for stopping is already among the errors.
     let _ = evaluation.evaluate(root, new, old, &FieldPath::root());
-    evaluation.errors
+    Violations {
+        errors: evaluation.errors,
+        ratcheted: evaluation.ratcheted,
+    }
 }
 
 /// Evaluates the rules against the `default` values of `schema`, whose path is `at`. All defaults
@@ -49,6 +55,7 @@ pub(super) fn evaluate_defaults(
 
 struct RuleEvaluation {
     errors: Vec<Error>,
+    ratcheted: Vec<Error>,
     error_bytes: usize,
     budget: u64,
 }
@@ -57,6 +64,7 @@ impl RuleEvaluation {
     fn new() -> RuleEvaluation {
         RuleEvaluation {
             errors: Vec::new(),
+            ratcheted: Vec::new(),
             error_bytes: 0,
             budget: OBJECT_COST_MAX,
         }
@@ -209,8 +217,6 @@ impl RuleEvaluation {
         };
         match outcome.value {
             Ok(Evaluated::Bool(true)) => return Ok(()),
-            // Ratcheting: an unchanged value may stay invalid.
-            Ok(_) if !is_transition && correlation.is_unchanged() => return Ok(()),
             Ok(_) => {}
             Err(error @ EvaluationError::CostLimit) => {
                 let why = "no further validation rules will be run due to call cost exceeds limit";
@@ -226,6 +232,11 @@ impl RuleEvaluation {
                 }));
                 return Ok(());
             }
+        }
+        // Ratcheting: an unchanged value may stay invalid.
+        let is_ratcheted = !is_transition && correlation.is_unchanged();
+        if is_ratcheted && self.ratcheted.len() >= RATCHETED_MAX {
+            return Ok(());
         }
         let mut detail = None;
         if let Some(program) = &rule.message_expression {
@@ -246,7 +257,12 @@ impl RuleEvaluation {
                 rule.message.clone()
             }
         });
-        self.report(rule_violation_error(rule, node, new, value_path, detail));
+        let error = rule_violation_error(rule, node, new, value_path, detail);
+        if is_ratcheted {
+            self.ratcheted.push(error);
+        } else {
+            self.report(error);
+        }
         Ok(())
     }
 }

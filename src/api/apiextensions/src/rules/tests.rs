@@ -16,7 +16,9 @@ fn rules(schema: &Value) -> Rules {
 fn errors(schema: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
     let rules = rules(&json!({"type": "object", "properties": {"spec": schema}}));
     let object = |spec: &Value| json!({"apiVersion": "v1", "kind": "X", "spec": spec});
-    let errors = rules.validate(&object(new), old.map(object).as_ref());
+    let errors = rules
+        .validate(&object(new), old.map(object).as_ref())
+        .errors;
     errors.iter().map(ToString::to_string).collect()
 }
 

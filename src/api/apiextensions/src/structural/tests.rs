@@ -11,7 +11,7 @@ fn schema_with_spec(properties: &Value) -> StructuralSchema {
 
 /// The errors of an object with this spec, as text.
 fn errors(schema: &StructuralSchema, spec: &Value) -> Vec<String> {
-    let errors = schema.validate(&json!({"spec": spec}), None);
+    let errors = schema.validate(&json!({"spec": spec}), None).errors;
     errors.iter().map(ToString::to_string).collect()
 }
 
@@ -299,7 +299,7 @@ fn updates_tolerate_unchanged_invalid_values() {
     let after = |patch: &dyn Fn(&mut Value)| {
         let mut new = old.clone();
         patch(&mut new["spec"]);
-        let errors = schema.validate(&new, Some(&old));
+        let errors = schema.validate(&new, Some(&old)).errors;
         errors.into_iter().map(|e| e.field).collect::<Vec<_>>()
     };
     assert_eq!(after(&|spec| spec["n"] = "1".into()), [""; 0]);
@@ -320,7 +320,9 @@ fn updates_tolerate_unchanged_invalid_values() {
         after(&|spec| spec["set"] = json!(["a", "a", "b", "b"])),
         [""; 0]
     );
-    let duplicates = schema.validate(&old, Some(&json!({"spec": {"a": "long"}})));
+    let duplicates = schema
+        .validate(&old, Some(&json!({"spec": {"a": "long"}})))
+        .errors;
     assert!(
         duplicates
             .iter()
@@ -335,7 +337,9 @@ fn the_subresource_status_validates_the_status_alone() {
     let schema = json!({"type": "object", "required": ["spec"], "properties": {"spec": {"type": "object"}, "status": status}});
     let schema = StructuralSchema::parse(&schema);
     let errors = |status: Value| {
-        let errors = schema.validate_status(&json!({"status": status}), &json!({}));
+        let errors = schema
+            .validate_status(&json!({"status": status}), &json!({}))
+            .errors;
         errors.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(errors(json!({"n": 1})), [""; 0]);
@@ -367,7 +371,7 @@ fn deep_schemas_and_objects_do_not_overflow_the_stack() {
             object = json!({"a": object});
         }
         let parsed = StructuralSchema::parse(&schema);
-        assert_eq!(parsed.validate(&object, None).len(), found);
+        assert_eq!(parsed.validate(&object, None).errors.len(), found);
         parsed.prune(&mut object);
         parsed.apply_defaults(&mut object);
         // Converts it to the schema type of built-in kinds, which patches and field ownership use.

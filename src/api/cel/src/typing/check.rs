@@ -197,8 +197,22 @@ impl TypeChecker<'_> {
             field,
             is_presence_test: test,
         } = &mut **select;
+        if *test && self.variable_named_by(operand, field).is_some() {
+            expr.kind = ExprKind::Literal(Literal::Bool(true));
+            return Type::Bool;
+        }
         let found = self.check_field(expr.position, operand, field, false);
         if *test { Type::Bool } else { found }
+    }
+
+    /// The name `operand.field`, if it is that of a variable, which is always present.
+    fn variable_named_by(&self, operand: &Expr, field: &str) -> Option<String> {
+        let ExprKind::Ident(root) = &operand.kind else {
+            return None;
+        };
+        let name = format!("{root}.{field}");
+        let is_declared = self.environment.variable(&name).is_some();
+        (is_declared && self.local_variable_type(root).is_none()).then_some(name)
     }
 
     fn check_field(
@@ -256,6 +270,15 @@ impl TypeChecker<'_> {
         let ExprKind::Call(call) = &mut expr.kind else {
             return Type::Error;
         };
+        if call.function == "_?._"
+            && let [operand, field] = &mut call.args[..]
+            && let ExprKind::Literal(Literal::String(field)) = &field.kind
+            && let Some(name) = self.variable_named_by(operand, field)
+        {
+            operand.kind = ExprKind::Ident(name);
+            call.args.truncate(1);
+            call.function = "optional.of".into();
+        }
         if call.function == "_?._" {
             self.result.overloads[id as usize].push("select_optional_field");
             return self.check_optional_select(position, call);

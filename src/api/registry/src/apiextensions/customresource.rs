@@ -10,7 +10,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{name, text};
 use kontiki_api::{interned, names};
 use kontiki_apiextensions::{
-    CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn,
+    CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn, Violations,
 };
 use kontiki_json::Value;
 use kontiki_model::metadata;
@@ -112,6 +112,16 @@ impl CustomResource {
             return self.version().schema.apply_defaults_for_encoding(object);
         }
         (self.default_for_object_version(object), Vec::new())
+    }
+
+    /// The errors of an object: those that its schema has found, and those of its scale. Ratcheted
+    /// errors become warnings.
+    fn errors(&self, cx: &Context<'_>, found: Violations, object: &Value) -> Vec<Error> {
+        cx.warnings
+            .warn(found.ratcheted.iter().map(Error::to_string).collect());
+        let mut errors = found.errors;
+        errors.extend(self.validate_scale(object));
+        errors
     }
 
     /// The errors of the fields that the subresource `scale` reads.
@@ -221,22 +231,16 @@ impl Strategy for CustomResource {
         }
     }
 
-    fn validate(&self, _cx: &Context<'_>, object: &Value) -> Vec<Error> {
-        let mut errors = self.version().schema.validate(object, None);
-        errors.extend(self.validate_scale(object));
-        errors
+    fn validate(&self, cx: &Context<'_>, object: &Value) -> Vec<Error> {
+        self.errors(cx, self.version().schema.validate(object, None), object)
     }
 
-    fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
-        let mut errors = self.version().schema.validate(new, Some(old));
-        errors.extend(self.validate_scale(new));
-        errors
+    fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
+        self.errors(cx, self.version().schema.validate(new, Some(old)), new)
     }
 
-    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
-        let mut errors = self.version().schema.validate_status(new, old);
-        errors.extend(self.validate_scale(new));
-        errors
+    fn validate_status_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
+        self.errors(cx, self.version().schema.validate_status(new, old), new)
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {

@@ -4,7 +4,6 @@ pub(crate) mod spec;
 mod update;
 
 use jiff::Timestamp;
-use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_json::Value;
 use kontiki_model::Report;
 use kontiki_model::core_v1::{
@@ -129,20 +128,13 @@ impl Strategy for PersistentVolume {
             .claim_ref()
             .present()
             .map(|c| format!("{}/{}", c.namespace().get(), c.name().get()));
-        let class = volume
-            .metadata()
-            .annotations()
-            .entry(STORAGE_CLASS_ANNOTATION);
         vec![
             storage(spec.capacity()).cast::<str>().get().into(),
             short_access_modes(spec.access_modes()).into(),
             spec.persistent_volume_reclaim_policy().get().into(),
             phase_cell(volume.metadata(), volume.status().phase().get()),
             claim.unwrap_or_default().into(),
-            class
-                .opt()
-                .unwrap_or(spec.storage_class_name().get())
-                .into(),
+            volume.class().into(),
             spec.volume_attributes_class_name()
                 .opt()
                 .unwrap_or("<unset>")

@@ -9,14 +9,14 @@ mod update;
 use jiff::Timestamp;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
-    self, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements,
+    self, OSName, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements,
 };
 use kontiki_model::{Enum, Field, FieldMut, Quantity, Report};
 
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::resources::CPU_AND_MEMORY;
 use crate::pod_spec::spec::validate_pod;
-use crate::pod_spec::warnings::pod_warnings;
+use crate::pod_spec::warnings::{app_armor_warnings, pod_warnings};
 use crate::pod_spec::{annotations, defaults};
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy, WritableMetadata};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
@@ -65,7 +65,10 @@ impl Strategy for Pod {
         }
         prepare_spec(pod.spec(), Field::unset());
         label_keys::add_to_selectors(&mut pod);
-        annotations::apply_app_armor_annotations(&mut pod);
+        if !pod.read().spec().os().name().is(OSName::Windows) {
+            cx.warnings.warn(app_armor_warnings(pod.read().cast()));
+            annotations::apply_app_armor_annotations(&mut pod);
+        }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -123,11 +126,7 @@ impl Strategy for Pod {
 
     fn referenced_objects(&self, object: &Value) -> Vec<String> {
         // A mirror pod runs from a file, so its node needs nothing for it.
-        let annotations = core_v1::Pod::of(object).metadata().annotations();
-        if annotations
-            .entry(kontiki_api::well_known::MIRROR_POD_ANNOTATION)
-            .is_set()
-        {
+        if core_v1::Pod::of(object).metadata().is_of_mirror_pod() {
             return Vec::new();
         }
         kontiki_model::pod_references::referenced_objects(object)

@@ -169,7 +169,7 @@ pub(crate) fn apply_app_armor_annotations(pod: &mut FieldMut<'_, Pod>) {
         let of_pod = pod.read().spec().security_context().app_armor_profile();
         (errors.is_empty() && of_pod.json() != Some(&profile)).then(|| (container.into(), profile))
     }));
-    if profiles.is_empty() || pod.read().spec().os().name().is(OSName::Windows) {
+    if profiles.is_empty() {
         return;
     }
     pod.spec().change_all_containers(|mut container| {

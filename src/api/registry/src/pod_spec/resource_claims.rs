@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::field::{Error, abbreviate};
 use kontiki_api::names::{DNS_LABEL_BYTES_MAX, dns1123_label_errors, dns1123_subdomain_errors};
-use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{Pod, PodSpec, ResourceClaim};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Field, List, Report};
@@ -27,7 +26,7 @@ pub(super) fn validate_resource_claims(
     for claim in spec.resource_claims().iter() {
         let name = claim.name();
         let is_repeated = !name.is_empty() && !names.insert(name.get());
-        if pod.is_some_and(|pod| pod.annotations().entry(MIRROR_POD_ANNOTATION).is_set()) {
+        if pod.is_some_and(|pod| pod.is_of_mirror_pod()) {
             let why = "static pods do not support resource claims";
             errors.push(forbidden_altogether(why));
             continue;

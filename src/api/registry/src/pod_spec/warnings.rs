@@ -8,9 +8,7 @@ use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
 };
 use kontiki_json::Value;
-use kontiki_model::core_v1::{
-    EnvVar, OSName, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource,
-};
+use kontiki_model::core_v1::{EnvVar, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
 
@@ -45,7 +43,7 @@ const NON_FUNCTIONAL_ANNOTATIONS: [(&str, &str); 3] = [
 /// The warnings for a new pod.
 pub(crate) fn pod_warnings(pod: Field<'_, Pod>) -> Vec<String> {
     let mut out = name_warnings(pod.metadata(), "the Pod's hostname");
-    add_warnings(&mut out, pod.cast(), true);
+    add_warnings(&mut out, pod.cast());
     out
 }
 
@@ -63,7 +61,8 @@ pub(crate) fn template_warnings(
 ) -> Vec<String> {
     let mut out = Vec::new();
     if !is_same_generation(new, old) {
-        add_warnings(&mut out, template, false);
+        add_warnings(&mut out, template);
+        out.extend(app_armor_warnings(template));
     }
     out
 }
@@ -99,10 +98,10 @@ fn name_warnings(metadata: Field<'_, ObjectMeta>, used_in: &str) -> Vec<String> 
     out
 }
 
-fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_pod: bool) {
+fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>) {
     let spec = template.spec();
     add_scheduling_warnings(out, spec);
-    add_annotation_warnings(out, template, is_pod);
+    add_annotation_warnings(out, template);
     for volume in spec.volumes().iter() {
         if volume.git_repo().is_set() {
             out.warn(volume.git_repo(), "deprecated in v1.11");
@@ -210,11 +209,7 @@ fn add_scheduling_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
     }
 }
 
-fn add_annotation_warnings(
-    out: &mut Vec<String>,
-    template: Field<'_, PodTemplateSpec>,
-    is_pod: bool,
-) {
+fn add_annotation_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>) {
     const SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
     let annotations = template.metadata().annotations();
     if annotations.is_empty() {
@@ -241,22 +236,30 @@ fn add_annotation_warnings(
                 SECCOMP,
             );
         }
-        let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}");
-        let of_pod = spec.security_context().app_armor_profile().json();
-        let is_inherited =
-            of_pod.is_some() && of_pod == app_armor_field(annotations.entry(&key).get()).as_ref();
-        // The creation of a pod has copied the annotation to the field by now.
-        let is_needed = match is_pod {
-            true => !spec.os().name().is(OSName::Windows),
-            false => !context.app_armor_profile().is_set(),
-        };
-        if is_needed && !is_inherited {
-            warn_if_set(
-                &key,
-                "deprecated since v1.30; use the \"appArmorProfile\" field instead",
-            );
+    }
+}
+
+/// The warnings for AppArmor annotations without a field. Those of a pod are needed before its
+/// creation copies the annotations to the fields.
+pub(crate) fn app_armor_warnings(template: Field<'_, PodTemplateSpec>) -> Vec<String> {
+    let (mut out, spec) = (Vec::new(), template.spec());
+    let annotations = template.metadata().annotations();
+    if annotations.is_empty() {
+        return out;
+    }
+    let of_pod = spec.security_context().app_armor_profile().json();
+    for container in spec.all_containers() {
+        let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name().get());
+        let annotation = annotations.entry(&key);
+        if annotation.is_set()
+            && !container.security_context().app_armor_profile().is_set()
+            && (of_pod.is_none() || of_pod != app_armor_field(annotation.get()).as_ref())
+        {
+            let why = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
+            out.warn(annotation, why);
         }
     }
+    out
 }
 
 fn add_duplicate_warnings<'a>(

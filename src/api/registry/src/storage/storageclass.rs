@@ -166,11 +166,12 @@ mod tests {
 
     #[test]
     fn the_row_marks_the_default_class() {
-        let o = json!({"metadata": {"name": "a", "annotations": {"storageclass.beta.kubernetes.io/is-default-class": "true"}}});
-        assert_eq!(
-            StorageClass.row("StorageClass", &o, Timestamp::UNIX_EPOCH)[0],
-            "a (default)"
-        );
+        for group in ["storageclass", "storageclass.beta"] {
+            let key = format!("{group}.kubernetes.io/is-default-class");
+            let o = json!({"metadata": {"name": "a", "annotations": {key: "true"}}});
+            let row = StorageClass.row("StorageClass", &o, Timestamp::UNIX_EPOCH);
+            assert_eq!(row[0], "a (default)");
+        }
     }
 
     #[test]

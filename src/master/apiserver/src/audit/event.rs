@@ -283,10 +283,10 @@ impl AuditPayload {
                 let items = entries.iter();
                 let items = items.map(|e| stored_text(kind, &e.bytes(), omits_managed_fields));
                 let items: Vec<String> = items.collect();
-                let (r, items) = (kind.resource, items.join(","));
-                let (kind, version) = (r.kind, r.api_version());
+                let items = items.join(",");
+                let (kind, version) = (kind.list_kind(), kind.resource.api_version());
                 format!(
-                    r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{{"resourceVersion":"{revision}"}},"items":[{items}]}}"#
+                    r#"{{"kind":"{kind}","apiVersion":"{version}","metadata":{{"resourceVersion":"{revision}"}},"items":[{items}]}}"#
                 )
             }
         };

@@ -10,7 +10,7 @@ use kontiki_schema::ExpectedKind;
 use kontiki_schema::managed::{self, WriteContext};
 
 use super::{ApiRequestBody, AuthorizedOperation, Reply, decode, method_not_allowed};
-use crate::engine::{SCALE_KIND, TargetObject};
+use crate::engine::{SCALE_KIND, TargetObject, ensure_request_namespace};
 use crate::kinds::schemas;
 use crate::server::table;
 
@@ -120,10 +120,7 @@ impl AuthorizedOperation<'_> {
             decode::decode(self.content_type, bytes, schema, expected, validation)?;
         self.context.warn(warnings);
         kontiki_schema::default(schema, &mut object);
-        if !self.path.namespace.is_empty() {
-            let mut metadata = kontiki_model::metadata_mut(&mut object);
-            metadata.namespace().default_zero_to(&self.path.namespace);
-        }
+        ensure_request_namespace(&mut object, self.kind, &self.path.namespace)?;
         Ok(object)
     }
 

@@ -25,10 +25,6 @@ impl Engine {
             let why = "name in URL does not match name in Binding object";
             return Err(ApiError::bad_request(why));
         }
-        if ![pod.namespace, ""].contains(&object::namespace(binding)) {
-            let why = "the namespace of the provided object does not match the namespace sent on the request";
-            return Err(ApiError::bad_request(why));
-        }
         let admitted = self
             .admit_subresource(
                 TargetObject {

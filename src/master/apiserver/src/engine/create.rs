@@ -235,7 +235,7 @@ fn may_be_due_to_stale_cache(e: &ApiError) -> bool {
 }
 
 /// Sets the namespace of the request in the object, which may leave it out but not name another.
-pub(super) fn ensure_request_namespace(
+pub(crate) fn ensure_request_namespace(
     object: &mut Value,
     kind: &Kind,
     namespace: &str,

@@ -119,12 +119,18 @@ impl Engine {
             namespace: &entry.namespace,
             name: &entry.name,
         };
-        let plan = plan_delete(kind, &old, options, self.now());
+        let plan = || plan_delete(kind, &old, options, self.now());
         // As in upstream, webhooks and policies do not see the repetition of a graceful deletion.
         // The built-in plugins do, because the answer shows the object.
-        let grace = kontiki_model::metadata(&old).deletion_grace_period_seconds();
-        let is_repeated = matches!(plan, DeletePlan::Unchanged)
-            && (grace.get() > 0 || kind.options.has_spec_finalizers);
+        let meta = kontiki_model::metadata(&old);
+        let is_being_emptied = kind.options.has_spec_finalizers
+            && !kontiki_model::core_v1::Namespace::of(&old)
+                .spec()
+                .finalizers()
+                .is_empty();
+        let is_repeated = meta.is_deleting()
+            && (meta.deletion_grace_period_seconds().get() > 0 || is_being_emptied)
+            && plan() == DeletePlan::Unchanged;
         let repetition = is_repeated.then(|| WriteOptions {
             skips_webhooks: true,
             ..call.options.clone()
@@ -151,7 +157,8 @@ impl Engine {
                 is_removed: false,
             })
         };
-        match plan {
+        // The grace period starts now, however long the webhooks took.
+        match plan() {
             DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
             DeletePlan::Unchanged => Ok(still_deleting(entry.bytes())),
             DeletePlan::SetDeletionTimestamp(new) if is_dry_run => Ok(still_deleting(

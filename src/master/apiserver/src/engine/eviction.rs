@@ -47,6 +47,7 @@ impl Engine {
             let why = "name in URL does not match name in Eviction object";
             return Err(ApiError::bad_request(why));
         }
+        // Another master may have replaced the pod or used up its budget.
         self.wait_for_read_index().await?;
         let pod = self.get_cached_syncing_on_miss(target).await?.decode();
         let request = AdmissionRequest {
@@ -60,9 +61,10 @@ impl Engine {
         let options = Eviction::of(&admitted).delete_options().json();
         let mut options = DeleteOptions::from_value(options.unwrap_or(&Value::Null))?;
         options.dry_run |= call.options.dry_run;
-        check_preconditions(target.kind, &pod, &options)?;
         // The decision applies only to this pod, not to a later pod of the same name.
-        options.uid = Some(object::uid(&pod).to_owned());
+        options
+            .uid
+            .get_or_insert_with(|| object::uid(&pod).to_owned());
         let write_options = WriteOptions {
             dry_run: options.dry_run,
             ..call.options.clone()
@@ -80,8 +82,6 @@ impl Engine {
     ) -> Result<(), ApiError> {
         let mut grounds = None;
         for _ in 0..CONFLICT_RETRIES_MAX {
-            // Another master may have used up the budget.
-            self.wait_for_read_index().await?;
             let entry = self.get_cached_syncing_on_miss(target).await?;
             let pod = entry.decode();
             check_preconditions(target.kind, &pod, options)?;
@@ -95,6 +95,7 @@ impl Engine {
             {
                 return Ok(());
             }
+            self.wait_for_read_index().await?;
         }
         Err(ApiError::too_many_requests(
             OBJECT_MODIFIED_MESSAGE,
@@ -193,6 +194,8 @@ impl Engine {
         };
         let options = WriteOptions {
             field_manager: SERVER_FIELD_MANAGER.into(),
+            // A dry run only asks the budget.
+            skips_webhooks: call.options.dry_run || call.options.skips_webhooks,
             ..call.options.clone()
         };
         // Policies that guard the status of budgets expect the server, as in upstream.

@@ -198,11 +198,10 @@ impl ResourcePath {
             Method::PATCH => "patch",
             Method::DELETE if named => "delete",
             Method::DELETE => "deletecollection",
-            // The query of a log or proxy request must not change the permission that the request
-            // needs.
-            Method::GET | Method::HEAD if !self.subresource.is_empty() => "get",
-            Method::GET | Method::HEAD if query.flag("watch") => "watch",
+            // The query of a named request, such as one of a proxy, must not change the permission
+            // that it needs.
             Method::GET | Method::HEAD if named => "get",
+            Method::GET | Method::HEAD if query.flag("watch") => "watch",
             Method::GET | Method::HEAD => "list",
             // The empty verb matches only rules with the verb `*`.
             _ => "",

@@ -217,8 +217,7 @@ impl Engine {
             _ => self.admit(&mut request, call).await?,
         };
         let mut new = request.object.take().unwrap_or_default();
-        // LimitRanger changes a resize, too.
-        if admitted.is_mutated_by_admission || part == WritablePart::Resize {
+        if admitted.is_mutated_by_admission {
             create::ensure_request_namespace(&mut new, kind, target.namespace)?;
             part.reset_other_fields(kind, &mut new, old);
             metadata::keep_system_fields(&mut new, old);

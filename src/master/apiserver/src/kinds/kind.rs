@@ -83,6 +83,14 @@ impl Kind {
         }
     }
 
+    /// The kind of its lists.
+    pub(crate) fn list_kind(&self) -> String {
+        match self.custom_resource() {
+            Some(custom) => custom.definition().names.list_kind.clone(),
+            None => format!("{}List", self.resource.kind),
+        }
+    }
+
     /// What makes its tables.
     pub(crate) fn printer(&self) -> (&str, &dyn Strategy) {
         (self.resource.kind, &*self.strategy)

@@ -198,13 +198,25 @@ fn discovery_verbs(declared: &[&'static str], subresource: &str) -> Vec<&'static
     }
 }
 
+/// The verbs of a resource. A definition that is being deleted offers no writes but deletions.
+fn resource_verbs(kind: &Kind) -> Vec<&'static str> {
+    let mut verbs = discovery_verbs(&kind.resource.verbs, "");
+    if kind
+        .custom_resource()
+        .is_some_and(|c| c.definition().is_terminating)
+    {
+        verbs.retain(|verb| !matches!(*verb, "create" | "update" | "patch"));
+    }
+    verbs
+}
+
 fn resource_list(group: &str, version: &str, kinds: &[&Arc<Kind>]) -> Value {
     let mut out = Vec::new();
     for kind in kinds {
         let r = kind.resource;
         let mut entry = json!({
             "name": r.plural, "singularName": r.singular, "namespaced": r.namespaced,
-            "kind": r.kind, "verbs": discovery_verbs(&r.verbs, ""),
+            "kind": r.kind, "verbs": resource_verbs(kind),
         });
         add_short_names_and_categories(&mut entry, kind);
         if kind.is_stored() && r.has_verb("watch") {
@@ -277,14 +289,23 @@ fn aggregated_group(
 
 fn aggregated_resource(kind: &Kind) -> Value {
     let resource = kind.resource;
-    // Group and version are empty if they are those of the resource.
-    let response_kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
+    // Only built-in kinds leave out a group and version that are those of the resource.
+    let own = (resource.group, resource.version);
+    let response_kind = |group, version: &str, name: &str| {
+        let is_own = version.is_empty() || (group, version) == own;
+        let (group, version) = match (is_own, kind.custom_resource()) {
+            (true, None) => ("", ""),
+            (true, Some(_)) => own,
+            (false, _) => (group, version),
+        };
+        json!({"group": group, "version": version, "kind": name})
+    };
     let mut out = json!({
         "resource": resource.plural,
         "responseKind": response_kind("", "", resource.kind),
         "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
         "singularResource": resource.singular,
-        "verbs": discovery_verbs(&resource.verbs, ""),
+        "verbs": resource_verbs(kind),
     });
     add_short_names_and_categories(&mut out, kind);
     if !resource.subresources.is_empty() {
@@ -292,9 +313,7 @@ fn aggregated_resource(kind: &Kind) -> Value {
             .subresources
             .iter()
             .map(|s| {
-                let is_same_version = (s.group, s.version) == (resource.group, resource.version);
-                let (g, v) = if is_same_version { ("", "") } else { (s.group, s.version) };
-                json!({"subresource": s.name, "responseKind": response_kind(g, v, s.kind), "verbs": discovery_verbs(&s.verbs, s.name)})
+                json!({"subresource": s.name, "responseKind": response_kind(s.group, s.version, s.kind), "verbs": discovery_verbs(&s.verbs, s.name)})
             })
             .collect();
         out["subresources"] = subresources.into();

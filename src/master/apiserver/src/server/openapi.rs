@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use http::header::{
-    ACCEPT_RANGES, CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, LAST_MODIFIED, VARY,
-};
+use http::header::{ACCEPT_RANGES, CACHE_CONTROL, HeaderValue, LAST_MODIFIED, VARY};
 use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::Resource;
 use kontiki_apiextensions::openapi::definitions as definitions_of;
@@ -287,17 +285,9 @@ impl OpenApi {
         content_type: &'static str,
         headers: &HeaderMap,
     ) -> Response<Body> {
-        let etag = format!("\"{}\"", document.etag);
-        let is_cached_by_client =
-            header_text(headers, IF_NONE_MATCH).is_some_and(|v| v.contains(&etag));
-        let mut response = if is_cached_by_client {
-            respond::empty(StatusCode::NOT_MODIFIED)
-        } else {
+        let mut response = respond::with_etag(headers, &document.etag, || {
             respond::with_content_type(StatusCode::OK, content_type, document.bytes.clone())
-        };
-        if let Ok(v) = HeaderValue::from_str(&etag) {
-            response.headers_mut().insert(ETAG, v);
-        }
+        });
         self.add_last_modified_headers(&mut response);
         response
     }

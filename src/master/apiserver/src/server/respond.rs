@@ -74,6 +74,25 @@ pub(crate) fn json_value(status: StatusCode, value: &Value) -> Response<Body> {
     with_content_type(status, "application/json", text)
 }
 
+/// The response that `document` makes, or 304 if the client has the version with this tag.
+pub(crate) fn with_etag(
+    request: &HeaderMap,
+    tag: &str,
+    document: impl FnOnce() -> Response<Body>,
+) -> Response<Body> {
+    let etag = format!("\"{tag}\"");
+    let known = super::negotiate::header_text(request, http::header::IF_NONE_MATCH);
+    let mut response = if known.is_some_and(|known| known.contains(&etag)) {
+        empty(StatusCode::NOT_MODIFIED)
+    } else {
+        document()
+    };
+    if let Ok(etag) = HeaderValue::from_str(&etag) {
+        response.headers_mut().insert(http::header::ETAG, etag);
+    }
+    response
+}
+
 /// A JSON response with the value, or with the error.
 pub(crate) fn json_or_error(result: Result<Value, ApiError>) -> Response<Body> {
     result.map_or_else(|e| api_error(&e), |v| json_value(StatusCode::OK, &v))
@@ -202,12 +221,7 @@ fn protobuf_list(
         entry.protobuf_message(resource)
     });
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
-    protobuf::encode_list(
-        &api_version,
-        &format!("{}List", resource.kind),
-        metadata,
-        &messages,
-    )
+    protobuf::encode_list(&api_version, &kind.list_kind(), metadata, &messages)
 }
 
 /// The response with a list.
@@ -222,11 +236,10 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         meta["remainingItemCount"] = n.into();
     }
     if format.accepted.is_untransformed_json() && !kind.is_converted_when_served() {
-        let r = kind.resource;
         let head = format!(
-            "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
-            r.kind,
-            r.api_version()
+            "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
+            kind.list_kind(),
+            kind.resource.api_version()
         );
         let body = Body::List(Box::new(ListBody::new(
             head.into(),

@@ -530,6 +530,7 @@ impl Router {
                 let req = Request::from_parts(head, body);
                 return self.dispatcher.streams.forward(upstream, path, req).await;
             }
+            Ok(Reply::NoContent) => respond::empty(StatusCode::NO_CONTENT),
             Ok(Reply::Extension(service)) => {
                 if let Err(e) = guards.flow_request.wait_for_seats_without_holding().await {
                     return respond::api_error(&e);

@@ -179,7 +179,7 @@ pub(crate) fn list_in_requested_representation(
                     o
                 })
                 .collect();
-            let list = json!({"kind": format!("{}List", kind.resource.kind), "apiVersion": kind.resource.api_version(), "metadata": meta});
+            let list = json!({"kind": kind.list_kind(), "apiVersion": kind.resource.api_version(), "metadata": meta});
             with_field(list, "items", items.into())
         }
     }

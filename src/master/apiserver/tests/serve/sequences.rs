@@ -22,6 +22,8 @@ struct Step {
     /// Values by JSON pointer; null for one that is missing. With `/rows`, a table is requested.
     #[serde(default)]
     has: BTreeMap<String, Value>,
+    /// The texts of all warnings; any if it is missing.
+    warnings: Option<Vec<String>>,
 }
 
 impl Step {
@@ -61,14 +63,27 @@ impl Step {
         let mut sender = c.connect(Some(&c.admin_identity())).await;
         let response = sender.send_request(request).await.expect("an answer");
         let status = response.status();
+        let warnings = response.headers().get_all("warning").iter();
+        let warnings = Vec::from_iter(warnings.map(|w| w.to_str().expect("text").to_owned()));
+        let is_expected = |texts: &Vec<String>| {
+            texts
+                .iter()
+                .map(|t| format!("299 - {t:?}"))
+                .eq(warnings.iter().cloned())
+        };
         let body = response.collect().await.expect("a body").to_bytes();
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         let has =
             |(at, value): (&String, &Value)| answer.pointer(at).unwrap_or(&Value::Null) == value;
-        if self.status.map_or(status.is_success(), |s| s == status) && self.has.iter().all(has) {
+        if self.status.map_or(status.is_success(), |s| s == status)
+            && self.has.iter().all(has)
+            && self.warnings.as_ref().is_none_or(is_expected)
+        {
             return Ok(());
         }
-        Err(format!("{namespace}: {line}: {status} {answer}"))
+        Err(format!(
+            "{namespace}: {line}: {status} {warnings:?} {answer}"
+        ))
     }
 }
 
@@ -138,5 +153,58 @@ async fn a_kubelet_cannot_read_a_terminating_pod_of_another_node_by_deleting_it(
         let step: Step = kontiki_json::from_value(step).expect("a step");
         assert_eq!(step.check(&c, "default").await, Ok(()));
     }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_review_accepts_the_token_of_a_pod_without_its_node_and_with_a_line_break() {
+    const NAMESPACE: &str = "/api/v1/namespaces/default";
+    let c = start_apiserver().await;
+    let post = async |path: String, body| c.send_as_admin(Method::POST, &path, body).await.json();
+    post(
+        format!("{NAMESPACE}/serviceaccounts"),
+        json!({"metadata": {"name": "default"}}),
+    )
+    .await;
+    let spec = json!({"nodeName": "a", "containers": [{"name": "a", "image": "a"}]});
+    post(
+        format!("{NAMESPACE}/pods"),
+        json!({"metadata": {"name": "a"}, "spec": spec}),
+    )
+    .await;
+    let bound =
+        json!({"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "a"}}});
+    let issued = post(format!("{NAMESPACE}/serviceaccounts/default/token"), bound).await;
+    let token = format!("{}\n", issued["status"]["token"].as_str().expect("a token"));
+    let reviews = "/apis/authentication.k8s.io/v1/tokenreviews".to_owned();
+    let review = post(reviews, json!({"spec": {"token": token}})).await;
+    let extra = &review["status"]["user"]["extra"];
+    assert_eq!(
+        extra["authentication.kubernetes.io/node-name"],
+        json!(["a"])
+    );
+    assert_eq!(extra["authentication.kubernetes.io/node-uid"], Value::Null);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn aggregated_discovery_is_not_sent_again_to_a_client_that_has_it() {
+    let c = start_apiserver().await;
+    let get = async |known: &[u8]| {
+        let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+        let request = Request::get("/apis").header("host", "localhost");
+        let request = request
+            .header("accept", accept)
+            .header("if-none-match", known);
+        let request = request.body(Full::default()).expect("a request");
+        let mut sender = c.connect(Some(&c.admin_identity())).await;
+        let response = sender.send_request(request).await.expect("an answer");
+        (
+            response.status().as_u16(),
+            response.headers()["etag"].clone(),
+        )
+    };
+    let (status, tag) = get(b"\"other\"").await;
+    assert_eq!((status, get(tag.as_bytes()).await.0), (200, 304));
     c.tasks.stop().await;
 }

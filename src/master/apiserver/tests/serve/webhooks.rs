@@ -101,7 +101,7 @@ impl FakeWebhookServer {
             "/allow" => {}
             "/warn" => {
                 response["warnings"] = json!([null, "", "mind the gap"]);
-                response["auditAnnotations"] = json!({"reason": "gap", "not valid": "x"});
+                response["auditAnnotations"] = json!({"reason": "gap", "not valid": null});
             }
             "/deny" => {
                 response["allowed"] = false.into();
@@ -408,6 +408,43 @@ async fn faulty_webhooks_fail_requests_according_to_their_failure_policy() {
             .await;
     }
     c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_slow_webhook_does_not_shorten_the_grace_period() {
+    let c = start_apiserver().await;
+    let hooks = FakeWebhookServer::start_with_alpn(&["http/1.1"]).await;
+    let account = json!({"metadata": {"name": "default"}});
+    c.send_as_admin(
+        Method::POST,
+        "/api/v1/namespaces/default/serviceaccounts",
+        account,
+    )
+    .await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let spec = json!({"nodeName": "a", "containers": [{"name": "a", "image": "a"}]});
+    c.send_as_admin(
+        Method::POST,
+        pods,
+        json!({"metadata": {"name": "a"}, "spec": spec}),
+    )
+    .await;
+    let slow = json!({"timeoutSeconds": 2, "failurePolicy": "Ignore"});
+    c.configure_validating_webhooks("slow", vec![hooks.webhook_entry("hang", "pods", slow)])
+        .await;
+    let sent_at = jiff::Timestamp::now().as_second();
+    let path = format!("{pods}/a");
+    let deleted = c
+        .send_as_admin(Method::DELETE, &path, json!({"gracePeriodSeconds": 30}))
+        .await
+        .json();
+    let end = deleted["metadata"]["deletionTimestamp"]
+        .as_str()
+        .expect("a time");
+    let end: jiff::Timestamp = end.parse().expect("a time");
+    assert!(end.as_second() >= sent_at + 2 + 30, "{end}");
+    c.tasks.stop().await;
+    hooks.tasks.stop().await;
 }
 
 #[tokio::test]

@@ -20,6 +20,8 @@ pub(super) async fn status(
             "token is required for TokenReview in authentication",
         ));
     }
+    // As in a header, a token may have the line break of the file that it comes from.
+    let token = token.trim();
     let audiences = TokenReview::of(review).spec().audiences();
     let audiences = Vec::from_iter(audiences.texts());
     let error = match tokens.review(token, &audiences) {

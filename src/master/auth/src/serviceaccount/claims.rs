@@ -107,7 +107,7 @@ pub(super) fn user(claims: &Value, objects: &dyn ObjectReader, now: Timestamp) -
         if kind != "secret" {
             let key = |suffix| format!("authentication.kubernetes.io/{kind}-{suffix}");
             extra.push((key("name"), vec![name.to_owned()]));
-            extra.push((key("uid"), vec![uid.to_owned()]));
+            extra.extend((!uid.is_empty()).then(|| (key("uid"), vec![uid.to_owned()])));
         }
     }
     Some(super::user_info(namespace, name, uid, extra))

@@ -68,9 +68,10 @@ impl ServiceAccountTokens {
                 json!({"name": object::name(&bound), "uid": object::uid(&bound)});
             let node_name = Pod::of(&bound).spec().node_name().get();
             if !node_name.is_empty() {
-                let node = self.objects.get("", "nodes", "", node_name);
-                let node = node.unwrap_or_default();
-                private["node"] = json!({"name": node_name, "uid": object::uid(&node)});
+                private["node"] = json!({"name": node_name});
+                if let Some(node) = self.objects.get("", "nodes", "", node_name) {
+                    private["node"]["uid"] = object::uid(&node).into();
+                }
             }
         }
         // Many clients read the token of their pod only once. As with upstream's

@@ -1,7 +1,6 @@
 //! Validates the in-place resize of a pod: changes of its CPU and memory (upstream's
 //! `ValidatePodResize`).
 
-use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{
     Container, OSName, Pod, PodSpec, ResourceRequirements, ResourceResizeRestartPolicy,
 };
@@ -10,7 +9,6 @@ use kontiki_model::{Field, Map, Quantity, Report};
 use super::qos_class;
 use crate::pod_spec::resources::is_cpu_or_memory;
 use crate::pod_spec::spec::validate_pod;
-use crate::validation::labels::annotation;
 use crate::validation::{Errors, forbidden_altogether};
 
 type Resources<'a> = Field<'a, ResourceRequirements>;
@@ -18,7 +16,7 @@ type Resources<'a> = Field<'a, ResourceRequirements>;
 pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
     let new = pod.spec();
     let old = old_pod.spec();
-    if annotation(old_pod.metadata(), MIRROR_POD_ANNOTATION).is_set() {
+    if old_pod.metadata().is_of_mirror_pod() {
         return vec![forbidden_altogether("static pods cannot be resized")];
     }
     if old.os().name().is(OSName::Windows) {

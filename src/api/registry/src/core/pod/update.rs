@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 
-use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec};
 use kontiki_model::{Field, List, Report};
@@ -12,7 +11,6 @@ use crate::pod_spec::annotations::validate_annotation_changes;
 use crate::pod_spec::scheduling::toleration_identity;
 use crate::pod_spec::spec::validate_pod;
 use crate::validation::checks::Checks;
-use crate::validation::labels::annotation;
 use crate::validation::seen::Seen;
 use crate::validation::{Errors, forbidden_altogether};
 
@@ -87,7 +85,7 @@ fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fiel
 
 /// Ephemeral containers can only be added.
 pub(super) fn validate_ephemeral_containers(pod: Field<'_, Pod>, old: Field<'_, Pod>) -> Errors {
-    if annotation(old.metadata(), MIRROR_POD_ANNOTATION).is_set() {
+    if old.metadata().is_of_mirror_pod() {
         let why = "static pods do not support ephemeral containers";
         return vec![forbidden_altogether(why)];
     }

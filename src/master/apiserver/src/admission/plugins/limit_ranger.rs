@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use kontiki_api::well_known::ANNOTATIONS_BYTES_MAX;
 use kontiki_api::{ApiError, Quantity};
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
@@ -18,10 +19,6 @@ pub(in crate::admission) struct LimitRanger;
 
 /// The annotation that lists the defaults that a pod was given.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-
-/// Each container repeats the defaults. No more are added once their list cannot fit into the
-/// annotations of a pod.
-const DEFAULTS_BYTES_MAX: usize = 256 << 10;
 
 #[async_trait]
 impl AdmissionPlugin for LimitRanger {
@@ -51,7 +48,7 @@ impl AdmissionPlugin for LimitRanger {
         let is_deleting = |old: &Value| metadata(old).is_deleting();
         if request.is_for("", "pods")
             && !request.old_object.is_some_and(is_deleting)
-            && set_defaults(cx, request.namespace, request.object_mut()) > DEFAULTS_BYTES_MAX
+            && set_defaults(cx, request.namespace, request.object_mut()) > ANNOTATIONS_BYTES_MAX
         {
             let why = "the defaults of the LimitRanges make the pod too large";
             return Err(request.forbidden(why));
@@ -78,7 +75,8 @@ impl AdmissionPlugin for LimitRanger {
 }
 
 /// Gives the containers of a new or resized pod the default requests and limits of its namespace.
-/// Returns the length of the notes about them, in bytes.
+/// Returns the length of the notes about them, in bytes. Each container repeats the defaults, so no
+/// more are added once the notes cannot fit into the annotations of a pod.
 fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) -> usize {
     let mut bytes = 0;
     let (objects, effects) = (cx.objects, &mut cx.effects);
@@ -97,7 +95,7 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
         let mut notes = Vec::new();
         let mut add_to = |containers: FieldMut<'_, List<Container>>, noun: &str| {
             for mut container in containers.items() {
-                if bytes > DEFAULTS_BYTES_MAX {
+                if bytes > ANNOTATIONS_BYTES_MAX {
                     return;
                 }
                 let name = container.read().name().get().to_owned();
@@ -117,6 +115,7 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
         add_to(pod.spec().containers(), "container");
         add_to(pod.spec().init_containers(), "init container");
         if !notes.is_empty() {
+            effects.is_mutated_by_admission = true;
             let note = format!("LimitRanger plugin set: {}", notes.join("; "));
             pod.metadata().annotations().insert(ANNOTATION, note);
             // The requests of the pod as a whole follow from those of its containers.

@@ -15,7 +15,6 @@ use kontiki_model::metadata;
 use kontiki_model::resource_v1::ResourceSlice;
 use kontiki_model::storage_v1::CSIDriver;
 
-use super::service_account::is_mirror_pod;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
@@ -202,7 +201,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node:?} can only create pods with {requirement}"
         ))
     };
-    if !is_mirror_pod(pod) {
+    if !Pod::of(pod).metadata().is_of_mirror_pod() {
         return forbid(format!(
             "pod does not have {MIRROR_POD_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));

@@ -2,7 +2,6 @@
 //! token volume and image pull secrets. It also limits the Secrets that the pod may use.
 
 use async_trait::async_trait;
-use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, names};
 use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
 use kontiki_json::{Value, json};
@@ -42,7 +41,7 @@ impl AdmissionPlugin for ServiceAccount {
         }
         let namespace = request.namespace;
         let pod = request.object_mut();
-        if is_mirror_pod(pod) {
+        if metadata(pod).is_of_mirror_pod() {
             return check_mirror_pod(pod).map_err(|why| request.forbidden(why));
         }
         let name = match Pod::of(pod).spec().service_account_name().get() {
@@ -75,7 +74,7 @@ impl AdmissionPlugin for ServiceAccount {
     ) -> Result<(), ApiError> {
         let pod = request.object.as_ref().unwrap_or(&Value::Null);
         // A webhook or a policy may have added references since the mutating phase.
-        if request.subresource.is_empty() && is_mirror_pod(pod) {
+        if request.subresource.is_empty() && metadata(pod).is_of_mirror_pod() {
             return check_mirror_pod(pod).map_err(|why| request.forbidden(why));
         }
         let uses = secrets::secret_uses(pod, request.subresource);
@@ -97,14 +96,6 @@ fn missing_account_error(request: &AdmissionRequest<'_>, name: &str) -> ApiError
         "error looking up service account {}/{name}: serviceaccount {name:?} not found",
         request.namespace
     ))
-}
-
-/// Whether the pod has the annotation of mirror pods, with any value.
-pub(super) fn is_mirror_pod(pod: &Value) -> bool {
-    metadata(pod)
-        .annotations()
-        .entry(MIRROR_POD_ANNOTATION)
-        .is_set()
 }
 
 /// Checks that a mirror pod references no credentials, which would become readable for its node.
@@ -161,6 +152,7 @@ fn mount_token(spec: &mut FieldMut<'_, PodSpec>) {
 mod tests {
     use kontiki_api::UserInfo;
     use kontiki_api::catalogue::known;
+    use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 
     use super::*;
     use crate::admission::testing;

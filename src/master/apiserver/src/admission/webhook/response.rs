@@ -39,7 +39,7 @@ struct ResponseBody {
     patch: Option<String>,
     patch_type: Option<String>,
     warnings: Vec<Option<String>>,
-    audit_annotations: BTreeMap<String, String>,
+    audit_annotations: BTreeMap<String, Option<String>>,
 }
 
 /// Parses the response to the request with this UID.
@@ -111,7 +111,9 @@ pub(super) fn parse_response(
             AdmissionPhase::Validating => Vec::new(),
         },
         warnings: response.warnings.into_iter().flatten().collect(),
-        audit_annotations: response.audit_annotations,
+        audit_annotations: (response.audit_annotations.into_iter())
+            .map(|(key, value)| (key, value.unwrap_or_default()))
+            .collect(),
     })
 }
 

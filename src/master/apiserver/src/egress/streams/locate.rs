@@ -44,13 +44,14 @@ const STREAM_PARAMETERS: [(&str, &str); 4] = [
     ("tty", "tty"),
 ];
 
-/// Finds the server that a request has to be forwarded to.
+/// Finds the server that a request has to be forwarded to; `None` for the log of a pod without a
+/// node, so that one pending pod does not fail `kubectl logs --selector`.
 pub(crate) async fn locate_upstream(
     engine: &Engine,
     kind: &Arc<Kind>,
     path: &ResourcePath,
     query: &RequestQuery,
-) -> Result<StreamUpstream, ApiError> {
+) -> Result<Option<StreamUpstream>, ApiError> {
     let (scheme, name, requested_port) = match path.subresource.as_str() {
         "proxy" => split_scheme_name_port(&path.name)
             .ok_or_else(|| invalid_target_error(kind, &path.name))?,
@@ -80,7 +81,7 @@ pub(crate) async fn locate_upstream(
         forwards_query: true,
         tls: scheme == "https",
     };
-    match (path.resource.as_str(), path.subresource.as_str()) {
+    let upstream = match (path.resource.as_str(), path.subresource.as_str()) {
         ("nodes", _) => {
             let mut upstream = kubelet_upstream(&stored, rest)?;
             upstream.forwards_query = true;
@@ -106,8 +107,12 @@ pub(crate) async fn locate_upstream(
         ("services", _) => {
             service_endpoints::find_for_proxy(engine, &stored, requested_port).map(pod_upstream)
         }
+        (_, "log") if Pod::of(&stored).spec().node_name().is_empty() => {
+            return select_container(&stored, query, "log").map(|_| None);
+        }
         (_, subresource) => kubelet_upstream_for_pod(engine, &stored, subresource, query),
-    }
+    };
+    upstream.map(Some)
 }
 
 /// Follows upstream's `ValidatePodLogOptions`. The kubelet refuses malformed values.

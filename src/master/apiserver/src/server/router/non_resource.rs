@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, VARY};
+use http::header::{ACCEPT, ALLOW, CACHE_CONTROL, VARY};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use kontiki_api::{ApiError, Reason};
@@ -152,14 +152,16 @@ impl Router {
         let discovery = self.discovery();
         if is_root && compact.contains(AGGREGATED_DISCOVERY_TYPE) {
             let v = discovery.aggregated(parts == ["api"]);
-            let mut response = respond::json_value(StatusCode::OK, v);
-            respond::set_header(&mut response, CONTENT_TYPE, AGGREGATED_DISCOVERY_TYPE);
+            let mut response =
+                respond::with_etag(headers, &format!("{:016X}", fingerprint(v)), || {
+                    respond::with_content_type(
+                        StatusCode::OK,
+                        AGGREGATED_DISCOVERY_TYPE,
+                        format!("{v}\n"),
+                    )
+                });
             respond::set_header(&mut response, VARY, "Accept");
             respond::set_header(&mut response, CACHE_CONTROL, "public");
-            let etag = format!("\"{:016X}\"", fingerprint(v));
-            if let Ok(v) = HeaderValue::from_str(&etag) {
-                response.headers_mut().insert(ETAG, v);
-            }
             return response;
         }
         let accepted = match negotiate_format(headers) {

@@ -178,6 +178,7 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
         now: &now,
         dry_run: false,
         objects: &NoObjects,
+        warnings: &(),
     };
     strategy.prepare_for_create(&cx, pod);
     let field_errors = |field: &str, errors: Vec<String>| {
