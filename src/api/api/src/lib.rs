@@ -14,6 +14,7 @@ pub mod cron;
 pub mod field;
 pub mod field_selector;
 pub mod go_duration;
+pub mod go_url;
 pub mod host_claims;
 // The names of custom resources as `&'static str`.
 pub mod interned;
@@ -35,6 +36,7 @@ pub mod taints;
 pub mod user;
 // Orders API versions by preference.
 pub mod versions;
+pub mod webhook;
 pub mod well_known;
 
 // The code that `#[view]` generates names this crate.

@@ -4,15 +4,15 @@
 pub(crate) mod format;
 pub(crate) mod net;
 pub(crate) mod semver;
-pub(crate) mod url;
 
 use kontiki_api::Quantity;
+use kontiki_api::go_url::Url;
 
 /// A value of a type of Kubernetes' libraries.
 #[derive(Debug, PartialEq)]
 pub enum Opaque {
     /// A URL.
-    Url(url::Url),
+    Url(Url),
     /// A quantity of a resource.
     Quantity(Quantity),
     /// An IP address.
@@ -41,7 +41,8 @@ impl Opaque {
     pub(crate) fn text_len(&self) -> usize {
         match self {
             Opaque::Url(url) => {
-                url.scheme.len() + url.host.len() + url.path.len() + url.query.len()
+                let parts = [&url.scheme, &url.host, &url.path, &url.query, &url.fragment];
+                parts.into_iter().chain(&url.user).map(String::len).sum()
             }
             Opaque::Semver(version) => version.0.pre.len() + version.0.build.len(),
             _ => 0,

@@ -371,3 +371,26 @@ a-definition-names-its-lists-and-stops-offering-writes:
   - {send: DELETE /apis/lists.example.com/v1/cows, has: {/kind: Herd}}
   - {send: DELETE /apis/apiextensions.k8s.io/v1/customresourcedefinitions/cows.lists.example.com}
   - {send: GET /apis/lists.example.com/v1, has: {/resources/0/verbs: [delete, deletecollection, get, list, watch]}}
+
+urls-follow-one-set-of-rules:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: links.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Link, plural: links}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {a: {type: string, format: uri}, b: {type: string, x-kubernetes-validations: [{rule: isURL(self)}]}}}}
+  - {send: &link "POST /apis/example.com/v1/links?dryRun=All", body: {apiVersion: example.com/v1, kind: Link, metadata: *a, a: "http://<host>/", b: "*"}}
+  - {send: *link, body: {apiVersion: example.com/v1, kind: Link, metadata: *a, a: "http://[zz]"}, status: 422}
+  - {send: *link, body: {apiVersion: example.com/v1, kind: Link, metadata: *a, b: "http://a:1:2"}, status: 422}
+  - send: "PATCH /apis/apiextensions.k8s.io/v1/customresourcedefinitions/links.example.com?dryRun=All"
+    body: {spec: {conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], clientConfig: {url: "https://a:port/"}}}}}
+    status: 422
+  - send: "POST /apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations?dryRun=All"
+    body: {metadata: *a, webhooks: [{name: a.example.com, sideEffects: None, admissionReviewVersions: [v1], clientConfig: {url: "https://{host}/"}}]}
+    status: 422

@@ -1,6 +1,7 @@
 //! Checks the `api-approved.kubernetes.io` annotation, which CRDs in the `k8s.io` and
 //! `kubernetes.io` groups need. No I/O.
 
+use kontiki_api::go_url::Url;
 use kontiki_api::object::text;
 use kontiki_json::Value;
 
@@ -53,15 +54,7 @@ pub(super) fn classify(annotation: &str) -> (Approval, String) {
 
 /// Whether the text has a scheme and a host.
 fn is_url(text: &str) -> bool {
-    let Some((scheme, rest)) = text.split_once("://") else {
-        return false;
-    };
-    let valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
-    let host = rest.split(['/', '?']).next().unwrap_or_default();
-    scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-        && scheme.chars().all(valid)
-        && !host.is_empty()
-        && !text.contains(|c: char| c.is_control() || c == ' ')
+    Url::parse_request_uri(text).is_ok_and(|url| !url.host.is_empty())
 }
 
 #[cfg(test)]

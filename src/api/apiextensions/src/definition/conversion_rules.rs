@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::field::Error;
-use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
+use kontiki_api::names::dns1035_label_errors;
+use kontiki_api::webhook::{service_path_error, url_errors};
 use kontiki_json::Value;
 
 use super::ca_bundle;
@@ -14,7 +15,6 @@ use crate::linked_path::FieldPath;
 
 /// The versions of ConversionReview that the API server supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-const URL_FORM: &str = "; desired format: https://host[/path]";
 
 /// Validates the conversion. An invalid CA bundle is refused only with `requires_ca_bundle`; in a
 /// new CRD it just prevents the `Established` condition.
@@ -90,34 +90,9 @@ fn validate_review_versions(errors: &mut DefinitionErrors, at: &FieldPath<'_>, v
 
 fn validate_client(errors: &mut DefinitionErrors, at: &FieldPath<'_>, client: SchemaNode<'_>) {
     match (client.get("url"), client.object_field("service")) {
-        (Some(_), None) => validate_url(errors, &at.child("url"), client.text("url")),
+        (Some(_), None) => errors.extend(url_errors(client.text("url"), &at.child("url").path())),
         (None, Some(service)) => validate_service(errors, &at.child("service"), service),
         _ => errors.required(at, "exactly one of url or service is required"),
-    }
-}
-
-fn validate_url(errors: &mut DefinitionErrors, at: &FieldPath<'_>, url: &str) {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    if !scheme.eq_ignore_ascii_case("https") {
-        let why = format!("'https' is the only allowed URL scheme{URL_FORM}");
-        errors.invalid(at, scheme, why);
-    }
-    let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let authority = rest.split('/').next().filter(|_| !scheme.is_empty());
-    let authority = authority.unwrap_or_default();
-    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    if host.is_empty() {
-        errors.invalid(at, "", format!("host must be specified{URL_FORM}"));
-    }
-    for (part, subject) in [
-        (user, "user information is"),
-        (fragment, "fragments are"),
-        (query, "query parameters are"),
-    ] {
-        if !part.is_empty() {
-            errors.invalid(at, part, format!("{subject} not permitted in the URL"));
-        }
     }
 }
 
@@ -134,28 +109,8 @@ fn validate_service(errors: &mut DefinitionErrors, at: &FieldPath<'_>, service: 
         let why = "port is not valid: must be between 1 and 65535, inclusive";
         errors.invalid_json(&at.child("port"), port, why);
     }
-    let (path, at) = (service.text("path"), at.child("path"));
-    if matches!(path, "" | "/") {
-        return;
-    }
-    let segments = path.strip_prefix('/').unwrap_or_else(|| {
-        errors.invalid(&at, path, "must start with a '/'");
-        path
-    });
-    let segments = match segments.strip_suffix('/') {
-        Some(trimmed) if !trimmed.is_empty() => trimmed,
-        _ => segments,
-    };
-    for (i, segment) in segments.split('/').enumerate() {
-        if segment.is_empty() {
-            errors.invalid(&at, path, format!("segment[{i}] may not be empty"));
-            if path == "//" {
-                return;
-            }
-            continue;
-        }
-        for why in dns1123_subdomain_errors(segment) {
-            errors.invalid(&at, path, format!("segment[{i}]: {why}"));
-        }
+    let path = service.text("path");
+    if let Some(why) = service_path_error(path) {
+        errors.invalid(&at.child("path"), path, why);
     }
 }

@@ -1,10 +1,11 @@
 //! Validates the `format` of strings and numbers in custom resources, as upstream's `strfmt` does.
 //! No I/O.
 
+use kontiki_api::go_url::Url;
 use kontiki_api::names;
 
 use super::json_type::JsonType;
-use addresses::{is_cidr, is_email, is_hostname, is_ipv4, is_ipv6, is_mac, is_uri};
+use addresses::{is_cidr, is_email, is_hostname, is_ipv4, is_ipv6, is_mac};
 use time::{is_date, is_date_time, is_duration};
 
 mod addresses;
@@ -47,7 +48,7 @@ impl SchemaFormat {
 pub(crate) fn text_format(name: &str) -> Option<fn(&str) -> bool> {
     Some(match name.replace('-', "").as_str() {
         "bsonobjectid" => |s| s.len() == 24 && is_hex(s),
-        "uri" => is_uri,
+        "uri" => |text| Url::parse_request_uri(text).is_ok(),
         "email" => is_email,
         "hostname" => is_hostname,
         "ipv4" => is_ipv4,

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_api::go_url::Url;
+
 use crate::budget::CostBudget;
+use crate::error::EvaluationError;
 use crate::opaque::Opaque;
-use crate::opaque::url::{Url, parse};
 use crate::value::{CelText, EvaluationResult, MapKey, Value};
 
 /// Calls a function of this library; `None` if it has no function with this name and these argument
@@ -18,7 +20,9 @@ pub(super) fn call<'a>(
         ("url", [Value::String(text)]) => {
             return Some(parse(text).map(|url| Value::opaque(Opaque::Url(url))));
         }
-        ("isURL", [Value::String(text)]) => return Some(Ok(Value::Bool(parse(text).is_ok()))),
+        ("isURL", [Value::String(text)]) => {
+            return Some(Ok(Value::Bool(Url::parse_request_uri(text).is_ok())));
+        }
         _ => {}
     }
     let [Value::Opaque(opaque)] = args else {
@@ -33,12 +37,21 @@ pub(super) fn call<'a>(
     Some(Ok(match function {
         "getScheme" => Value::text(&*url.scheme),
         "getHost" => Value::text(&*url.host),
-        "getHostname" => Value::text(url.hostname()),
-        "getPort" => Value::text(url.port()),
-        "getEscapedPath" => Value::text(&*url.path),
+        "getHostname" => Value::text(url.hostname_and_port().0),
+        "getPort" => Value::text(url.hostname_and_port().1),
+        "getEscapedPath" => Value::text(&*url.escaped_path()),
         "getQuery" => return Some(query(budget, url)),
         _ => return None,
     }))
+}
+
+/// Parses an absolute URL or an absolute path, which may have a fragment.
+fn parse(text: &str) -> Result<Url, EvaluationError> {
+    let url = Url::parse_request_uri(text).and_then(|_| Url::parse(text));
+    url.map_err(|why| {
+        let prefix = "URL parse error during conversion from string: parse";
+        EvaluationError::new(format!("{prefix} {text:?}: {why}"))
+    })
 }
 
 fn query<'a>(budget: &mut CostBudget<'_>, url: &Url) -> EvaluationResult<'a> {

@@ -1,9 +1,9 @@
 //! The named string formats of Kubernetes' CEL format library, and their validation, as in
 //! `format.dns1123Label().validate(name)`.
 
+use kontiki_api::go_url::Url;
 use kontiki_api::names;
 
-use crate::opaque::url;
 use crate::time;
 
 /// The names of all formats.
@@ -64,7 +64,10 @@ impl NamedFormat {
             "dns1035LabelPrefix" => names::dns1035_label_errors(&prefix(text)),
             "qualifiedName" => names::qualified_name_errors(text),
             "labelValue" => names::label_value_errors(text),
-            "uri" => check(url::parse(text).is_ok(), "invalid URI for request"),
+            "uri" => check(
+                Url::parse_request_uri(text).is_ok(),
+                "invalid URI for request",
+            ),
             "uuid" => check(is_uuid(text), "does not match the UUID format"),
             "byte" => check(time::bytes_from_base64(text).is_some(), "invalid base64"),
             "date" => {

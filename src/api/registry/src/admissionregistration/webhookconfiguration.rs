@@ -3,6 +3,7 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_api::webhook::{service_path_error, url_errors};
 use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingWebhook, MutatingWebhookConfiguration, ReinvocationPolicyType,
@@ -133,32 +134,14 @@ fn validate_client_config(errors: &mut Errors, config: Field<'_, WebhookClientCo
         return errors.required(config, "exactly one of url or service is required");
     }
     if config.url().is_set() {
-        return validate_url(errors, config.url());
+        return errors.extend(url_errors(config.url().get(), &config.url().error_path()));
     }
     // Upstream confuses the two fields.
     errors.check_not_empty(service.namespace().reported_as(service.name()));
     errors.check_not_empty(service.name().reported_as(service.namespace()));
     validate_service_reference_port(errors, service.port());
-    validate_service_path(errors, service.path());
-}
-
-/// Validates that a path is absolute and that its segments are DNS subdomains.
-fn validate_service_path(errors: &mut Errors, path: Field<'_, str>) {
-    if matches!(path.get(), "" | "/") {
-        return;
-    }
-    let Some(segments) = path.get().strip_prefix('/') else {
-        return errors.invalid(path, "must start with a '/'");
-    };
-    let segments = segments.strip_suffix('/').unwrap_or(segments);
-    for (i, segment) in segments.split('/').enumerate() {
-        if segment.is_empty() {
-            return errors.invalid(path, format!("segment[{i}] may not be empty"));
-        }
-        // One segment is enough, because each error repeats the path.
-        if let Some(why) = names::dns1123_subdomain_errors(segment).first() {
-            return errors.invalid(path, format!("segment[{i}]: {why}"));
-        }
+    if let Some(why) = service_path_error(service.path().get()) {
+        errors.invalid(service.path(), why);
     }
 }
 
@@ -167,50 +150,6 @@ fn name_errors(name: &str) -> Vec<String> {
         why if !why.is_empty() => vec![why],
         _ if name.split('.').count() >= 3 => Vec::new(),
         _ => vec!["should be a domain with at least three segments separated by dots".into()],
-    }
-}
-
-fn validate_url(errors: &mut Errors, field: Field<'_, str>) {
-    let form = "desired format: https://host[/path]";
-    let (url, fragment) = field.get().split_once('#').unwrap_or((field.get(), ""));
-    let (url, query) = url.split_once('?').unwrap_or((url, ""));
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let authority = rest.split('/').next().unwrap_or_default();
-    let host = authority.rsplit('@').next().unwrap_or_default();
-    let port = host.rsplit_once(':').map_or("", |(_, port)| port);
-    let has_bad_port = !port.ends_with(']') && !port.bytes().all(|c| c.is_ascii_digit());
-    let is_escape = |rest: &str| {
-        rest.get(..2)
-            .is_some_and(|hex| hex.bytes().all(|c| c.is_ascii_hexdigit()))
-    };
-    let has_bad_escape = [url, fragment]
-        .iter()
-        .any(|part| !part.split('%').skip(1).all(is_escape));
-    if has_bad_port
-        || has_bad_escape
-        || host.contains(' ')
-        || url.starts_with(':')
-        || url.contains(|c: char| c.is_ascii_control())
-    {
-        return errors.required(field, format!("url must be a valid URL; {form}"));
-    }
-    if scheme != "https" {
-        errors.invalid_showing(
-            field,
-            scheme,
-            format!("'https' is the only allowed URL scheme; {form}"),
-        );
-    }
-    if host.is_empty() {
-        errors.invalid_showing(field, "", format!("host must be specified; {form}"));
-    }
-    if let Some((user, _)) = authority.rsplit_once('@') {
-        errors.invalid_showing(field, user, "user information is not permitted in the URL");
-    }
-    for (part, what) in [(fragment, "fragments"), (query, "query parameters")] {
-        if !part.is_empty() {
-            errors.invalid_showing(field, part, format!("{what} are not permitted in the URL"));
-        }
     }
 }
 

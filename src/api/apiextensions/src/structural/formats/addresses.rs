@@ -1,63 +1,9 @@
-//! Validates the string formats `uri`, `email`, `hostname`, `ipv4`, `ipv6`, `cidr` and `mac` of
+//! Validates the string formats `email`, `hostname`, `ipv4`, `ipv6`, `cidr` and `mac` of
 //! custom resources.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::{is_digits, is_hex};
-
-/// A URI with a scheme, or an absolute path (`url.ParseRequestURI`).
-pub(super) fn is_uri(s: &str) -> bool {
-    if s.is_empty() || s.bytes().any(|b| b < b' ' || b == 0x7f) {
-        return false;
-    }
-    let has_valid_escapes = |s: &str| {
-        let after = s.split('%').skip(1);
-        let mut escapes = after.map(|e| e.as_bytes().get(..2));
-        escapes.all(|e| e.is_some_and(|e| e.iter().all(u8::is_ascii_hexdigit)))
-    };
-    let (path, _query) = s.split_once('?').unwrap_or((s, ""));
-    if path.starts_with('/') {
-        return has_valid_escapes(path);
-    }
-    let Some((scheme, rest)) = path.split_once(':') else {
-        return false;
-    };
-    let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-        && scheme
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.'));
-    // Without a slash, the URI is opaque (as in `mailto:a`), and needs only a scheme.
-    is_scheme
-        && match rest.strip_prefix("//") {
-            Some(rest) => {
-                let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-                is_authority(authority) && has_valid_escapes(path)
-            }
-            None => !rest.starts_with('/') || has_valid_escapes(rest),
-        }
-}
-
-fn is_authority(text: &str) -> bool {
-    let host = text.rsplit_once('@').map_or(text, |(_, host)| host);
-    let (host, port) = match host.strip_prefix('[') {
-        Some(rest) => match rest.split_once(']') {
-            Some((address, port)) => (address, port),
-            None => return false,
-        },
-        None => host.split_at(host.rfind(':').unwrap_or(host.len())),
-    };
-    let is_forbidden = |b: u8| {
-        matches!(
-            b,
-            b' ' | b'<' | b'>' | b'"' | b'\\' | b'^' | b'`' | b'{' | b'|' | b'}'
-        )
-    };
-    let has_port = port.is_empty()
-        || port
-            .strip_prefix(':')
-            .is_some_and(|p| p.bytes().all(|b| b.is_ascii_digit()));
-    has_port && !host.bytes().any(is_forbidden)
-}
 
 /// An address as in `a@example.com` or `Name <a@example.com>`.
 pub(super) fn is_email(s: &str) -> bool {
