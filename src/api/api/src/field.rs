@@ -1,6 +1,7 @@
 //! Field paths and field errors, with the wording of apimachinery's `util/validation/field`.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::fmt;
 
 use kontiki_json::Value;
@@ -238,4 +239,31 @@ fn format_value(value: &Value) -> String {
         Value::String(s) => format!("{:?}", abbreviate(s, VALUE_BYTES_MAX)),
         other => abbreviate(&other.to_string(), VALUE_BYTES_MAX).into_owned(),
     }
+}
+
+/// Removes one error for each equal one in `stored`. Indexes do not count, because an item moves
+/// when an earlier one is removed.
+pub fn subtract(errors: &mut Vec<Error>, stored: &[Error]) {
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    for error in stored {
+        *counts.entry(identity(error)).or_default() += 1;
+    }
+    errors.retain(|error| match counts.get_mut(&identity(error)) {
+        Some(count @ 1..) => {
+            *count -= 1;
+            false
+        }
+        _ => true,
+    });
+}
+
+fn identity(error: &Error) -> String {
+    let field = error.field.split(['[', ']']);
+    let field: Vec<&str> = field
+        .filter(|part| part.parse::<usize>().is_err())
+        .collect();
+    format!(
+        "{field:?} {:?} {:?} {}",
+        error.kind, error.value, error.detail
+    )
 }

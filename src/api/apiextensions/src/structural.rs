@@ -134,7 +134,7 @@ impl StructuralSchema {
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Violations {
         let root = self.root();
         let mut errors = validate_value(root, new, old);
-        metadata::validate_embedded(root, new, &Path::root(), &mut errors);
+        errors.extend(metadata::embedded_errors(root, new, old));
         self.validate_relations(new, old, errors)
     }
 

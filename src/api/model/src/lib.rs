@@ -32,6 +32,7 @@ mod fake;
 mod field;
 mod field_mut;
 mod generated;
+pub mod object_meta;
 pub mod pod_references;
 pub mod quota;
 mod report;

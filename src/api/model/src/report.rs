@@ -4,7 +4,7 @@ use kontiki_api::field::{Error, ErrorKind};
 use kontiki_json::Value;
 
 use crate::field::Field;
-use crate::types::{Enum, FieldType};
+use crate::types::{Enum, FieldType, Map};
 
 fn value_of<T: FieldType + ?Sized>(field: Field<'_, T>) -> Value {
     field.json().cloned().unwrap_or_else(T::zero)
@@ -34,6 +34,36 @@ pub trait Report {
     fn invalid_each<T: FieldType + ?Sized>(&mut self, field: Field<'_, T>, messages: Vec<String>) {
         for message in messages {
             self.invalid(field, message);
+        }
+    }
+
+    /// Like `invalid`, where upstream shows another value than that of the field.
+    fn invalid_showing<T: ?Sized>(
+        &mut self,
+        field: Field<'_, T>,
+        shown: impl Into<Value>,
+        detail: impl Into<String>,
+    ) {
+        self.add(Error::invalid(&field.error_path(), shown, detail));
+    }
+
+    /// Like `invalid_each`, for a text that is not the value of the field, such as a key.
+    fn invalid_each_showing<T: ?Sized>(
+        &mut self,
+        field: Field<'_, T>,
+        shown: &str,
+        messages: Vec<String>,
+    ) {
+        for message in messages {
+            self.invalid_showing(field, shown, message);
+        }
+    }
+
+    /// Checks the size of all keys and values of a map.
+    fn check_total_bytes(&mut self, map: Field<'_, Map<str>>, max: usize) {
+        let sizes = map.iter().map(|(key, value)| key.len() + value.get().len());
+        if sizes.sum::<usize>() > max {
+            self.too_long(map, max);
         }
     }
 

@@ -152,4 +152,3 @@ pub use strategy::{
     WritableMetadata,
 };
 pub use unsupported::Unsupported;
-pub use validation::labels::validate_template_metadata as validate_labels_and_annotations;

@@ -394,3 +394,22 @@ urls-follow-one-set-of-rules:
   - send: "POST /apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations?dryRun=All"
     body: {metadata: *a, webhooks: [{name: a.example.com, sideEffects: None, admissionReviewVersions: [v1], clientConfig: {url: "https://{host}/"}}]}
     status: 422
+
+embedded-metadata-has-the-rules-of-objects:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: boxes.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Box, plural: boxes}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {a: {type: object, x-kubernetes-embedded-resource: true, x-kubernetes-preserve-unknown-fields: true}}}}
+  - send: &box "POST /apis/example.com/v1/boxes?dryRun=All"
+    body: {apiVersion: example.com/v1, kind: Box, metadata: *a, a: {apiVersion: v1, kind: A, metadata: {ownerReferences: [{apiVersion: v1, kind: A, name: a}]}}}
+    status: 422
+    has: {/details/causes/0/field: a.metadata.ownerReferences.uid}
+  - {send: *box, body: {apiVersion: example.com/v1, kind: Box, metadata: *a, a: {apiVersion: v1, kind: A, metadata: {generateName: ., finalizers: [a]}}}}

@@ -3,11 +3,12 @@
 
 use std::sync::LazyLock;
 
-use kontiki_api::field::{ERRORS_MAX, Error, Path};
+use kontiki_api::field::{ERRORS_MAX, Error, Path, subtract};
 use kontiki_api::names;
 use kontiki_json::{Map, Value};
-use kontiki_model::Field;
 use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::object_meta::{validate_managers, validate_mutable_fields};
+use kontiki_model::{Field, Report};
 use kontiki_schema::{DecodeError, SchemaDefinition, Schemas, Strictness, check, definition_name};
 
 use super::node::{AdditionalProperties, StructuralNode};
@@ -54,13 +55,26 @@ pub(super) fn prune_metadata_dropping_malformed(metadata: &mut Value) -> Vec<Str
     unknown
 }
 
+/// The errors of an object's embedded resources, without those that the stored object has, too.
+pub(super) fn embedded_errors(
+    root: &StructuralNode,
+    new: &Value,
+    old: Option<&Value>,
+) -> Vec<Error> {
+    let errors_of = |object| {
+        let mut errors = Vec::new();
+        validate_embedded(root, object, &Path::root(), &mut errors);
+        errors
+    };
+    let mut errors = errors_of(new);
+    if let Some(old) = old.filter(|_| !errors.is_empty()) {
+        subtract(&mut errors, &errors_of(old));
+    }
+    errors
+}
+
 /// Validates the embedded resources in `value`, including `value` itself.
-pub(super) fn validate_embedded(
-    node: &StructuralNode,
-    value: &Value,
-    path: &Path,
-    errors: &mut Vec<Error>,
-) {
+fn validate_embedded(node: &StructuralNode, value: &Value, path: &Path, errors: &mut Vec<Error>) {
     if !node.subtree_has_embedded_resource || errors.len() >= ERRORS_MAX {
         return;
     }
@@ -123,35 +137,26 @@ fn validate_resource(map: &Map, path: &Path, errors: &mut Vec<Error>) {
 /// Validates the coerced metadata of an embedded resource. Its kind is unknown, so names only need
 /// to be valid URL path segments.
 fn validate_metadata(metadata: Field<'_, ObjectMeta>, path: &Path, errors: &mut Vec<Error>) {
-    let mut add = |path: &Path, value: &str, problems: Vec<String>| {
-        let invalid = problems.into_iter().map(|p| Error::invalid(path, value, p));
-        errors.extend(invalid.take(ERRORS_MAX.saturating_sub(errors.len())));
-    };
-    for (key, name) in [
-        ("generateName", metadata.generate_name()),
-        ("name", metadata.name()),
-    ] {
-        let problems = names::path_segment_errors(name.get());
-        add(&path.child(key), name.get(), problems);
-    }
-    let namespace = metadata.namespace().get();
+    let mut found = Vec::new();
+    let (prefix, name) = (metadata.generate_name(), metadata.name());
+    found.invalid_each(
+        prefix,
+        names::path_segment_errors(&format!("{}a", prefix.get())),
+    );
+    found.invalid_each(name, names::path_segment_errors(name.get()));
+    let namespace = metadata.namespace();
     if !namespace.is_empty() {
-        let problems = names::dns1123_label_errors(namespace);
-        add(&path.child("namespace"), namespace, problems);
+        found.invalid_each(namespace, names::dns1123_label_errors(namespace.get()));
     }
-    let labels = path.child("labels");
-    for (key, value) in metadata.labels().iter() {
-        let value = value.get();
-        add(&labels, key, names::qualified_name_errors(key));
-        add(&labels, value, names::label_value_errors(value));
+    if metadata.generation().get() < 0 {
+        found.invalid(metadata.generation(), "must be greater than or equal to 0");
     }
-    let annotations = path.child("annotations");
-    for key in metadata.annotations().keys() {
-        let problems = names::qualified_name_errors(&key.to_lowercase());
-        add(&annotations, key, problems);
-    }
-    for finalizer in metadata.finalizers().iter().filter_map(|f| f.opt()) {
-        let problems = names::qualified_name_errors(finalizer);
-        add(&path.child("finalizers"), finalizer, problems);
-    }
+    validate_mutable_fields(&mut found, metadata);
+    validate_managers(&mut found, metadata);
+    // Only the errors that are kept repeat the path, which may be long.
+    found.truncate(ERRORS_MAX.saturating_sub(errors.len()));
+    errors.extend(found.into_iter().map(|error| Error {
+        field: format!("{path}.{}", error.field),
+        ..error
+    }));
 }

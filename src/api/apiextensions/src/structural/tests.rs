@@ -378,3 +378,27 @@ fn deep_schemas_and_objects_do_not_overflow_the_stack() {
         let _ = parsed.as_builtin_schema();
     }
 }
+
+#[test]
+fn an_embedded_resource_may_keep_an_error_but_not_gain_one() {
+    let schema =
+        schema_with_spec(&json!({"a": {"type": "object", "x-kubernetes-embedded-resource": true}}));
+    let object =
+        |metadata| json!({"spec": {"a": {"apiVersion": "v1", "kind": "A", "metadata": metadata}}});
+    let old = object(json!({"generation": -1}));
+    let new = object(json!({"generation": -1, "finalizers": ["orphan", "foregroundDeletion"]}));
+    let fields = |old| {
+        Vec::from_iter(
+            schema
+                .validate(&new, old)
+                .errors
+                .into_iter()
+                .map(|e| e.field),
+        )
+    };
+    assert_eq!(
+        fields(None),
+        ["spec.a.metadata.generation", "spec.a.metadata.finalizers"]
+    );
+    assert_eq!(fields(Some(&old)), ["spec.a.metadata.finalizers"]);
+}

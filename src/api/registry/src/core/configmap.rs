@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_json::Value;
-use kontiki_model::{Bytes, Field, Map, core_v1};
+use kontiki_model::{Bytes, Field, Map, Report, core_v1};
 
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;

@@ -11,7 +11,6 @@ use kontiki_model::{Field, Map, Quantity, Report, core_v1};
 use crate::pod_spec::resources::{round_to_millis, validate_quantity, validate_resource_name};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
-use crate::validation::checks::Checks;
 
 pub(crate) struct ResourceQuota;
 

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use kontiki_api::names::dns1123_label_errors;
 use kontiki_json::Value;
+use kontiki_model::object_meta::validate_labels;
 use kontiki_model::{Report, node_v1};
 
 use crate::pod_spec::resources::validate_overhead;
@@ -10,7 +11,6 @@ use crate::pod_spec::scheduling::{toleration_identity, validate_tolerations};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::labels::validate_labels;
 use crate::validation::node_labels::node_label_deprecation;
 use crate::validation::seen::Seen;
 use crate::validation::warnings::warning;

@@ -16,7 +16,6 @@ use kontiki_model::{Enum, Field, FieldMut, Map, Report};
 use super::scheduling::validate_tolerations;
 use super::security::validate_app_armor_profile;
 use crate::validation::Errors;
-use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
 use crate::validation::values::validate_local_descending_path;
 

@@ -10,6 +10,7 @@ use kontiki_model::core_v1::{
     DNSPolicy, Pod, PodSpec, PodTemplateSpec, PreemptionPolicy, RestartPolicy,
 };
 use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::object_meta::{validate_labels, validate_template_metadata};
 use kontiki_model::{Enum, Field, Report};
 
 use super::{
@@ -18,7 +19,6 @@ use super::{
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::labels::{validate_labels, validate_template_metadata};
 use crate::validation::network::validate_ip;
 
 const NAMESERVERS_MAX: usize = 3;

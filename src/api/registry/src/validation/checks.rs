@@ -3,8 +3,7 @@
 use std::ops::RangeInclusive;
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_json::Value;
-use kontiki_model::{Enum, Field, FieldType, List, Map, Report, Text};
+use kontiki_model::{Enum, Field, FieldType, List, Report, Text};
 
 use super::Errors;
 use super::seen::Seen;
@@ -55,14 +54,6 @@ pub(crate) trait Checks: Report {
             self.too_many(list, list.len(), max);
         }
         list.len() <= max
-    }
-
-    /// Checks the size of all keys and values of a map.
-    fn check_total_bytes(&mut self, map: Field<'_, Map<str>>, max: usize) {
-        let sizes = map.iter().map(|(key, value)| key.len() + value.get().len());
-        if sizes.sum::<usize>() > max {
-            self.too_long(map, max);
-        }
     }
 
     fn check_has_items<T: ?Sized>(&mut self, list: Field<'_, List<T>>, detail: &str) {
@@ -198,28 +189,6 @@ pub(crate) trait Checks: Report {
             None,
             detail,
         ));
-    }
-
-    /// Like `invalid`, where upstream shows another value than that of the field.
-    fn invalid_showing<T: ?Sized>(
-        &mut self,
-        field: Field<'_, T>,
-        shown: impl Into<Value>,
-        detail: impl Into<String>,
-    ) {
-        self.add(Error::invalid(&field.error_path(), shown, detail));
-    }
-
-    /// Like `invalid_each`, for a text that is not the value of the field, such as a key.
-    fn invalid_each_showing<T: ?Sized>(
-        &mut self,
-        field: Field<'_, T>,
-        shown: &str,
-        messages: Vec<String>,
-    ) {
-        for message in messages {
-            self.invalid_showing(field, shown, message);
-        }
     }
 
     /// Adds an error with the value as upstream prints its Go type.

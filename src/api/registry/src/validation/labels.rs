@@ -2,8 +2,8 @@
 
 use kontiki_api::labels::REQUIREMENTS_MAX;
 use kontiki_api::names;
-use kontiki_api::well_known::ANNOTATIONS_BYTES_MAX;
 use kontiki_model::meta_v1::{LabelSelector, LabelSelectorOperator as Operator, ObjectMeta};
+use kontiki_model::object_meta::{validate_labels, validate_template_metadata};
 use kontiki_model::{Field, Json, Map, Report};
 
 use super::Errors;
@@ -12,28 +12,6 @@ use super::checks::Checks;
 /// An annotation, which is not set if the object lacks it.
 pub(crate) fn annotation<'a>(metadata: Field<'a, ObjectMeta>, key: &'a str) -> Field<'a, str> {
     metadata.annotations().entry(key)
-}
-
-pub(crate) fn validate_labels(errors: &mut Errors, labels: Field<'_, Map<str>>) {
-    for (key, value) in labels.iter() {
-        let value = value.get();
-        errors.invalid_each_showing(labels, key, names::qualified_name_errors(key));
-        errors.invalid_each_showing(labels, value, names::label_value_errors(value));
-    }
-}
-
-pub(crate) fn validate_annotations(errors: &mut Errors, annotations: Field<'_, Map<str>>) {
-    for key in annotations.keys() {
-        let messages = names::qualified_name_errors(&key.to_lowercase());
-        errors.invalid_each_showing(annotations, key, messages);
-    }
-    errors.check_total_bytes(annotations, ANNOTATIONS_BYTES_MAX);
-}
-
-/// Validates labels and annotations.
-pub fn validate_template_metadata(errors: &mut Errors, metadata: Field<'_, ObjectMeta>) {
-    validate_labels(errors, metadata.labels());
-    validate_annotations(errors, metadata.annotations());
 }
 
 /// The metadata in the template of a claim can have only labels and annotations.

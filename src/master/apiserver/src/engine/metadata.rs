@@ -6,16 +6,13 @@ use std::collections::HashSet;
 use kontiki_api::field::Error;
 use kontiki_api::{names, object};
 use kontiki_json::{Map, Value};
-use kontiki_model::meta_v1::{ObjectMeta, OwnerReference};
-use kontiki_model::{Field, List, Report, metadata};
-use kontiki_registry::{STANDARD_FINALIZERS, validate_labels_and_annotations};
+use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::object_meta::{validate_managers, validate_mutable_fields};
+use kontiki_model::{Field, Report, metadata};
+use kontiki_registry::STANDARD_FINALIZERS;
 
 use super::RequestContext;
-use super::options::field_manager_errors;
 use crate::kinds::kind::Kind;
-
-/// The longest `subresource` of a field manager, in bytes.
-const SUBRESOURCE_BYTES_MAX: usize = 256;
 
 /// Returns the metadata of an object, creating it if it is missing.
 pub(crate) fn get_mut(object: &mut Value) -> &mut Map {
@@ -129,19 +126,8 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
         errors.invalid(meta.generation(), "must be greater than or equal to 0");
     }
     validate_common_fields(meta, kind, &mut errors);
-    validate_managers(meta, &mut errors);
+    validate_managers(&mut errors, meta);
     errors
-}
-
-/// Validates the names in `managedFields`, which a client can set.
-fn validate_managers(meta: Field<'_, ObjectMeta>, errors: &mut Vec<Error>) {
-    for entry in meta.managed_fields().iter() {
-        let name = entry.manager();
-        errors.extend(field_manager_errors(name.get(), || name.error_path()));
-        if entry.subresource().get().len() > SUBRESOURCE_BYTES_MAX {
-            errors.too_long(entry.subresource(), SUBRESOURCE_BYTES_MAX);
-        }
-    }
 }
 
 /// Whatever the kind allows, a name has to fit into a path, or no request could name the object.
@@ -160,15 +146,9 @@ pub(super) fn validate_common_fields(
     kind: &Kind,
     errors: &mut Vec<Error>,
 ) {
-    validate_labels_and_annotations(errors, meta);
-    validate_owner_references(meta.owner_references(), errors);
-    let finalizers = meta.finalizers();
-    for finalizer in finalizers.iter() {
+    validate_mutable_fields(errors, meta);
+    for finalizer in meta.finalizers().iter() {
         let name = finalizer.get();
-        errors.invalid_each(
-            finalizer.reported_as(finalizers),
-            names::qualified_name_errors(name),
-        );
         if !kind.options.allow_unqualified_finalizers
             && !name.contains('/')
             && !STANDARD_FINALIZERS.contains(&name)
@@ -178,49 +158,6 @@ pub(super) fn validate_common_fields(
                 "name is neither a standard finalizer name nor is it fully qualified",
             );
         }
-    }
-    if finalizers.contains("orphan") && finalizers.contains("foregroundDeletion") {
-        errors.invalid(
-            finalizers,
-            "finalizer orphan and foregroundDeletion cannot be both set",
-        );
-    }
-}
-
-fn validate_owner_references(owners: Field<'_, List<OwnerReference>>, errors: &mut Vec<Error>) {
-    let mut controllers = Vec::new();
-    // Upstream's paths have no index.
-    for owner in owners.iter().map(|owner| owner.reported_as(owners)) {
-        let version = owner.api_version().get();
-        let has_version = match version.split_once('/') {
-            Some((_, name)) => !name.is_empty() && !name.contains('/'),
-            None => !version.is_empty(),
-        };
-        if !has_version {
-            errors.invalid(owner.api_version(), "version must not be empty");
-        }
-        for field in [owner.kind(), owner.name(), owner.uid()] {
-            if field.is_empty() {
-                errors.invalid(field, "must not be empty");
-            }
-        }
-        if version == "v1" && owner.kind().get() == "Event" {
-            errors.push(Error::invalid(
-                &owners.error_path(),
-                "v1, Kind=Event",
-                "is disallowed from being an owner",
-            ));
-        }
-        if owner.controller().get() {
-            controllers.push(format!("{}/{}", owner.kind().get(), owner.name().get()));
-        }
-    }
-    // Only one error is reported, because each would contain the whole list of owners.
-    if let [first, second, ..] = &controllers[..] {
-        let detail = format!(
-            "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
-        );
-        errors.invalid(owners, detail);
     }
 }
 
@@ -255,6 +192,6 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
     for _ in 0..kind.options.metadata_error_repeats {
         validate_common_fields(new, kind, &mut errors);
     }
-    validate_managers(new, &mut errors);
+    validate_managers(&mut errors, new);
     errors
 }

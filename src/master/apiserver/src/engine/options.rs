@@ -4,11 +4,9 @@
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, object};
 use kontiki_json::{Value, json};
+use kontiki_model::object_meta::{FIELD_MANAGER_BYTES_MAX, field_manager_errors};
 
 use crate::engine::request::RequestQuery;
-
-/// The longest field manager's name, in bytes.
-const FIELD_MANAGER_BYTES_MAX: usize = 128;
 
 /// The `fieldValidation` of a write: what happens to unknown fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,19 +115,6 @@ pub(super) fn refuse_if_invalid(options_kind: &str, errors: &[Error]) -> Result<
         return Ok(());
     }
     Err(ApiError::invalid("meta.k8s.io", options_kind, "", errors))
-}
-
-/// The errors of a field manager's name (upstream's `ValidateFieldManager`).
-pub(super) fn field_manager_errors(name: &str, path: impl Fn() -> Path) -> Vec<Error> {
-    let mut errors = Vec::new();
-    if name.len() > FIELD_MANAGER_BYTES_MAX {
-        errors.push(Error::too_long(&path(), FIELD_MANAGER_BYTES_MAX));
-    }
-    if let Some((i, c)) = name.chars().enumerate().find(|(_, c)| c.is_control()) {
-        let detail = format!("invalid character {c:?} (at position {i})");
-        errors.push(Error::invalid(&path(), name, detail));
-    }
-    errors
 }
 
 /// The part of the User-Agent before the first slash.

@@ -10,7 +10,6 @@ use kontiki_model::{Field, List, Report};
 use crate::pod_spec::annotations::validate_annotation_changes;
 use crate::pod_spec::scheduling::toleration_identity;
 use crate::pod_spec::spec::validate_pod;
-use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
 use crate::validation::{Errors, forbidden_altogether};
 

@@ -4,6 +4,7 @@ use kontiki_api::field::{ErrorKind, Path};
 use kontiki_api::names;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{Service, ServiceAffinity, ServicePort, ServiceSpec, ServiceType};
+use kontiki_model::object_meta::validate_labels;
 use kontiki_model::{Field, List, Report};
 
 use super::node_ports::needs_health_check_port;
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::labels::{annotation, validate_labels};
+use crate::validation::labels::annotation;
 use crate::validation::network::{
     validate_cidr, validate_endpoint_ip, validate_hostname, validate_ip, validate_port,
     validate_port_or_name,

@@ -6,7 +6,7 @@ use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_model::core_v1::{
     PersistentVolumeClaimSpec, TypedLocalObjectReference, TypedObjectReference,
 };
-use kontiki_model::{Field, FieldMut};
+use kontiki_model::{Field, FieldMut, Report};
 
 use crate::validation::Errors;
 use crate::validation::checks::Checks;

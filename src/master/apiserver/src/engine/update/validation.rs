@@ -1,9 +1,7 @@
 //! Validates updates so that stored objects stay writable: an error that the stored object already
 //! has, because an earlier release accepted it, does not refuse an update. No I/O.
 
-use std::collections::HashMap;
-
-use kontiki_api::field::Error;
+use kontiki_api::field::{Error, subtract};
 use kontiki_json::Value;
 use kontiki_registry::Context;
 
@@ -57,31 +55,4 @@ fn stored_errors(kind: &Kind, part: WritablePart, cx: &Context<'_>, old: &Value)
         errors.extend(strategy_errors(kind, part, &cx, old, old));
     }
     errors
-}
-
-/// Removes one error for each equal one in `stored`. Indexes do not count, because an item moves
-/// when an earlier one is removed.
-fn subtract(errors: &mut Vec<Error>, stored: &[Error]) {
-    let mut counts: HashMap<String, usize> = HashMap::new();
-    for error in stored {
-        *counts.entry(identity(error)).or_default() += 1;
-    }
-    errors.retain(|error| match counts.get_mut(&identity(error)) {
-        Some(count @ 1..) => {
-            *count -= 1;
-            false
-        }
-        _ => true,
-    });
-}
-
-fn identity(error: &Error) -> String {
-    let field = error.field.split(['[', ']']);
-    let field: Vec<&str> = field
-        .filter(|part| part.parse::<usize>().is_err())
-        .collect();
-    format!(
-        "{field:?} {:?} {:?} {}",
-        error.kind, error.value, error.detail
-    )
 }
