@@ -16,6 +16,7 @@ use kontiki_cel::{Declaration, Program};
 use kontiki_json::Value;
 
 use crate::linked_path::FieldPath;
+use crate::structural::node::StructuralNode;
 
 /// The compiled rules of a schema. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +45,6 @@ struct SchemaRules {
     /// The rules of a map's values.
     map_values: Option<Box<SchemaRules>>,
     items: Option<Box<SchemaRules>>,
-    /// The keys that match new items with old ones, for lists of type `map`.
-    list_map_keys: Vec<String>,
 }
 
 /// A compiled rule.
@@ -83,9 +82,14 @@ impl Rules {
 
     /// Validates a new object or, with `old`, an update. Unchanged invalid values are tolerated
     /// (ratcheting). The object must already have the types of the schema.
-    pub fn validate(&self, new: &Value, old: Option<&Value>) -> Violations {
+    pub(crate) fn validate(
+        &self,
+        schema: &StructuralNode,
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Violations {
         match &self.root {
-            Some(root) => evaluate::evaluate(root, new, old),
+            Some(root) => evaluate::evaluate(root, schema, new, old),
             None => Violations::default(),
         }
     }

@@ -13,13 +13,13 @@ use crate::rules::{Rules, Violations};
 // Converts to the `Schema` type that built-in kinds use.
 mod builtin_schema;
 // Matches the values of an updated object with their old values, for ratcheting.
-mod correlation;
+pub(crate) mod correlation;
 mod default;
 mod formats;
 mod json_type;
 mod lists;
 mod metadata;
-mod node;
+pub(crate) mod node;
 mod numbers;
 mod pattern;
 mod prune;
@@ -173,7 +173,7 @@ impl StructuralSchema {
             if errors.iter().any(blocks_rules) {
                 errors.push(rules_not_checked());
             } else {
-                found = self.rules().validate(new, old);
+                found = self.rules().validate(root, new, old);
             }
         }
         errors.extend(found.errors);

@@ -413,3 +413,36 @@ embedded-metadata-has-the-rules-of-objects:
     status: 422
     has: {/details/causes/0/field: a.metadata.ownerReferences.uid}
   - {send: *box, body: {apiVersion: example.com/v1, kind: Box, metadata: *a, a: {apiVersion: v1, kind: A, metadata: {generateName: ., finalizers: [a]}}}}
+
+a-reordered-map-is-unchanged-for-rules:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: queues.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Queue, plural: queues}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  spec:
+                    type: object
+                    properties: &queue
+                      a: {type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [k], items: {type: object, required: [k], properties: {k: {type: integer}}}}
+  - {send: GET /apis/example.com/v1/queues}
+  - {send: POST /apis/example.com/v1/queues, body: {apiVersion: example.com/v1, kind: Queue, metadata: *a, spec: {a: [{k: 1}, {k: 2}]}}}
+  - send: PATCH /apis/apiextensions.k8s.io/v1/customresourcedefinitions/queues.example.com
+    body:
+      spec:
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: *queue, x-kubernetes-validations: [{rule: size(self.a) < 2}]}}}}
+  - {send: "PATCH /apis/example.com/v1/queues/a?dryRun=All", body: {spec: {a: [{k: 1}, {k: 3}]}}, status: 422}
+  - {send: PATCH /apis/example.com/v1/queues/a, body: {spec: {a: [{k: 2}, {k: 1}]}}}

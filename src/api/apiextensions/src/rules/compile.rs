@@ -180,11 +180,7 @@ impl RuleCompiler {
         if let Some(items) = schema.get("items").filter(|v| v.is_object()) {
             let value_path = context.value_path.child("items");
             let mut item_context = context.child(&value_path, element, items);
-            if text(schema, &["x-kubernetes-list-type"]) == "map" {
-                let keys = list(schema, &["x-kubernetes-list-map-keys"]);
-                let keys = keys.iter().filter_map(Value::as_str);
-                node.list_map_keys = keys.map(str::to_owned).collect();
-            } else {
+            if text(schema, &["x-kubernetes-list-type"]) != "map" {
                 item_context.uncorrelatable_ancestor =
                     context.uncorrelatable_ancestor.or(Some(context.value_path));
             }

@@ -2,31 +2,60 @@
 //! ratcheting of CEL validation rules. No I/O.
 
 use std::cell::OnceCell;
-use std::collections::HashMap;
 
 use kontiki_json::Value;
+
+use crate::structural::correlation::{OldItems, is_unchanged};
+use crate::structural::node::StructuralNode;
 
 /// A new value with its old value.
 #[derive(Debug)]
 pub(super) struct NewAndOldValue<'a> {
+    node: &'a StructuralNode,
     new: &'a Value,
     old: &'a Value,
     is_equal: OnceCell<bool>,
 }
 
 impl<'a> NewAndOldValue<'a> {
-    pub(super) fn new(new: &'a Value, old: &'a Value) -> NewAndOldValue<'a> {
+    pub(super) fn new(
+        node: &'a StructuralNode,
+        new: &'a Value,
+        old: &'a Value,
+    ) -> NewAndOldValue<'a> {
         let is_equal = OnceCell::new();
-        NewAndOldValue { new, old, is_equal }
+        NewAndOldValue {
+            node,
+            new,
+            old,
+            is_equal,
+        }
     }
 
     pub(super) fn old(&self) -> &'a Value {
         self.old
     }
 
-    /// Whether the new value equals the old one. The result is cached.
+    /// The pair of a field, if the old object has it.
+    pub(super) fn field(&self, name: &str, new: &'a Value) -> Option<NewAndOldValue<'a>> {
+        Some(NewAndOldValue::new(
+            self.node.field(name)?,
+            new,
+            self.old.get(name)?,
+        ))
+    }
+
+    /// Pairs each item of a list of type `map` with the old item that has its keys.
+    pub(super) fn items(&self) -> impl Fn(&'a Value) -> Option<NewAndOldValue<'a>> {
+        let old = OldItems::new(self.node, self.old);
+        let node = self.node.items.as_deref();
+        move |new| Some(NewAndOldValue::new(node?, new, old.find(new)?))
+    }
+
+    /// Whether at most the order of lists of type `map` has changed. The result is cached.
     pub(super) fn is_unchanged(&self) -> bool {
-        *self.is_equal.get_or_init(|| self.new == self.old)
+        let compare = || self.new == self.old || is_unchanged(self.node, self.new, self.old);
+        *self.is_equal.get_or_init(compare)
     }
 }
 
@@ -50,20 +79,4 @@ impl<'a, 'c> Correlation<'a, 'c> {
     pub(super) fn is_unchanged(&self) -> bool {
         (self.pair.or(self.ancestor_pair)).is_some_and(NewAndOldValue::is_unchanged)
     }
-}
-
-/// The items of the old list by their keys.
-pub(super) fn items_by_map_keys<'a>(
-    old: Option<&'a Value>,
-    keys: &[String],
-) -> HashMap<Vec<&'a Value>, &'a Value> {
-    let items = old.and_then(Value::as_array).filter(|_| !keys.is_empty());
-    let items = items.into_iter().flatten();
-    items.map(|item| (map_keys_of(item, keys), item)).collect()
-}
-
-pub(super) fn map_keys_of<'a>(item: &'a Value, keys: &[String]) -> Vec<&'a Value> {
-    keys.iter()
-        .map(|key| item.get(key).unwrap_or(&Value::Null))
-        .collect()
 }

@@ -5,9 +5,10 @@ use kontiki_api::field::{Error, ErrorKind};
 use kontiki_cel::{EvaluationError, Value as Evaluated};
 use kontiki_json::Value;
 
-use super::correlation::{Correlation, NewAndOldValue, items_by_map_keys, map_keys_of};
+use super::correlation::{Correlation, NewAndOldValue};
 use super::{CompiledCelRule, SchemaRules, Violations};
 use crate::linked_path::FieldPath;
+use crate::structural::node::StructuralNode;
 
 /// The limit on the total cost of all rules for one object, in CEL cost units.
 const OBJECT_COST_MAX: u64 = 10_000_000;
@@ -30,10 +31,16 @@ const OUT_OF_BUDGET: &str =
 /// No further rules are evaluated.
 struct Stopped;
 
-pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> Violations {
+pub(super) fn evaluate(
+    root: &SchemaRules,
+    schema: &StructuralNode,
+    new: &Value,
+    old: Option<&Value>,
+) -> Violations {
     let mut evaluation = RuleEvaluation::new();
+    let pair = old.map(|old| NewAndOldValue::new(schema, new, old));
     // The reason for stopping is already among the errors.
-    let _ = evaluation.evaluate(root, new, old, &FieldPath::root());
+    let _ = evaluation.evaluate(root, new, pair.as_ref(), &FieldPath::root());
     Violations {
         errors: evaluation.errors,
         ratcheted: evaluation.ratcheted,
@@ -74,14 +81,13 @@ impl RuleEvaluation {
         &mut self,
         node: &SchemaRules,
         new: &Value,
-        old: Option<&Value>,
+        pair: Option<&NewAndOldValue<'_>>,
         value_path: &FieldPath<'_>,
     ) -> Result<(), Stopped> {
-        let pair = old.map(|old| NewAndOldValue::new(new, old));
         // A correlation pairs a value with its old value. A value without one counts as unchanged
         // if its nearest paired ancestor is.
         let correlation = Correlation {
-            pair: pair.as_ref(),
+            pair,
             ancestor_pair: None,
         };
         self.visit(node, new, correlation, value_path)
@@ -100,7 +106,9 @@ impl RuleEvaluation {
             if self.errors.len() == error_count {
                 // Only the more expensive of the two evaluations is charged, as upstream does.
                 let budget_after_create = std::mem::replace(&mut self.budget, budget_before);
-                self.evaluate(node, default, Some(default), &at.child("default"))?;
+                let structure = StructuralNode::parse(schema, 0);
+                let kept = NewAndOldValue::new(&structure, default, default);
+                self.evaluate(node, default, Some(&kept), &at.child("default"))?;
                 self.budget = self.budget.min(budget_after_create);
             }
         }
@@ -139,7 +147,6 @@ impl RuleEvaluation {
         for rule in &node.rules {
             self.evaluate_rule(node, rule, value, correlation, value_path)?;
         }
-        let old = correlation.pair.map(NewAndOldValue::old);
         match value {
             Value::Object(entries) => {
                 let has_rules = !node.properties.is_empty() || node.map_values.is_some();
@@ -149,8 +156,7 @@ impl RuleEvaluation {
                         (None, Some(values)) => (&**values, value_path.key(key)),
                         _ => continue,
                     };
-                    let old = old.and_then(|old| old.get(key));
-                    let pair = old.map(|old| NewAndOldValue::new(value, old));
+                    let pair = correlation.pair.and_then(|pair| pair.field(key, value));
                     self.visit(child, value, correlation.child(pair.as_ref()), &value_path)?;
                 }
             }
@@ -158,10 +164,9 @@ impl RuleEvaluation {
                 let Some(child) = &node.items else {
                     return Ok(());
                 };
-                let old_items = items_by_map_keys(old, &node.list_map_keys);
+                let pair_of = correlation.pair.map(NewAndOldValue::items);
                 for (index, item) in items.iter().enumerate() {
-                    let old = old_items.get(&map_keys_of(item, &node.list_map_keys));
-                    let pair = old.map(|old| NewAndOldValue::new(item, old));
+                    let pair = pair_of.as_ref().and_then(|pair_of| pair_of(item));
                     let correlation = correlation.child(pair.as_ref());
                     self.visit(child, item, correlation, &value_path.index(index))?;
                 }

@@ -5,6 +5,7 @@ use kontiki_api::field::Path;
 use kontiki_json::{Value, json};
 
 use super::Rules;
+use crate::structural::node::StructuralNode;
 
 fn rules(schema: &Value) -> Rules {
     let (rules, errors) = Rules::compile(schema, &Path::root());
@@ -14,10 +15,11 @@ fn rules(schema: &Value) -> Rules {
 
 /// The errors of `spec`, whose schema is `schema`.
 fn errors(schema: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
-    let rules = rules(&json!({"type": "object", "properties": {"spec": schema}}));
+    let schema = json!({"type": "object", "properties": {"spec": schema}});
+    let node = StructuralNode::parse(&schema, 0);
     let object = |spec: &Value| json!({"apiVersion": "v1", "kind": "X", "spec": spec});
-    let errors = rules
-        .validate(&object(new), old.map(object).as_ref())
+    let errors = rules(&schema)
+        .validate(&node, &object(new), old.map(object).as_ref())
         .errors;
     errors.iter().map(ToString::to_string).collect()
 }

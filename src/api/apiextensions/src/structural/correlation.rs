@@ -9,13 +9,13 @@ use kontiki_schema::ListType;
 use super::node::StructuralNode;
 
 /// The items of an old list, by their keys. Only lists of type map have keys.
-pub(super) struct OldItems<'a> {
+pub(crate) struct OldItems<'a> {
     keys: &'a [Box<str>],
     items: HashMap<String, &'a Value>,
 }
 
 impl<'a> OldItems<'a> {
-    pub(super) fn new(node: &'a StructuralNode, old: &'a Value) -> OldItems<'a> {
+    pub(crate) fn new(node: &'a StructuralNode, old: &'a Value) -> OldItems<'a> {
         let mut items = HashMap::new();
         let keys = &node.list_map_keys;
         if node.list_type == ListType::Map && !keys.is_empty() {
@@ -29,7 +29,7 @@ impl<'a> OldItems<'a> {
     }
 
     /// The old item with the same keys as this item.
-    pub(super) fn find(&self, item: &Value) -> Option<&'a Value> {
+    pub(crate) fn find(&self, item: &Value) -> Option<&'a Value> {
         if self.items.is_empty() {
             return None;
         }
@@ -53,7 +53,7 @@ fn key(keys: &[Box<str>], item: &Value) -> Option<String> {
 /// Whether an update leaves a value as it was. The order of lists of type map does not matter.
 /// Objects with fields that the schema does not specify always count as changed, as upstream cannot
 /// correlate these.
-pub(super) fn is_unchanged(node: &StructuralNode, new: &Value, old: &Value) -> bool {
+pub(crate) fn is_unchanged(node: &StructuralNode, new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
             let is_same = |(name, new): (&String, &Value)| {

@@ -41,7 +41,7 @@ pub(super) struct Encoded {
 
 /// The schema of a value.
 #[derive(Debug, Default)]
-pub(super) struct StructuralNode {
+pub(crate) struct StructuralNode {
     pub(super) ty: JsonType,
     pub(super) list_type: ListType,
     pub(super) map_type: MapType,
@@ -59,7 +59,7 @@ pub(super) struct StructuralNode {
     /// The properties, sorted by name.
     pub(super) properties: Box<[(Box<str>, StructuralNode)]>,
     pub(super) additional: AdditionalProperties,
-    pub(super) items: Option<Box<StructuralNode>>,
+    pub(crate) items: Option<Box<StructuralNode>>,
     pub(super) list_map_keys: Box<[Box<str>]>,
     pub(super) default: Option<Box<DefaultValue>>,
     pub(super) constraints: Option<Box<Constraints>>,
@@ -68,7 +68,7 @@ pub(super) struct StructuralNode {
 impl StructuralNode {
     /// Parses a schema. Parts that are malformed, or nested deeper than any object can be, allow
     /// any value.
-    pub(super) fn parse(schema: &Value, depth: usize) -> StructuralNode {
+    pub(crate) fn parse(schema: &Value, depth: usize) -> StructuralNode {
         let mut node = StructuralNode::default();
         let Some(map) = schema.as_object().filter(|_| depth < DEPTH_MAX) else {
             return node;
@@ -164,7 +164,7 @@ impl StructuralNode {
 
     /// The schema of the named field: the declared property's schema, or else
     /// `additionalProperties`.
-    pub(super) fn field(&self, name: &str) -> Option<&StructuralNode> {
+    pub(crate) fn field(&self, name: &str) -> Option<&StructuralNode> {
         self.property(name).or(match &self.additional {
             AdditionalProperties::Schema(node) => Some(node),
             _ => None,
