@@ -446,3 +446,29 @@ a-reordered-map-is-unchanged-for-rules:
             schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: *queue, x-kubernetes-validations: [{rule: size(self.a) < 2}]}}}}
   - {send: "PATCH /apis/example.com/v1/queues/a?dryRun=All", body: {spec: {a: [{k: 1}, {k: 3}]}}, status: 422}
   - {send: PATCH /apis/example.com/v1/queues/a, body: {spec: {a: [{k: 2}, {k: 1}]}}}
+
+schemas-take-decimals-and-refuse-forbidden-fields:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: prices.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Price, plural: prices}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  cents: {type: number, multipleOf: 0.01}
+                  rate: {type: number, minimum: 0.001}
+                  closed: {type: object, additionalProperties: false}
+                  mac: {type: string, format: mac}
+  - {send: GET /apis/example.com/v1/prices}
+  - {send: POST /apis/example.com/v1/prices, body: {apiVersion: example.com/v1, kind: Price, metadata: *a, cents: 19.99, mac: 00112233445f, closed: {}}}
+  - {send: PATCH /apis/example.com/v1/prices/a, body: {cents: 19.995}, status: 422}
+  - {send: PATCH /apis/example.com/v1/prices/a, body: {closed: {a: 1}}, status: 422, has: {/details/causes/0/field: closed}}
+  - {send: POST /apis/example.com/v1/prices, body: '{"apiVersion": "example.com/v1", "kind": "Price", "metadata": {"name": "b"}, "rate": 0.0}', status: 422}

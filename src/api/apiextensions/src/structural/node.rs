@@ -13,9 +13,11 @@ use super::pattern::Pattern;
 /// The value of `additionalProperties`, which covers undeclared fields.
 #[derive(Debug, Default)]
 pub(super) enum AdditionalProperties {
-    /// Undeclared fields are not allowed.
+    /// Undeclared fields are pruned.
     #[default]
     None,
+    /// Undeclared fields make the object invalid.
+    Forbidden,
     /// Undeclared fields are allowed, without a schema.
     Allowed,
     /// Undeclared fields have this schema.
@@ -113,6 +115,9 @@ impl StructuralNode {
                 }
                 "additionalProperties" if is_true() => {
                     node.additional = AdditionalProperties::Allowed;
+                }
+                "additionalProperties" if v.as_bool() == Some(false) => {
+                    node.additional = AdditionalProperties::Forbidden;
                 }
                 "items" if v.is_object() => node.items = Some(Box::new(subschema(v))),
                 "default" if !v.is_null() => {

@@ -61,11 +61,8 @@ pub(super) fn format_float_as_go(f: f64) -> String {
 pub(super) fn is_integer(f: f64) -> bool {
     const INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
     const ERROR_MAX: f64 = 1e-9;
-    let truncated = f.trunc();
-    let difference = (f - truncated).abs();
-    f.abs() <= INTEGER_MAX
-        && (difference == 0.0
-            || (truncated != 0.0 && difference / (f.abs() + truncated.abs()) < ERROR_MAX))
+    let nearest = f.round();
+    f.abs() <= INTEGER_MAX && (f == nearest || (f - nearest).abs() < ERROR_MAX * nearest.abs())
 }
 
 #[cfg(test)]

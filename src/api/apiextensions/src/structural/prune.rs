@@ -148,7 +148,7 @@ impl Pruning {
                 (Some(field_schema), _) => {
                     result = self.prune_nested_value(field_schema, value, &value_path, false);
                 }
-                (None, AdditionalProperties::Allowed) => {
+                (None, AdditionalProperties::Allowed | AdditionalProperties::Forbidden) => {
                     self.prune_without_schema(value, &value_path);
                 }
                 (None, _) if preserves_unknown => numbers::canonicalize_numbers(value),

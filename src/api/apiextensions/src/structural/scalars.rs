@@ -155,10 +155,10 @@ pub(super) fn check_number(
     ];
     for (limit, is_excluded, relation, violating_order) in limits {
         let Some(limit) = limit else { continue };
-        // Integers are compared with the integral part of a limit.
-        let (limit, order) = match n.as_i64() {
-            Some(n) => (limit.trunc(), n.cmp(&(limit as i64))),
-            None => (limit, float.total_cmp(&limit)),
+        // A float cannot hold every integer.
+        let order = match n.as_i64() {
+            Some(n) if limit.fract() == 0.0 => n.cmp(&(limit as i64)),
+            _ => float.total_cmp(&limit),
         };
         if is_excluded && (order == violating_order || order.is_eq()) {
             refuse(relation, limit);

@@ -266,6 +266,18 @@ fn check_fields(
             }
         }
     }
+    if matches!(node.additional, AdditionalProperties::Forbidden) {
+        let is_new = |name: &&String| old.is_none_or(|old| old.get(name.as_str()).is_none());
+        for name in map
+            .keys()
+            .filter(|name| node.property(name).is_none() && is_new(name))
+        {
+            out.add_error(ErrorKind::Invalid, value_path, |path| {
+                let detail = format!("{path}.{name} in body is a forbidden property");
+                (Some(format!("{name:?}")), detail)
+            });
+        }
+    }
     for name in constraints.map_or(&[][..], |c| &c.required) {
         if !map.contains_key(name) {
             let value_path = value_path.child(name);

@@ -85,7 +85,7 @@ pub(super) fn is_cidr(text: &str) -> bool {
     is_digits(prefix) && prefix.parse::<u32>().is_ok_and(|bits| bits <= bits_max)
 }
 
-/// 6, 8 or 20 octets, separated by colons or dashes, or pairs of them by dots.
+/// 6, 8 or 20 octets, separated by nothing, by colons or dashes, or pairs of them by dots.
 pub(super) fn is_mac(text: &str) -> bool {
     let count_groups = |separator: char, digits: usize| {
         let is_group = |g: &str| g.len() == digits && is_hex(g);
@@ -99,4 +99,5 @@ pub(super) fn is_mac(text: &str) -> bool {
     matches!(count_groups(':', 2), 6 | 8 | 20)
         || matches!(count_groups('-', 2), 6 | 8 | 20)
         || matches!(count_groups('.', 4), 3 | 4 | 10)
+        || matches!(text.len(), 12 | 16 | 40) && is_hex(text)
 }
