@@ -75,6 +75,22 @@ pub fn micro_time_text(t: jiff::Timestamp) -> String {
     t.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }
 
+/// Parses an RFC 3339 time into the date and time in UTC. Unlike a `Timestamp`, that can be
+/// `9999-12-31T23:59:59Z`, which commonly stands for "never".
+pub fn parse_utc_time(text: &str) -> Option<jiff::civil::DateTime> {
+    let pieces = jiff::fmt::temporal::Pieces::parse(text).ok()?;
+    let offset = jiff::SignedDuration::from_secs(pieces.to_numeric_offset()?.seconds().into());
+    let local = pieces.date().to_datetime(pieces.time()?);
+    local.checked_sub(offset).ok()
+}
+
+/// Parses an RFC 3339 time. One beyond the range of a `Timestamp` becomes its end.
+pub fn parse_time_saturating(text: &str) -> Option<jiff::Timestamp> {
+    let time = parse_utc_time(text).filter(|time| time.year() >= 0)?;
+    let exact = jiff::tz::Offset::UTC.to_timestamp(time);
+    Some(exact.unwrap_or(jiff::Timestamp::MAX))
+}
+
 #[cfg(test)]
 mod tests {
     use kontiki_json::json;

@@ -45,7 +45,7 @@ impl Value<'_> {
             Value::String(text) => Json::from(&**text),
             Value::Bytes(bytes) => Json::from(time::bytes_to_base64(bytes)),
             Value::Duration(nanos) => Json::from(time::format_duration(*nanos)),
-            Value::Timestamp(at) => Json::from(at.to_string()),
+            Value::Timestamp(at) => Json::from(format!("{at}Z")),
             Value::List(items) => {
                 let mut list = Vec::new();
                 for item in &**items {

@@ -97,6 +97,7 @@ int('5') + int(2.9) + int(true ? 1u : 0u) == 8 && double('1.5') == 1.5 && string
 string(b'abc') == 'abc' && bytes('ä').size() == 2 && string(duration('90m')) == '5400s' && string(true) == 'true'
 self.at.getFullYear() == 2024 && self.at.getMonth() == 1 && self.at.getDate() == 29 && self.at.getDayOfWeek() == 4
 self.at.getHours('+02:00') == 14 && self.at + duration('1h') > self.at && self.at - duration('12h30m5s') == timestamp('2024-02-29T00:00:00Z')
+timestamp('9999-12-31T23:59:59Z') > self.at && int(timestamp('9999-12-31T22:59:59-01:00')) == 253402300799 && string(timestamp(253402300799)) == '9999-12-31T23:59:59Z'
 self.__for__ == duration('90m') && self.__for__.getHours() == 1 && self.__for__.getMinutes() == 90
 'abcabc'.indexOf('c') == 2 && 'abcabc'.lastIndexOf('b') == 4 && 'abc'.charAt(1) == 'b' && 'häß'.substring(1, 2) == 'ä' && 'abc'.substring(1) == 'bc'
 'a,b,c'.split(',') == ['a', 'b', 'c'] && 'a,b,c'.split(',', 2) == ['a', 'b,c'] && 'abc'.split('') == ['a', 'b', 'c'] && ['a', 'b'].join('-') == 'a-b'

@@ -4,8 +4,9 @@ use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use jiff::Timestamp;
+use jiff::civil::DateTime;
 use kontiki_api::go_duration::{self, GO_UNITS};
+use kontiki_api::object::parse_utc_time;
 
 /// The nanoseconds of a duration as Go writes it: `1h30m`.
 pub(crate) fn parse_duration(text: &str) -> Option<i64> {
@@ -71,16 +72,16 @@ pub(crate) fn format_duration(nanos: i64) -> String {
 /// The range of timestamps in seconds: the years 1 to 9999.
 pub(crate) const TIMESTAMP_SECONDS_RANGE: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
+pub(crate) const UNIX_EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
 /// Parses an RFC 3339 timestamp.
-pub(crate) fn parse_timestamp(text: &str) -> Option<Timestamp> {
+pub(crate) fn parse_timestamp(text: &str) -> Option<DateTime> {
     let is_full = text.len() >= 20 && matches!(text.as_bytes()[10], b'T' | b't');
-    let at: Timestamp = text.parse().ok()?;
-    (is_full && !text.contains('[') && TIMESTAMP_SECONDS_RANGE.contains(&at.as_second()))
-        .then_some(at)
+    parse_utc_time(text).filter(|at| is_full && !text.contains('[') && at.year() >= 1)
 }
 
 /// Parses a date or an RFC 3339 timestamp.
-pub(crate) fn parse_date_or_time(text: &str) -> Option<Timestamp> {
+pub(crate) fn parse_date_or_time(text: &str) -> Option<DateTime> {
     if text.len() == 10 {
         return parse_timestamp(&format!("{text}T00:00:00Z"));
     }

@@ -41,8 +41,8 @@ pub enum Value<'a> {
     Bytes(Rc<[u8]>),
     /// A length of time, in nanoseconds.
     Duration(i64),
-    /// A point in time.
-    Timestamp(jiff::Timestamp),
+    /// A date and time in UTC.
+    Timestamp(jiff::civil::DateTime),
     /// A list that an expression built.
     List(Rc<Vec<Value<'a>>>),
     /// A map that an expression built.

@@ -232,13 +232,13 @@ fn token_rows(secrets: &[SecretView], now: Timestamp) -> impl Iterator<Item = [S
         .filter(|s| s.r#type == SECRET_TYPE)
         .map(move |s| {
             let expiration = s.value("expiration");
-            let (ttl, expires) = match expiration.parse::<Timestamp>() {
+            let (ttl, expires) = match kontiki_api::object::parse_time_saturating(&expiration) {
                 _ if expiration.is_empty() => ("forever".to_owned(), "never".to_owned()),
-                Ok(t) => (
+                Some(t) => (
                     format_remaining_time(t.as_second() - now.as_second()),
                     expiration,
                 ),
-                Err(_) => ("expired".to_owned(), expiration),
+                None => ("expired".to_owned(), expiration),
             };
             let groups = s.value("auth-extra-groups");
             let role = if groups.split(',').any(|g| g.trim() == MASTER_JOIN_GROUP) {

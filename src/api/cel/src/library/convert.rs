@@ -102,7 +102,7 @@ fn to_int<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
         Value::Double(f) if f.is_finite() && f.abs() < 9_223_372_036_854_775_807.0 => *f as i64,
         Value::Double(_) => return Err(overflow()),
         Value::Duration(nanos) => *nanos,
-        Value::Timestamp(at) => at.as_second(),
+        Value::Timestamp(at) => at.duration_since(time::UNIX_EPOCH).as_secs(),
         Value::String(text) => text.parse().map_err(|_| go_parse_error("ParseInt", text))?,
         _ => return Err(EvaluationError::no_overload()),
     };
@@ -146,7 +146,7 @@ pub(super) fn to_string<'a>(value: &Value<'a>) -> Result<CelText<'a>, Evaluation
         Value::Uint(n) => n.to_string(),
         Value::Double(f) => format_double(*f),
         Value::Duration(nanos) => time::format_duration(*nanos),
-        Value::Timestamp(at) => at.to_string(),
+        Value::Timestamp(at) => format!("{at}Z"),
         Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => text.to_owned(),
             Err(_) => {

@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
 
 use crate::budget::CostBudget;
 use crate::compare::{item_identity, order};
@@ -104,7 +105,7 @@ fn calculate<'a>(
     }
 }
 
-fn add_to_timestamp<'a>(at: Timestamp, nanos: Option<i64>) -> EvaluationResult<'a> {
+fn add_to_timestamp<'a>(at: DateTime, nanos: Option<i64>) -> EvaluationResult<'a> {
     let shifted = nanos.and_then(|n| at.checked_add(SignedDuration::from_nanos(n)).ok());
     shifted
         .map(Value::Timestamp)
@@ -121,7 +122,7 @@ fn subtract<'a>(budget: &mut CostBudget<'_>, a: &Value<'a>, b: &Value<'a>) -> Ev
         (Value::Duration(a), Value::Duration(b)) => duration_or_overflow(a.checked_sub(*b)),
         (Value::Timestamp(a), Value::Duration(b)) => add_to_timestamp(*a, b.checked_neg()),
         (Value::Timestamp(a), Value::Timestamp(b)) => {
-            duration_or_overflow(i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok())
+            duration_or_overflow(i64::try_from(a.duration_since(*b).as_nanos()).ok())
         }
         _ => return calculate(budget, a, b, &SUBTRACT),
     };

@@ -2,7 +2,6 @@
 
 use crate::budget::CostBudget;
 use crate::error::EvaluationError;
-use crate::time::TIMESTAMP_SECONDS_RANGE;
 use crate::value::{EvaluationResult, MapKey, Value};
 
 /// Calls a function of optional values; `None` if there is none with this name and these arguments.
@@ -56,7 +55,7 @@ fn is_zero(value: &Value<'_>) -> bool {
         Value::Int(n) | Value::Duration(n) => *n == 0,
         Value::Uint(n) => *n == 0,
         Value::Double(f) => *f == 0.0,
-        Value::Timestamp(at) => at.as_second() == *TIMESTAMP_SECONDS_RANGE.start(),
+        Value::Timestamp(at) => *at == jiff::civil::date(1, 1, 1).at(0, 0, 0, 0),
         Value::Message(message) => message.fields.is_empty(),
         other => other.size() == Some(0),
     }

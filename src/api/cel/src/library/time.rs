@@ -1,11 +1,12 @@
 //! Implements CEL's duration and timestamp functions (`duration`, `timestamp`, `getHours`, ...).
 
+use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp};
 
 use crate::budget::CostBudget;
 use crate::error::EvaluationError;
-use crate::time::{TIMESTAMP_SECONDS_RANGE, parse_duration, parse_timestamp};
+use crate::time::{TIMESTAMP_SECONDS_RANGE, UNIX_EPOCH, parse_duration, parse_timestamp};
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function of this library; `None` if it has none with this name and these argument types.
@@ -21,11 +22,9 @@ pub(super) fn call<'a>(
         ("duration", _, []) => Some(to_duration(value)),
         ("timestamp", _, []) => Some(to_timestamp(value)),
         (_, Value::Duration(nanos), []) => duration_part(function, *nanos).map(Ok),
-        (_, Value::Timestamp(at), []) => {
-            timestamp_part(function, &at.to_zoned(TimeZone::UTC)).map(Ok)
-        }
+        (_, Value::Timestamp(at), []) => timestamp_part(function, *at).map(Ok),
         (_, Value::Timestamp(at), [Value::String(zone)]) => match time_zone(zone) {
-            Some(zone) => timestamp_part(function, &at.to_zoned(zone)).map(Ok),
+            Some(zone) => timestamp_part(function, local_time(*at, &zone)).map(Ok),
             None => {
                 let message = format!("unknown time zone {}", &**zone);
                 Some(Err(EvaluationError::new(message)))
@@ -53,9 +52,9 @@ fn to_duration<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
 fn to_timestamp<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let at = match value {
         Value::Timestamp(_) => return Ok(value.clone()),
-        Value::Int(seconds) if TIMESTAMP_SECONDS_RANGE.contains(seconds) => {
-            Timestamp::from_second(*seconds).ok()
-        }
+        Value::Int(seconds) if TIMESTAMP_SECONDS_RANGE.contains(seconds) => UNIX_EPOCH
+            .checked_add(SignedDuration::from_secs(*seconds))
+            .ok(),
         Value::Int(_) => None,
         Value::String(text) => parse_timestamp(text),
         _ => return Err(EvaluationError::no_overload()),
@@ -83,6 +82,12 @@ fn time_zone(name: &str) -> Option<TimeZone> {
     Some(TimeZone::fixed(offset))
 }
 
+/// The time in a zone; at most the end of the year 9999.
+fn local_time(utc: DateTime, zone: &TimeZone) -> DateTime {
+    let offset = zone.to_offset(Offset::UTC.to_timestamp(utc).unwrap_or(Timestamp::MAX));
+    utc.saturating_add(offset.duration_since(Offset::UTC))
+}
+
 fn duration_part<'a>(function: &str, nanos: i64) -> Option<Value<'a>> {
     let duration = SignedDuration::from_nanos(nanos);
     Some(Value::Int(match function {
@@ -94,7 +99,7 @@ fn duration_part<'a>(function: &str, nanos: i64) -> Option<Value<'a>> {
     }))
 }
 
-fn timestamp_part<'a>(function: &str, at: &Zoned) -> Option<Value<'a>> {
+fn timestamp_part<'a>(function: &str, at: DateTime) -> Option<Value<'a>> {
     Some(Value::Int(i64::from(match function {
         "getFullYear" => at.year(),
         "getMonth" => i16::from(at.month()) - 1,

@@ -81,14 +81,14 @@ fn validate(
     };
     let expiration = value("expiration");
     if !expiration.is_empty() {
-        match expiration.parse::<Timestamp>() {
-            Ok(t) if t > now => {}
-            Ok(t) => {
+        match kontiki_api::object::parse_time_saturating(&expiration) {
+            Some(t) if t > now => {}
+            Some(t) => {
                 return refuse(format!(
                     "expired at {t}: make a new one with `kontiki token create`"
                 ));
             }
-            Err(_) => return refuse(format!("has an invalid expiration time: {expiration:?}")),
+            None => return refuse(format!("has an invalid expiration time: {expiration:?}")),
         }
     }
     if value("usage-bootstrap-authentication") != "true" {

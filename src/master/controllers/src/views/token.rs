@@ -61,10 +61,10 @@ impl BootstrapTokenSecret {
     /// When the token expires.
     pub fn expiration(&self) -> Expiration {
         let text = self.value("expiration");
-        match text.parse() {
+        match kontiki_api::object::parse_time_saturating(&text) {
             _ if text.is_empty() => Expiration::Never,
-            Ok(t) => Expiration::At(t),
-            Err(_) => Expiration::Invalid,
+            Some(t) => Expiration::At(t),
+            None => Expiration::Invalid,
         }
     }
 
@@ -113,6 +113,7 @@ pub(crate) mod tests {
                 kontiki_json::from_value(secret("abcdef", more)).expect("a secret");
             view.signing_token(now).is_some()
         };
+        assert!(signs(&[("expiration", "9999-12-31T23:59:59Z")]));
         assert!(signs(&[]) && signs(&[("expiration", "2030-01-01T00:00:01Z")]));
         assert!(signs(&[("token-secret", "of any form")]));
         for bad in [
