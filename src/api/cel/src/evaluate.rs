@@ -246,7 +246,12 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 for arg in call.target.iter().chain(&call.args) {
                     args.push(self.evaluate(arg)?);
                 }
-                self.apply(function, &args)
+                Ok(match (self.apply(function, &args)?, &call.sum_type) {
+                    (Value::Int(0), Some(Type::Uint)) => Value::Uint(0),
+                    (Value::Int(0), Some(Type::Double)) => Value::Double(0.0),
+                    (Value::Int(0), Some(Type::Duration)) => Value::Duration(0),
+                    (result, _) => result,
+                })
             }
         }
     }

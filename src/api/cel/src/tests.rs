@@ -105,6 +105,7 @@ self.__for__ == duration('90m') && self.__for__.getHours() == 1 && self.__for__.
 '%s is %d, %.2f, %x %%'.format([dyn('x'), 5, 1.0, 255]) == 'x is 5, 1.00, ff %' && strings.quote('a"b') == '"a\\"b"' && '%s'.format([[dyn(1), 'a']]) == '[1, "a"]'
 'abc'.matches('^a.c$') && matches('abc', 'b') && 'a1b22'.find('[0-9]+') == '1' && 'a1b22'.findAll('[0-9]+') == ['1', '22'] && 'a1b22'.findAll('[0-9]+', 1) == ['1']
 'abc'.startsWith('ab') && 'abc'.endsWith('bc') && 'abc'.contains('b')
+self.set.map(x, x > 9, duration('1s')).sum() < duration('1h') && self.set.map(x, x > 9, 0.5).sum() + 1.0 == 1.0 && [1u].slice(0, 0).sum() + 1u == 1u
 [3, 1, 2].max() == 3 && [3, 1, 2].min() == 1 && [1, 2].isSorted() && [1, 2, 1].indexOf(1) == 0 && [1, 2, 1].lastIndexOf(1) == 2
 [3, 1, 2].sort() == [1, 2, 3] && ['bb', 'a'].sortBy(x, x.size()) == ['a', 'bb'] && [1, 1, 2].distinct() == [1, 2] && [1, 2, 3].slice(1, 2) == [2] && lists.range(3) == [0, 1, 2] && [1, 2].reverse() == [2, 1]
 sets.contains([1, 2], [2]) && sets.equivalent([1, 2], [2, 1, 1]) && sets.intersects([1], [1, 2]) && !sets.intersects([1], [2])

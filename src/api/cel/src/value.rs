@@ -447,18 +447,6 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// The zero value of the list's item type, which is the sum of an empty list.
-    pub(crate) fn item_zero_value(&self) -> Value<'a> {
-        match self {
-            Value::Json(list)
-                if element_declaration(list.declaration).value_type == Type::Duration =>
-            {
-                Value::Duration(0)
-            }
-            _ => Value::Int(0),
-        }
-    }
-
     pub(crate) fn list_kind(&self) -> &ListKind {
         match self {
             Value::Json(value) => &value.declaration.list_kind,

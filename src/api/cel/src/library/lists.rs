@@ -59,7 +59,6 @@ pub(super) fn call<'a>(
     };
     Some(match (function, rest) {
         ("isSorted", []) => is_sorted(&items),
-        ("sum", []) if items.is_empty() => Ok(list.item_zero_value()),
         ("sum", []) => sum(budget, items),
         ("max" | "min", []) => min_or_max(function, items),
         ("indexOf", [item]) => position(budget, items.iter().enumerate(), item),

@@ -120,6 +120,8 @@ pub(crate) struct Call {
     pub(crate) function: String,
     pub(crate) target: Option<Expr>,
     pub(crate) args: Vec<Expr>,
+    /// For `sum`, the type of the items, which the type checker sets and an empty list lacks.
+    pub(crate) sum_type: Option<Type>,
 }
 
 /// An item of a list literal; `?item` is optional.

@@ -178,6 +178,7 @@ impl CelParser {
                 function,
                 target: None,
                 args,
+                sum_type: None,
             })),
         )
     }
@@ -196,6 +197,7 @@ impl CelParser {
                 function,
                 target,
                 args,
+                sum_type: None,
             })),
         )
     }

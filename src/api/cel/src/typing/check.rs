@@ -307,7 +307,10 @@ impl TypeChecker<'_> {
         }
         let is_member = call.target.is_some();
         match self.resolve_overloads(id, candidates, is_member, &args) {
-            Some(found) => found,
+            Some(found) => {
+                call.sum_type = (call.function == "sum").then(|| found.clone());
+                found
+            }
             None => self.report_no_overload(position, &call.function, is_member, &args),
         }
     }
