@@ -56,12 +56,8 @@ pub struct DiffPlan {
 }
 
 impl DiffPlan {
-    fn selects(&self, group: &str, kind: &str) -> bool {
-        let group = group.split('.').next().filter(|g| !g.is_empty());
-        let is_named = |name: &String| {
-            name.eq_ignore_ascii_case(kind) || name.eq_ignore_ascii_case(group.unwrap_or("core"))
-        };
-        self.only.is_empty() || self.only.iter().any(is_named)
+    fn selects(&self, names: [&str; 3]) -> bool {
+        self.only.is_empty() || self.only.iter().any(|name| is_one_of(name, names))
     }
 
     /// A generator of its own for each part, so that a selection of kinds repeats their requests.
@@ -70,23 +66,32 @@ impl DiffPlan {
     }
 }
 
+/// Whether a name of [`DiffPlan::only`] stands for this API group, kind or namespace.
+fn is_one_of(name: &str, [group, kind, namespace]: [&str; 3]) -> bool {
+    let group = group.split('.').next().filter(|g| !g.is_empty());
+    let names = [group.unwrap_or("core"), kind, namespace];
+    !name.is_empty() && names.iter().any(|known| name.eq_ignore_ascii_case(known))
+}
+
 /// Runs the comparison, prints its report, and returns the number of unexplained differences.
 ///
 /// # Errors
-/// The plan selects no kind, or a server does not start or stops answering.
+/// The plan has an unknown name, or a server does not start or stops answering.
 pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
     let mut kinds = objects::kinds();
-    kinds.retain(|k| {
-        plan.selects(k.resource.group, k.resource.kind)
-            || plan.only.contains(&k.environment.namespace)
-    });
     let mut subjects = sequences::subjects();
-    subjects.retain(|s| plan.selects(s.group(), s.kind()));
-    ensure!(
-        !kinds.is_empty() || !subjects.is_empty(),
-        "{:?} names no kind and no group",
-        plan.only
-    );
+    let names = |k: &objects::Kind| [k.resource.group, k.resource.kind, &k.environment.namespace];
+    for name in &plan.only {
+        ensure!(
+            kinds.iter().any(|k| is_one_of(name, names(k)))
+                || subjects
+                    .iter()
+                    .any(|s| is_one_of(name, [s.group(), s.kind(), ""])),
+            "{name:?} is unknown; name a kind in the singular (pod), a group (apps) or an environment (quotas)"
+        );
+    }
+    kinds.retain(|k| plan.selects(names(k)));
+    subjects.retain(|s| plan.selects([s.group(), s.kind(), ""]));
     let _host = TestHost::enter_new_network_namespace()?;
     let mut servers = Servers::start(&plan.kontiki, &plan.reference)?;
     let fixtures = ENVIRONMENTS.iter().flat_map(Environment::fixtures);

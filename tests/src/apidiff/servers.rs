@@ -55,6 +55,9 @@ impl Servers {
             .enable_all()
             .build()?;
         let (reference, access) = UpstreamServer::start(reference)?;
+        reference
+            .versions()
+            .context("the reference has to be a kube-apiserver")?;
         let node = TestNode::start(kontiki, Role::Server)?;
         let mut upstream = Client::new(access);
         let ready = wait::until("kube-apiserver is ready", START_DEADLINE, || {

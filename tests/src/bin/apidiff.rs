@@ -36,7 +36,8 @@ fn plan() -> Result<DiffPlan> {
     }
     Ok(DiffPlan {
         kontiki: kontiki.context(USAGE)?,
-        reference: reference.context(USAGE)?,
+        reference: reference
+            .context("the reference is missing: make apidiff REFERENCE=PATH/TO/kube-apiserver")?,
         seed,
         objects,
         requests: requests.unwrap_or(objects / 5),
