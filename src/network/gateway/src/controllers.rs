@@ -51,13 +51,15 @@ impl GatewayControllers {
         tasks: &Tasks,
     ) -> Result<GatewayControllers, kontiki_pki::Error> {
         definitions::start(api, tasks);
+        // These end with the term, so that a missing CRD cannot delay the start of the next one.
+        let roots = SharedInformerFactory::new(api.clone(), tasks.clone());
         let is_gateway_enabled = true;
-        ingress_class::start(api, is_gateway_enabled, tasks);
-        gateway_class::start(api, clock, tasks);
+        ingress_class::start(&roots, is_gateway_enabled, tasks);
+        gateway_class::start(&roots, clock, tasks);
         let addresses = GatewayAddresses::watch(informers, tasks);
         let recorder = start_recorder(api, clock, tasks);
         let served_ingresses = ingress_status::start(
-            api,
+            &roots,
             &addresses,
             &recorder,
             Some([http_port, https_port]),
@@ -79,6 +81,7 @@ impl GatewayControllers {
         tasks.spawn_restarting("gateway-status", move || {
             let updater = PlanUpdater {
                 informers: informers.clone(),
+                roots: roots.clone(),
                 tasks: group.child(),
                 clock: clock.clone(),
                 options: options.clone(),
@@ -102,10 +105,11 @@ impl GatewayControllers {
     /// Starts the cleanup controllers for a disabled gateway: they unset its IngressClass as the
     /// default, and remove the addresses of its Ingresses.
     pub fn start_cleanup_of_disabled_gateway(api: &Arc<dyn Api>, tasks: &Tasks) {
+        let roots = SharedInformerFactory::new(api.clone(), tasks.clone());
         let is_gateway_enabled = false;
-        ingress_class::start(api, is_gateway_enabled, tasks);
+        ingress_class::start(&roots, is_gateway_enabled, tasks);
         let recorder = start_recorder(api, &(Arc::new(SystemClock) as Arc<dyn Clock>), tasks);
-        ingress_status::start(api, &GatewayAddresses::default(), &recorder, None, tasks);
+        ingress_status::start(&roots, &GatewayAddresses::default(), &recorder, None, tasks);
     }
 }
 
@@ -218,6 +222,12 @@ mod tests {
             gateway_classes(),
             json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": GATEWAY_CONTROLLER_NAME}}),
         );
+        let listed = Arc::<parking_lot::Mutex<Vec<&str>>>::default();
+        let record = listed.clone();
+        api.fail_list_when(move |resource, _| {
+            record.lock().push(resource.plural);
+            None
+        });
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         GatewayControllers::start(
             (80, 443),
@@ -243,6 +253,10 @@ mod tests {
                 })
                 .await;
             }
+        }
+        for shared in ["ingresses", "ingressclasses", "gatewayclasses"] {
+            let lists = listed.lock().iter().filter(|r| **r == shared).count();
+            assert_eq!(lists, 1, "the controllers share one informer of {shared}");
         }
         tasks.stop().await;
     }

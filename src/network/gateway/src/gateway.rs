@@ -73,6 +73,7 @@ impl Gateway {
         let (informers, group) = (informers.clone(), tasks.clone());
         tasks.spawn_restarting("gateway", move || {
             let updater = PlanUpdater {
+                roots: informers.clone(),
                 informers: informers.clone(),
                 tasks: group.child(),
                 clock: clock.clone(),

@@ -184,6 +184,8 @@ impl GatewayObjects for CachedObjects {
 /// Watches the objects, and keeps the plan up to date.
 pub(crate) struct PlanUpdater {
     pub(crate) informers: SharedInformerFactory,
+    /// Has the informers of Ingresses, Gateways and their classes.
+    pub(crate) roots: SharedInformerFactory,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: PlanOptions,
@@ -230,36 +232,35 @@ impl PlanUpdater {
         });
     }
 
-    /// Starts an informer for all objects of a resource, and tracks its changes.
+    /// Tracks the changes of all objects of a resource.
     fn watch<V: View>(
         &self,
         resource: &'static Resource,
-        tasks: &Tasks,
+        factory: &SharedInformerFactory,
         change: impl Fn(&InformerEvent<V>) -> Option<GatewayObjectChange> + Send + Sync + 'static,
     ) -> Informer<V> {
-        let informer = Informer::default();
+        let informer = factory.get(resource, Selection::default(), self.tasks.token());
         self.track_changes(&informer, change);
-        informer.run(tasks, self.informers.api(), resource, Selection::default());
         informer
     }
 
     /// While there is nothing to serve, only Ingresses, Gateways and their classes are watched.
     async fn watch_and_update(self, mut observer: impl PlanObserver) {
-        let (changes, tasks) = (&self.changes, &self.tasks);
+        let (changes, factory) = (&self.changes, &self.roots);
         let roots = RootInformers {
             node: self.watch_local_node().await,
-            gateway_classes: self.watch(gateway_api::gateway_classes(), tasks, |_| {
+            gateway_classes: self.watch(gateway_api::gateway_classes(), factory, |_| {
                 Some(GatewayObjectChange::GatewaysOrGrants)
             }),
             // Status-only changes count too, because the leader compares the status with the one
             // that it computes.
-            gateways: self.watch(gateway_api::gateways(), tasks, |_| {
+            gateways: self.watch(gateway_api::gateways(), factory, |_| {
                 Some(GatewayObjectChange::GatewaysOrGrants)
             }),
-            classes: self.watch(ingress_class_resource(), tasks, |_| {
+            classes: self.watch(ingress_class_resource(), factory, |_| {
                 Some(GatewayObjectChange::IngressClasses)
             }),
-            ingresses: self.watch::<IngressView>(ingresses(), tasks, |e| {
+            ingresses: self.watch::<IngressView>(ingresses(), factory, |e| {
                 let is_same = is_unchanged(e, |old, new| {
                     old.spec == new.spec && old.metadata.annotations == new.metadata.annotations
                 });
@@ -350,17 +351,19 @@ impl PlanUpdater {
             (!is_same).then_some(GatewayObjectChange::Namespaces)
         });
 
+        // These informers end when there is nothing to serve.
+        let factory = &SharedInformerFactory::new(self.informers.api().clone(), tasks.clone());
         let grants =
-            self.watch::<ReferenceGrantView>(gateway_api::reference_grants(), tasks, |_| {
+            self.watch::<ReferenceGrantView>(gateway_api::reference_grants(), factory, |_| {
                 Some(GatewayObjectChange::GatewaysOrGrants)
             });
         let resource = gateway_api::backend_tls_policies();
-        let tls_policies = self.watch::<BackendTlsPolicyView>(resource, tasks, |_| {
+        let tls_policies = self.watch::<BackendTlsPolicyView>(resource, factory, |_| {
             Some(GatewayObjectChange::TlsPolicies)
         });
         let routes = RouteKind::ALL.map(|kind| {
             let informer =
-                self.watch::<RouteView>(gateway_api::route_resource(kind), tasks, move |e| {
+                self.watch::<RouteView>(gateway_api::route_resource(kind), factory, move |e| {
                     let name = ObjectName::of(&e.object().metadata);
                     Some(GatewayObjectChange::Route((kind, name)))
                 });

@@ -8,8 +8,8 @@ use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Informer, InformerEvent, Reconciler, Selection, WorkQueue,
-    if_exists, run,
+    Action, CallError, Client, Informer, InformerEvent, Reconciler, Selection,
+    SharedInformerFactory, WorkQueue, if_exists, run,
 };
 
 use super::{COMPONENT, patch_status};
@@ -24,20 +24,20 @@ struct ClassController {
 }
 
 /// Starts the controller.
-pub(super) fn start(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) {
+pub(super) fn start(informers: &SharedInformerFactory, clock: &Arc<dyn Clock>, tasks: &Tasks) {
     let queue: WorkQueue<String> = WorkQueue::default();
-    let classes = Informer::<GatewayClassView>::default();
+    let classes =
+        informers.get::<GatewayClassView>(gateway_classes(), Selection::default(), tasks.token());
     let event_queue = queue.clone();
     classes.add_event_handler(move |e| {
         if !matches!(e, InformerEvent::Deleted(_)) {
             event_queue.add(e.object().metadata.name.clone());
         }
     });
-    classes.run(tasks, api, gateway_classes(), Selection::default());
     let controller = ClassController {
         classes,
         // `COMPONENT` is the field manager.
-        client: Client::new(api.clone(), COMPONENT),
+        client: Client::new(informers.api().clone(), COMPONENT),
         clock: clock.clone(),
     };
     // One worker.

@@ -9,7 +9,8 @@ use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLL
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Informer, PatchKind, Reconciler, Selection, WorkQueue, run,
+    Action, CallError, Client, Informer, PatchKind, Reconciler, Selection, SharedInformerFactory,
+    WorkQueue, run,
 };
 
 use super::COMPONENT;
@@ -24,18 +25,21 @@ struct ClassController {
 }
 
 /// Starts the controller.
-pub(super) fn start(api: &Arc<dyn Api>, is_gateway_enabled: bool, tasks: &Tasks) {
+pub(super) fn start(informers: &SharedInformerFactory, is_gateway_enabled: bool, tasks: &Tasks) {
     let queue: WorkQueue<()> = WorkQueue::default();
-    let classes = Informer::<IngressClassView>::default();
+    let classes = informers.get::<IngressClassView>(
+        ingress_class_resource(),
+        Selection::default(),
+        tasks.token(),
+    );
     let event_queue = queue.clone();
     classes.add_event_handler(move |_| event_queue.add(()));
-    classes.run(tasks, api, ingress_class_resource(), Selection::default());
     // An empty list of classes produces no watch event, so the first reconcile is queued here.
     queue.add(());
     let controller = ClassController {
         is_gateway_enabled,
         classes,
-        client: Client::new(api.clone(), COMPONENT),
+        client: Client::new(informers.api().clone(), COMPONENT),
     };
     // One worker is enough, because the queue has only one key.
     run(tasks, &queue, 1, Arc::new(controller));

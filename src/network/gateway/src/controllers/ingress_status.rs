@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
-    Selection, WorkQueue, if_exists, run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
+    Selection, SharedInformerFactory, WorkQueue, if_exists, run,
 };
 use parking_lot::Mutex;
 
@@ -61,7 +61,7 @@ struct StatusController {
 /// Starts the controller. `ports` are the HTTP and HTTPS ports for Ingresses; `None` if the gateway
 /// is disabled. Otherwise an Ingress gets its status once the result has been updated with it.
 pub(super) fn start(
-    api: &Arc<dyn Api>,
+    informers: &SharedInformerFactory,
     addresses: &GatewayAddresses,
     recorder: &EventRecorder,
     ports: Option<[u16; 2]>,
@@ -69,7 +69,7 @@ pub(super) fn start(
 ) -> ServedIngresses {
     let served = ServedIngresses::default();
     let queue = served.queue.clone();
-    let informer = Informer::<IngressView>::default();
+    let informer = informers.get::<IngressView>(ingresses(), Selection::default(), tasks.token());
     let q = queue.clone();
     informer.add_event_handler(move |e| {
         if !matches!(e, InformerEvent::Deleted(_)) {
@@ -84,12 +84,14 @@ pub(super) fn start(
             }
         }
     };
-    let classes = Informer::<IngressClassView>::default();
+    let classes = informers.get::<IngressClassView>(
+        ingress_class_resource(),
+        Selection::default(),
+        tasks.token(),
+    );
     let enqueue = enqueue_all.clone();
     classes.add_event_handler(move |_| enqueue());
     addresses.add_change_handler(enqueue_all);
-    informer.run(tasks, api, ingresses(), Selection::default());
-    classes.run(tasks, api, ingress_class_resource(), Selection::default());
     let controller = StatusController {
         served: served.clone(),
         classes,
@@ -97,7 +99,7 @@ pub(super) fn start(
         addresses: addresses.clone(),
         recorder: recorder.clone(),
         ports,
-        client: Client::new(api.clone(), COMPONENT),
+        client: Client::new(informers.api().clone(), COMPONENT),
     };
     run(tasks, &queue, WORKERS, Arc::new(controller));
     served
