@@ -201,6 +201,11 @@ table-of-a-job-with-a-repeated-condition:
 table-of-an-event-without-a-name:
   - {send: POST /api/v1/namespaces/default/events, body: {metadata: *a, involvedObject: {kind: Node}, series: {}}, has: {/rows/0/cells/3: node, /rows/0/cells/8: 0}}
 
+table-of-a-node-with-an-empty-address-and-a-repeated-condition:
+  - send: POST /api/v1/nodes
+    body: {metadata: {name: row}, status: {addresses: [{type: ExternalIP}], conditions: [{type: Ready, status: "True"}, {type: Ready, status: "False"}]}}
+    has: {/rows/0/cells/1: NotReady, /rows/0/cells/5: <none>, /rows/0/cells/6: ""}
+
 table-of-a-claim:
   - send: POST ~/persistentvolumeclaims
     body: {metadata: {name: a, annotations: {volume.beta.kubernetes.io/storage-class: b}}, spec: *claim}

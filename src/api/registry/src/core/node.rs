@@ -220,7 +220,8 @@ fn validate_taints(errors: &mut Errors, taints: Field<'_, List<Taint>>) {
 }
 
 fn status_cell(node: Field<'_, core_v1::Node>) -> String {
-    let ready = node.condition(NodeConditionType::Ready).present();
+    let mut conditions = node.status().conditions().iter();
+    let ready = conditions.rfind(|c| c.type_().is(NodeConditionType::Ready));
     let status = match ready {
         Some(c) if c.status().is(ConditionStatus::True) => "Ready",
         Some(_) => "NotReady",
@@ -245,7 +246,10 @@ fn roles_cell(node: Field<'_, core_v1::Node>) -> Value {
 
 fn address_cell(node: Field<'_, core_v1::Node>, kind: NodeAddressType) -> Value {
     let found = node.status().addresses().find(|a| a.type_().is(kind));
-    text_or_none_cell(found.address().get())
+    found
+        .present()
+        .map_or("<none>", |a| a.address().get())
+        .into()
 }
 
 fn validate_on_every_write(errors: &mut Errors, node: Field<'_, core_v1::Node>) {
