@@ -94,7 +94,7 @@ impl Findings {
     }
 
     /// Shrinks and prints the differences, and returns their number. One that does not repeat comes
-    /// from a race, such as a cache of upstream that lags behind, and is only named.
+    /// from a race, such as a cache of upstream that lags behind, and is not counted.
     pub(super) fn report(
         mut self,
         servers: &mut Servers,
@@ -106,6 +106,7 @@ impl Findings {
             let mut differs = |case: &[Request]| {
                 Ok(group_names(finding.kind, &servers.replay(case)?).contains(&name))
             };
+            let request = finding.cases[0].last().map(Request::to_string);
             let mut repeated = None;
             for case in finding.cases {
                 if repeated.is_none() && differs(&case)? && differs(&case)? {
@@ -113,7 +114,7 @@ impl Findings {
                 }
             }
             let Some(mut case) = repeated else {
-                unrepeated.push(name);
+                unrepeated.push((name, request.unwrap_or_default()));
                 continue;
             };
             if reported < SHRUNK_MAX {
@@ -131,8 +132,10 @@ impl Findings {
             print_case(&case, &answers, print);
         }
         print("");
-        for name in unrepeated {
-            print(&format!("did not repeat: {name}"));
+        for (name, request) in unrepeated {
+            print(&format!(
+                "did not repeat: {name}\n  {request:.LINE_CHARS_MAX$}"
+            ));
         }
         for (name, count) in &self.explained {
             print(&format!("explained: {name} ({count} times)"));

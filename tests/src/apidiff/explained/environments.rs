@@ -23,6 +23,7 @@ fn ignored_fields_of_kubelets(request: &Request, answers: &mut Answers) -> bool 
         let path = text(operation, &["path"]);
         request.path.ends_with("/status")
             && (path.starts_with("/spec")
+                || path == "/metadata/uid" && operation["op"] == "remove"
                 || path.ends_with("Timestamp")
                 || path.ends_with("/generation"))
     };

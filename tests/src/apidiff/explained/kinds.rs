@@ -1,6 +1,6 @@
 //! The known differences in the rules of single kinds.
 
-use kontiki_api::object::text;
+use kontiki_api::object::{list, text};
 use kontiki_json::Value;
 
 use super::{Answers, Remove, Request, adopt, skip_if};
@@ -18,6 +18,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("node_port_errors", node_port_errors),
     ("family_of_a_headless_service", family_of_a_headless_service),
     ("further_causes", further_causes),
+    ("slash_in_a_claim", slash_in_a_claim),
     ("rules_without_a_name", rules_without_a_name),
     ("causes_in_long_lists", causes_in_long_lists),
     ("inside_unsupported_keywords", inside_unsupported_keywords),
@@ -289,6 +290,17 @@ fn further_causes(_: &Request, answers: &mut Answers) -> bool {
             || is_found
     };
     FURTHER_CAUSES.iter().fold(false, remove)
+}
+
+fn slash_in_a_claim(_: &Request, answers: &mut Answers) -> bool {
+    let is_claim = |field: &str| field.contains("resources.claims[");
+    let has_slash = |c| is_claim(text(c, &["field"])) && text(c, &["message"]).contains('/');
+    list(&answers.kontiki.body, &["details", "causes"])
+        .iter()
+        .any(has_slash)
+        && remove_causes(answers, Side::Upstream, |field, message| {
+            is_claim(field) && message.starts_with("Duplicate")
+        })
 }
 
 fn rules_without_a_name(_: &Request, answers: &mut Answers) -> bool {
