@@ -107,6 +107,7 @@ fn with_context<T>(subresource: &str, write: impl FnOnce(&Context<'_>) -> T) -> 
         now: NOW,
         dry_run: false,
         objects: &FakeObjectReader(Vec::new()),
+        warnings: &(),
     })
 }
 

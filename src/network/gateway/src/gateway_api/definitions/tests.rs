@@ -68,7 +68,7 @@ fn each_rule_refuses_a_new_object_and_tolerates_a_stored_one() {
     while let (Some(head), Some(spec)) = (lines.next(), lines.next()) {
         let (kind, expected) = head.split_once(": ").expect("KIND: MESSAGE");
         let refused = object(kind, yaml::parse(spec.as_bytes()).expect("YAML"));
-        let errors = schemas[kind].validate(&refused, None);
+        let errors = schemas[kind].validate(&refused, None).errors;
         assert!(
             matches!(&errors[..], [e] if e.detail.contains(expected)),
             "{spec}: {errors:?}"
@@ -78,19 +78,19 @@ fn each_rule_refuses_a_new_object_and_tolerates_a_stored_one() {
         let mut updated = refused.clone();
         updated["metadata"]["finalizers"] = json!(["example.com/a"]);
         assert_eq!(
-            schemas[kind].validate(&updated, Some(&refused)),
+            schemas[kind].validate(&updated, Some(&refused)).errors,
             [],
             "{spec}"
         );
         assert_eq!(
-            schemas[kind].validate_status(&updated, &refused),
+            schemas[kind].validate_status(&updated, &refused).errors,
             [],
             "{spec}"
         );
     }
     let [old, new] =
         ["a.b/old", "a.b/new"].map(|n| object("GatewayClass", json!({"controllerName": n})));
-    for error in schemas["GatewayClass"].validate(&new, Some(&old)) {
+    for error in schemas["GatewayClass"].validate(&new, Some(&old)).errors {
         untested.remove(&*error.detail);
     }
     assert_eq!(untested, BTreeSet::new());
