@@ -227,13 +227,16 @@ fn a_stricter_level_warns_of_the_pods_that_violate_it() {
 
 #[test]
 fn the_number_of_checked_pods_is_limited() {
-    let mut cluster = Cluster::new(&[]);
-    cluster.pods = (0..3002).map(|i| pod(&format!("p{i}"), false)).collect();
-    let old = namespace(&json!({}));
-    let strict = namespace(&labels(&[("enforce", "baseline")]));
-    let (_, warnings, _) = cluster.write(known::namespaces(), strict, Some(&old));
+    let pods = (0..3002).map(|i| ("", "pods", "ns", pod(&format!("p{i}"), false)));
+    let objects = testing::fake_reader(pods.collect());
+    let enforce = LevelVersion {
+        level: PodSecurityLevel::Baseline,
+        version: PodSecurityVersion::Latest,
+    };
+    // On a busy machine the plugin's own deadline would end the check first.
+    let deadline = Instant::now() + Duration::from_secs(300);
     assert_eq!(
-        warnings,
+        existing_pods::warnings(&objects, "ns", enforce, &|_| false, deadline),
         ["new PodSecurity enforce level only checked against the first 3000 of 3002 existing pods"]
     );
 }
