@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use crate::cost;
 use crate::range::EstimateRange;
 use crate::syntax::ast::{
-    ACCUMULATOR, Bind, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry, Select,
+    ACCUMULATOR, Bind, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry,
+    OPTIONAL_TARGET, Select,
 };
 use crate::types::{Declaration, JsonDecoding, Type};
 use crate::typing::check::CheckResult;
@@ -181,13 +182,13 @@ impl<'a> CostEstimator<'a> {
                     |sum, field| sum.add(self.cost(&field.value)),
                 )
             }
-            ExprKind::Ident(_) => {
+            ExprKind::Ident(name) => {
                 let path = match self.local(expr) {
                     Some(local) => local.origin,
                     None => self.root.map_or(Origin::Undeclared, Origin::Declared),
                 };
                 self.origins.insert(expr.id, path);
-                EstimateRange::fixed(1)
+                EstimateRange::fixed(u64::from(name != OPTIONAL_TARGET))
             }
             ExprKind::Select(select) => self.select(expr, select),
             ExprKind::Call(call) => self.call(expr, call),
@@ -303,9 +304,11 @@ impl<'a> CostEstimator<'a> {
     }
 
     fn bind(&mut self, expr: &'a Expr, bind: &'a Bind) -> EstimateRange {
-        let value = self
-            .cost(&bind.value)
-            .add(EstimateRange::fixed(cost::LIST_BASE_COST));
+        let value = self.cost(&bind.value);
+        let value = value.add(match bind.name.as_str() {
+            OPTIONAL_TARGET => value,
+            _ => EstimateRange::fixed(cost::LIST_BASE_COST),
+        });
         let local = LocalVariable {
             origin: self.origin(&bind.value),
             size: self.size(&bind.value),

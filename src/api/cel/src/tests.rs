@@ -73,6 +73,9 @@ fn compile_error(source: &str) -> String {
 
 /// Each line is an expression that is true.
 const TRUE_EXPRESSIONS: &str = r#"
+int(timestamp('1969-12-31T23:59:59.5Z')) == -1
+self.at.getHours('') == 12
+string(duration('2000000h1ns')) == '7200000000s'
 1 + 2 * 3 == 7 && 7 % 4 == 3 && -7 / 2 == -3 && 2 - 1 - 1 == 0
 0x10 == 16 && 1u + 2u == 3u && 1.5e1 == 15.0 && .5 + .5 == 1.0
 !false && !!true && - -1 == 1 && 1 - -1 == 2
@@ -232,6 +235,7 @@ fn costs_match_upstream() {
 fn estimates_use_the_bounds_of_the_schema() {
     for (source, cost) in [
         ("self.n == 3", 2),
+        ("optional.of(1).optMap(x, x).hasValue()", 17),
         // 10 characters are up to 40 bytes.
         ("self.s.startsWith('abc')", 3),
         ("self.s == self.s", 8),

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use kontiki_api::go_duration::{self, GO_UNITS};
 use kontiki_api::object::parse_utc_time;
@@ -59,14 +60,9 @@ fn parse_numbers_with_units(text: &str) -> Option<i64> {
     total
 }
 
-/// Formats a duration in seconds, as in `5400s`.
+/// Formats a duration in seconds, as in `5400s`, with the precision of a double as upstream does.
 pub(crate) fn format_duration(nanos: i64) -> String {
-    let sign = if nanos < 0 { "-" } else { "" };
-    let nanos = nanos.unsigned_abs();
-    let (seconds, rest) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
-    let fraction = format!(".{rest:09}");
-    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{sign}{seconds}{fraction}s")
+    format!("{}s", SignedDuration::from_nanos(nanos).as_secs_f64())
 }
 
 /// The range of timestamps in seconds: the years 1 to 9999.

@@ -102,7 +102,10 @@ fn to_int<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
         Value::Double(f) if f.is_finite() && f.abs() < 9_223_372_036_854_775_807.0 => *f as i64,
         Value::Double(_) => return Err(overflow()),
         Value::Duration(nanos) => *nanos,
-        Value::Timestamp(at) => at.duration_since(time::UNIX_EPOCH).as_secs(),
+        Value::Timestamp(at) => {
+            let since = at.duration_since(time::UNIX_EPOCH);
+            since.as_secs() - i64::from(since.subsec_nanos() < 0)
+        }
         Value::String(text) => text.parse().map_err(|_| go_parse_error("ParseInt", text))?,
         _ => return Err(EvaluationError::no_overload()),
     };
@@ -116,6 +119,7 @@ fn to_uint<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
         Value::Int(n) => u64::try_from(*n).map_err(|_| overflow())?,
         Value::Double(f) if *f >= 0.0 && *f < 18_446_744_073_709_551_615.0 => *f as u64,
         Value::Double(_) => return Err(overflow()),
+        Value::String(text) if text.starts_with('+') => Err(go_parse_error("ParseUint", text))?,
         Value::String(text) => text
             .parse()
             .map_err(|_| go_parse_error("ParseUint", text))?,

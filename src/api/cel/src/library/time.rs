@@ -67,7 +67,7 @@ fn to_timestamp<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
 
 fn time_zone(name: &str) -> Option<TimeZone> {
     let Some((hours, minutes)) = name.split_once(':') else {
-        return TimeZone::get(name).ok();
+        return TimeZone::get(if name.is_empty() { "UTC" } else { name }).ok();
     };
     let is_west = hours.starts_with('-');
     let hours: i32 = hours.parse().ok()?;

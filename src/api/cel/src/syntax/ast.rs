@@ -160,6 +160,10 @@ pub(crate) struct MessageField {
 /// cannot refer to it.
 pub(crate) const ACCUMULATOR: &str = "@result";
 
+/// Names the target of `optMap` and `optFlatMap` in a [`Bind`]. cel-go repeats the target instead,
+/// which doubles the tree with each call in a chain.
+pub(crate) const OPTIONAL_TARGET: &str = "@target";
+
 /// A loop (cel-go's comprehension): `step` gives the next value of the accumulator for each item of
 /// `range`, while `condition` is not false.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 //! tests during parsing.
 
 use crate::syntax::ast::{
-    ACCUMULATOR, Bind, Comprehension, Expr, ExprKind, ListElement, Literal, Select,
+    ACCUMULATOR, Bind, Comprehension, Expr, ExprKind, ListElement, Literal, OPTIONAL_TARGET, Select,
 };
 use crate::syntax::parser::{CelParser, ParseResult};
 
@@ -277,7 +277,6 @@ impl CelParser {
         target: Expr,
         mut args: Vec<Expr>,
     ) -> ParseResult<Expr> {
-        const TARGET: &str = "@target";
         let variable = match &args[0].kind {
             ExprKind::Ident(variable) => variable.clone(),
             _ => {
@@ -286,17 +285,17 @@ impl CelParser {
             }
         };
         let body = args.remove(1);
-        let bound = self.ident(position, TARGET)?;
+        let bound = self.ident(position, OPTIONAL_TARGET)?;
         let value = self.member_call(position, "value", bound, Vec::new())?;
         let mut some = self.bind(position, &variable, value, body)?;
         if name == "optMap" {
             some = self.call(position, "optional.of", vec![some])?;
         }
-        let bound = self.ident(position, TARGET)?;
+        let bound = self.ident(position, OPTIONAL_TARGET)?;
         let has_value = self.member_call(position, "hasValue", bound, Vec::new())?;
         let none = self.call(position, "optional.none", Vec::new())?;
         let choice = self.call(position, "_?_:_", vec![has_value, some, none])?;
-        self.bind(position, TARGET, target, choice)
+        self.bind(position, OPTIONAL_TARGET, target, choice)
     }
 
     fn expand_sort_by(
