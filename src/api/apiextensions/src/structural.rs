@@ -33,7 +33,7 @@ pub use default::EncodedDefault;
 pub(crate) use formats::text_format;
 use node::StructuralNode;
 pub use numbers::canonicalize_numbers;
-pub(crate) use prune::MalformedMetadata;
+pub(crate) use prune::{MalformedMetadata, has_unknown_fields};
 use source::SchemaSource;
 use validation_result::ValidationResult;
 

@@ -2,13 +2,13 @@
 //! declares it. No I/O.
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 
 use super::node::SchemaNode;
 use crate::StructuralSchema;
 use crate::errors::DefinitionErrors;
 use crate::linked_path::FieldPath;
-use crate::structural::MalformedMetadata;
+use crate::structural::has_unknown_fields;
 
 /// Adds the errors of all defaults in a schema that is structural.
 pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
@@ -43,30 +43,17 @@ fn validate_default(
     schema: SchemaNode<'_>,
     value: &Value,
 ) {
-    let has_fields = match value {
-        Value::Array(items) => !items.is_empty(),
-        Value::Object(fields) => !fields.is_empty(),
-        _ => false,
-    };
-    if has_fields {
-        let wrapper = json!({"type": "object", "properties": {"default": schema.0}});
-        let mut object = json!({"default": value});
-        // `coerce` prunes the unknown fields, and returns their paths.
-        match StructuralSchema::parse(&wrapper).coerce(&mut object, MalformedMetadata::Refused) {
-            Ok(unknown) if unknown.is_empty() => {}
-            Ok(_) => errors.invalid_json(at, value, "must not have unknown fields"),
-            Err(why) => {
-                let why = format!("must result in valid metadata: {why}");
-                errors.invalid_json(at, value, why);
-                return;
-            }
+    let schema = StructuralSchema::parse(schema.0);
+    match has_unknown_fields(&schema, value) {
+        Ok(false) => {}
+        Ok(true) => errors.invalid_json(at, value, "must not have unknown fields"),
+        Err(why) => {
+            let why = format!("must result in valid metadata: {why}");
+            return errors.invalid_json(at, value, why);
         }
     }
     // `None`: there is no old value, as on a create.
-    for error in StructuralSchema::parse(schema.0)
-        .validate(value, None)
-        .errors
-    {
+    for error in schema.validate(value, None).errors {
         let is_top_level = matches!(error.field.as_str(), "" | "<nil>");
         // Upstream accepts a null default, repeated items in a set or a map, and any type for
         // `x-kubernetes-int-or-string`.

@@ -7,7 +7,7 @@ use super::metadata::{
     is_type_or_object_meta_field, prune_metadata, prune_metadata_dropping_malformed,
 };
 use super::node::{AdditionalProperties, StructuralNode};
-use super::numbers;
+use super::{StructuralSchema, numbers};
 use crate::linked_path::FieldPath;
 
 /// The limit for reported fields; further ones are removed silently.
@@ -55,6 +55,16 @@ pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
     let mut pruning = Pruning::new(MalformedMetadata::Removed);
     // This cannot fail, because malformed metadata is removed.
     let _ = pruning.prune_nested_value(node, value, &FieldPath::root(), false);
+}
+
+/// Whether a value has fields that its schema does not specify, other than in metadata.
+///
+/// # Errors
+/// The metadata of an embedded resource is malformed.
+pub(crate) fn has_unknown_fields(schema: &StructuralSchema, value: &Value) -> Result<bool, String> {
+    let mut pruning = Pruning::new(MalformedMetadata::Refused);
+    pruning.prune_nested_value(schema.root(), &mut value.clone(), &FieldPath::root(), false)?;
+    Ok(!pruning.removed.is_empty())
 }
 
 struct Pruning {
