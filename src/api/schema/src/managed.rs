@@ -397,7 +397,7 @@ pub async fn apply_across_versions(
     strip_unownable_fields(&mut applier.fields);
     let comparison = compare_objects(cursor, &live, &object, ctx.ignored_fields);
     let written = VersionChanges::new(ctx.api_version, comparison);
-    drop_nulls(Some(cursor), &mut object, [Some(config), Some(&live)]);
+    drop_nulls(Some(cursor), &mut object);
 
     let used = others.iter().map(|o| o.api_version.as_str()).collect();
     let elsewhere =
@@ -427,7 +427,7 @@ pub async fn apply_across_versions(
 
     let is_live_but_for_nulls = || {
         let mut cleaned = live.clone();
-        drop_nulls(Some(cursor), &mut cleaned, [None, Some(&live)]);
+        drop_nulls(Some(cursor), &mut cleaned);
         cleaned == object
     };
     if written.changed.is_empty() && written.removed.is_empty() && is_live_but_for_nulls() {

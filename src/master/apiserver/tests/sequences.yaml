@@ -477,3 +477,72 @@ schemas-take-decimals-and-refuse-forbidden-fields:
   - {send: PATCH /apis/example.com/v1/prices/a, body: {cents: 19.995}, status: 422}
   - {send: PATCH /apis/example.com/v1/prices/a, body: {closed: {a: 1}}, status: 422, has: {/details/causes/0/field: closed}}
   - {send: POST /apis/example.com/v1/prices, body: '{"apiVersion": "example.com/v1", "kind": "Price", "metadata": {"name": "b"}, "rate": 0.0}', status: 422}
+
+# The cases from here to `applies-5` share this definition, as cases run in the order of their names.
+applies-0-a-merge-patch-keeps-null-items:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: charts.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Chart, plural: charts}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  values: &free {type: object, x-kubernetes-preserve-unknown-fields: true}
+                  sets: {type: object, additionalProperties: {type: array, default: [b], x-kubernetes-list-type: set, items: {type: string}}}
+                  parts:
+                    type: array
+                    x-kubernetes-list-type: map
+                    x-kubernetes-list-map-keys: [name, port]
+                    items: {type: object, required: [name], properties: {name: {type: string}, port: {type: integer, default: 1}, values: *free}}
+  - {send: GET /apis/example.com/v1/charts}
+  - {send: POST /apis/example.com/v1/charts, body: {<<: &chart {apiVersion: example.com/v1, kind: Chart}, metadata: *a}}
+  - {send: PATCH /apis/example.com/v1/charts/a, body: {values: {a: [1, null, 2]}}, has: {/values/a: [1, null, 2]}}
+  - {send: POST ~/podtemplates, body: {metadata: *a, template: {spec: {containers: [{name: a, image: a}]}}}}
+  - {send: PATCH ~/podtemplates/a, body: {template: {spec: {containers: [{name: a, image: a, args: [a, null]}]}}}, has: {/template/spec/containers/0/args: [a, ""]}}
+
+applies-1-a-scalar-that-becomes-an-object-has-owned-fields:
+  - {send: POST /apis/example.com/v1/charts, body: {<<: *chart, metadata: {name: b}, values: {image: a}}}
+  - {send: PATCH /apis/example.com/v1/charts/b, body: {values: {image: {tag: a}}}}
+  - {send: "PATCH /apis/example.com/v1/charts/b?fieldManager=a", body: {<<: *chart, metadata: {name: b}, values: {image: {tag: b}}}, status: 409}
+
+applies-2-an-item-that-moves-keeps-its-nulls:
+  - {send: POST /apis/example.com/v1/charts, body: {<<: *chart, metadata: {name: c}, parts: [{name: a}]}}
+  - {send: "PATCH /apis/example.com/v1/charts/c?fieldManager=a", body: {<<: *chart, metadata: {name: c}, parts: [{name: b, values: {a: null}}]}, has: {/parts/1/values: {a: null}}}
+
+applies-3-a-list-without-items-stays-empty:
+  - {send: "PATCH /apis/example.com/v1/charts/d?fieldManager=a", body: {<<: *chart, metadata: {name: d}, sets: {a: [a]}}}
+  - {send: "PATCH /apis/example.com/v1/charts/d?fieldManager=a", body: {<<: *chart, metadata: {name: d}, sets: {a: []}}, has: {/sets: {a: []}}}
+
+applies-4-a-null-in-a-map-gets-its-default:
+  - {send: "PATCH /apis/example.com/v1/charts/e?fieldManager=a", body: {<<: *chart, metadata: {name: e}, sets: {a: null}}, has: {/sets/a: [b]}}
+
+applies-5-an-item-without-one-key-is-invalid:
+  - {send: "PATCH /apis/example.com/v1/charts/f?fieldManager=a", body: {<<: *chart, metadata: {name: f}, parts: [{}]}, status: 422}
+  - {send: "PATCH ~/services/a?fieldManager=a", body: {apiVersion: v1, kind: Service, metadata: *a, spec: {ports: [{targetPort: 81}]}}, status: 422}
+
+an-emptied-list-loses-its-managers:
+  - {send: "PATCH ~/configmaps/a?fieldManager=a", body: {apiVersion: v1, kind: ConfigMap, metadata: {name: a, finalizers: [example.com/a]}}}
+  - {send: "PATCH ~/configmaps/a?fieldManager=b", body: {apiVersion: v1, kind: ConfigMap, metadata: {name: a, finalizers: null}}}
+  - {send: "PATCH ~/configmaps/a?fieldManager=a", body: {apiVersion: v1, kind: ConfigMap, metadata: *a}, has: {/metadata/managedFields: null}}
+
+a-default-may-have-unknown-metadata:
+  - send: "POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All"
+    body:
+      metadata: {name: frames.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Frame, plural: frames}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {a: {<<: *free, x-kubernetes-embedded-resource: true, default: {<<: *chart, metadata: {other: 1}}}}}}

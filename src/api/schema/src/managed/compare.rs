@@ -130,16 +130,13 @@ fn compare(
         {
             compare_fields(cursor, o, n, comparison, |_| false);
         }
-        (Value::Object(m), Value::Null) | (Value::Null, Value::Object(m))
+        // A field without a type can change between an object and any other value.
+        (Value::Object(m), other) | (other, Value::Object(m))
             if !is_atomic_map(cursor) && !m.is_empty() =>
         {
-            compare_fields(
-                cursor,
-                as_map(Some(old)),
-                as_map(Some(new)),
-                comparison,
-                |_| false,
-            );
+            comparison.modified.contains_self = !other.is_null();
+            let [old, new] = [Some(old), Some(new)].map(as_map);
+            compare_fields(cursor, old, new, comparison, |_| false);
         }
         (Value::Array(o), Value::Array(n))
             if !is_atomic_list(cursor) && (!o.is_empty() || !n.is_empty()) =>

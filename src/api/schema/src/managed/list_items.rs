@@ -16,7 +16,8 @@ pub(super) fn is_atomic_map(cursor: Option<SchemaCursor<'_>>) -> bool {
     cursor.is_some_and(SchemaCursor::is_atomic_map)
 }
 
-/// The path element (called a *step* in this module) of this item in a list of type set or map.
+/// The path element (called a *step* in this module) of this item in a list of type set or map. It
+/// has the keys that are set or have a default, of which there has to be one.
 pub(super) fn item_step(list: SchemaCursor<'_>, item: &Value) -> Result<String, String> {
     if list.list_type() == ListType::Set {
         return match item {
@@ -35,7 +36,6 @@ pub(super) fn item_step(list: SchemaCursor<'_>, item: &Value) -> Result<String, 
         return Err(format!("associative list with keys may not have {kind}"));
     };
     let mut step = String::with_capacity(32);
-    step.push_str("k:{");
     let mut last = None;
     while let Some(key) = list
         .map_keys()
@@ -49,16 +49,19 @@ pub(super) fn item_step(list: SchemaCursor<'_>, item: &Value) -> Result<String, 
             value.is_null() || (is_zero(value) && field().is_some_and(SchemaCursor::omits_zero))
         };
         let value = map.get(key).filter(|value| !is_dropped(value));
-        let value = value.or_else(default).ok_or_else(|| {
-            format!("associative list with keys has an element that omits key field \"{key}\" (and doesn't have default value)")
-        })?;
-        if last.is_some() {
-            step.push(',');
+        if let Some(value) = value.or_else(default) {
+            step.push_str(if step.is_empty() { "k:{" } else { "," });
+            push_json(&mut step, &Value::from(key));
+            step.push(':');
+            push_json(&mut step, value);
         }
-        push_json(&mut step, &Value::from(key));
-        step.push(':');
-        push_json(&mut step, value);
         last = Some(key);
+    }
+    if step.is_empty() {
+        let keys = Vec::from_iter(list.map_keys()).join("\" \"");
+        return Err(format!(
+            "associative list with keys has an element that omits all key fields [\"{keys}\"] (and doesn't have default values for any key fields)"
+        ));
     }
     step.push('}');
     Ok(step)

@@ -8,7 +8,6 @@ use kontiki_json::{Map, Value};
 
 use super::fields::{FieldSet, field_path_element};
 use super::list_items::{is_atomic_list, is_atomic_map, item_step};
-use crate::SchemaType;
 use crate::cursor::SchemaCursor;
 
 /// The live value with the fields of the configuration, which takes precedence.
@@ -64,12 +63,10 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
     let Some(list) = cursor else {
         return Value::Array(config.to_vec());
     };
+    // A live item without keys gets the empty step, which no configuration has, and so it stays.
     let keyed = |items: &'_ [Value]| -> Vec<(String, usize)> {
-        let steps = items
-            .iter()
-            .enumerate()
-            .filter_map(|(i, item)| Some((item_step(list, item).ok()?, i)));
-        steps.collect()
+        let steps = items.iter().map(|i| item_step(list, i).unwrap_or_default());
+        steps.zip(0..).collect()
     };
     let (live_steps, config_steps) = (keyed(live), keyed(config));
     let in_config: BTreeMap<&str, usize> =
@@ -140,7 +137,7 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
     Value::Array(merged)
 }
 
-/// The value without these fields. A list that loses all of its items becomes null.
+/// The value without these fields. A list or a map that loses all of its items stays, empty.
 pub(super) fn without_fields(
     cursor: Option<SchemaCursor<'_>>,
     value: &Value,
@@ -167,7 +164,7 @@ pub(super) fn without_fields(
         }
         Value::Array(items) if !items.is_empty() => {
             let Some(list) = cursor.filter(|s| !is_atomic_list(Some(*s))) else {
-                return Value::Null;
+                return value.clone();
             };
             let mut kept = Vec::with_capacity(items.len());
             for item in items {
@@ -180,47 +177,23 @@ pub(super) fn without_fields(
                     None => kept.push(item.clone()),
                 }
             }
-            if kept.is_empty() {
-                Value::Null
-            } else {
-                Value::Array(kept)
-            }
+            Value::Array(kept)
         }
         other => other.clone(),
     }
 }
 
-/// Removes the nulls that merging and removing have left in place of fields. Without a schema, null
-/// is data: it stays if one of the `sources`, the applied and the live value, has it. A null in a
-/// map of scalars stays, too, and is decoded as in any other write: `labels: {a: null}` is `""`.
-pub(super) fn drop_nulls(
-    cursor: Option<SchemaCursor<'_>>,
-    value: &mut Value,
-    sources: [Option<&Value>; 2],
-) {
-    let sources_of = |name: &str| sources.map(|source| source?.get(name));
-    match (value, cursor) {
-        (Value::Object(map), _) => {
-            let is_map = cursor.is_some_and(|c| c.ty() == SchemaType::Map);
-            let is_scalar =
-                |ty| !matches!(ty, SchemaType::Struct | SchemaType::Map | SchemaType::Array);
-            map.retain(|name, value| {
-                !value.is_null()
-                    || match cursor.and_then(|s| s.field(name)) {
-                        Some(field) => field.is_nullable() || is_map && is_scalar(field.ty()),
-                        None => sources_of(name).contains(&Some(&Value::Null)),
-                    }
-            });
-            for (name, value) in map {
-                drop_nulls(cursor.and_then(|s| s.field(name)), value, sources_of(name));
-            }
-        }
-        // A list without a schema is atomic: it comes from one source as it is.
-        (Value::Array(items), Some(list)) if list.items().is_some() => {
-            for (i, item) in items.iter_mut().enumerate() {
-                drop_nulls(list.items(), item, sources.map(|source| source?.get(i)));
-            }
-        }
+/// Removes the applied nulls of declared fields that are not nullable. Without a schema, null is
+/// data. A null in a map is decoded as in any other write: `labels: {a: null}` is `""`.
+pub(super) fn drop_nulls(cursor: Option<SchemaCursor<'_>>, value: &mut Value) {
+    let Some(cursor) = cursor else { return };
+    match value {
+        Value::Object(map) => map.retain(|name, value| {
+            drop_nulls(cursor.field(name), value);
+            let declared = || cursor.declared_property(name);
+            !value.is_null() || declared().is_none_or(SchemaCursor::is_nullable)
+        }),
+        Value::Array(items) => items.iter_mut().for_each(|i| drop_nulls(cursor.items(), i)),
         _ => {}
     }
 }
@@ -280,6 +253,18 @@ mod tests {
         );
         assert_eq!(merged_names(&["x", "a"], &["a", "b"]), ["x", "a", "b"]);
         assert_eq!(merged_names(&[], &["b", "a"]), ["b", "a"]);
+    }
+
+    #[test]
+    fn live_items_without_keys_stay() {
+        let schema = workload_schema();
+        let object = |items: Value| json!({"spec": {"containers": items}});
+        let live = object(json!([{"image": "a"}, {"image": "b"}]));
+        let cursor = Some(SchemaCursor::root(&schema));
+        assert_eq!(
+            merge(cursor, Some(&live), &object(list(&["c"]))),
+            object(json!([{"image": "a"}, {"image": "b"}, {"name": "c"}]))
+        );
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub fn merge_configuration(
         ));
     }
     let mut merged = merge(Some(cursor), Some(object), configuration);
-    drop_nulls(Some(cursor), &mut merged, [None, None]);
+    drop_nulls(Some(cursor), &mut merged);
     Ok(merged)
 }
 

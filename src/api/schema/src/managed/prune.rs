@@ -43,8 +43,7 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
         if from == to {
             return Ok(object);
         }
-        let source = object.clone();
-        drop_nulls(self.cursor(from), &mut object, [None, Some(&source)]);
+        drop_nulls(self.cursor(from), &mut object);
         self.others.convert(object, to).await
     }
 

@@ -381,7 +381,7 @@ fn invalid_configurations_are_refused() {
     assert_eq!(
         text(of(json!({"containers": [{"image": "i"}]}))),
         "failed to create typed patch object (/d; v1, Kind=Workload): .spec.containers: element 0: associative list \
-         with keys has an element that omits key field \"name\" (and doesn't have default value)"
+         with keys has an element that omits all key fields [\"name\"] (and doesn't have default values for any key fields)"
     );
     let twice = text(of(json!({"containers": [{"name": "c"}, {"name": "c"}]})));
     assert!(

@@ -27,10 +27,11 @@ pub fn parse_patch_strictly(body: &[u8]) -> Result<(Value, Vec<String>), PatchEr
 /// Applies `patch` to `target`: null removes a field, objects are merged, everything else is
 /// replaced.
 ///
-/// Nulls within new values are removed, in lists too, as in kube-apiserver.
+/// Null fields of new values are removed, in lists too, as in kube-apiserver. Null items stay.
 pub fn apply(target: &mut Value, patch: Value) {
     match (target, patch) {
         (Value::Object(target), Value::Object(patch)) => apply_map(target, patch),
+        (target @ Value::Object(_), patch) => *target = patch,
         (target, mut patch) => {
             prune_nulls(&mut patch);
             *target = patch;
@@ -54,10 +55,7 @@ fn prune_nulls(value: &mut Value) {
             map.retain(|_, v| !v.is_null());
             map.values_mut().for_each(prune_nulls);
         }
-        Value::Array(items) => {
-            items.retain(|v| !v.is_null());
-            items.iter_mut().for_each(prune_nulls);
-        }
+        Value::Array(items) => items.iter_mut().for_each(prune_nulls),
         _ => {}
     }
 }
