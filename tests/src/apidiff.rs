@@ -11,6 +11,8 @@ mod compare;
 mod environments;
 // The differences that the documentation lists with a reason.
 mod explained;
+// CEL expressions, with their costs and values.
+mod expressions;
 // Groups differences, and prints them.
 mod findings;
 // Changes one field of an object, guided by its schema.
@@ -18,6 +20,8 @@ mod mutate;
 // Grows objects of each kind, and updates them.
 mod objects;
 mod request;
+// Custom resources under generated schemas.
+mod schemas;
 // Sequences of requests with all methods, options and media types.
 mod sequences;
 mod servers;
@@ -50,6 +54,10 @@ pub struct DiffPlan {
     pub objects: usize,
     /// The number of requests in sequences.
     pub requests: usize,
+    /// The number of generated schemas of custom resources.
+    pub schemas: usize,
+    /// The number of generated CEL expressions.
+    pub expressions: usize,
     /// Kinds or API groups (`core` for the one without a name), in any case, or the namespaces of
     /// environments. Empty selects all.
     pub only: Vec<String>,
@@ -111,6 +119,16 @@ pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
         let name = format!("sequences on {}", subject.kind());
         subject.explore(&mut servers, &mut findings, &mut plan.rng(&name), count)?;
         print(&findings.progress(&name));
+    }
+    if plan.expressions > 0 {
+        let rng = &mut plan.rng("expressions");
+        expressions::explore(&mut servers, &mut findings, rng, plan.expressions)?;
+        print(&findings.progress("CEL expressions"));
+    }
+    if plan.schemas > 0 {
+        let rng = &mut plan.rng("schemas");
+        schemas::explore(&mut servers, &mut findings, rng, plan.schemas)?;
+        print(&findings.progress("schemas of custom resources"));
     }
     findings.report(&mut servers, print)
 }

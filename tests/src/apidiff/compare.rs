@@ -1,10 +1,10 @@
 //! Compares the answers of the two servers. The wording of messages is not compared, except where
-//! nothing else tells what admission has found.
+//! nothing else tells what admission or CEL has found.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use kontiki_api::object::text;
+use kontiki_api::object::{list, text};
 use kontiki_json::{Value, json};
 use regex::Regex;
 
@@ -18,6 +18,9 @@ const MESSAGE_CHARS_MAX: usize = 60;
 
 /// Mark the messages that [`finding_difference`] compares.
 const FINDING_WORDS: [&str; 4] = ["PodSecurity", "usage per ", "ratio per ", "quota: "];
+
+/// Precedes the value of a CEL expression in a cause.
+pub(super) const RESULT: &str = "result: ";
 
 /// The answers to one request.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +77,7 @@ impl Answers {
         if differences.is_empty() && signatures.is_empty() {
             signatures.extend(finding_difference(upstream, kontiki));
         }
+        differences.extend(cel_difference(upstream, kontiki));
         differences.extend(signatures.into_iter().map(|signature| Difference {
             signature,
             detail: String::new(),
@@ -126,6 +130,25 @@ fn finding_difference(upstream: &Answer, kontiki: &Answer) -> Option<String> {
         words
     });
     (expected != found).then(|| "other findings of admission".to_owned())
+}
+
+/// Compares the value or the estimated cost of a CEL expression that refusals name.
+fn cel_difference(upstream: &Answer, kontiki: &Answer) -> Option<Difference> {
+    let [expected, found] = [upstream, kontiki].map(|a| list(&a.body, &["details", "causes"]));
+    let markers = [
+        ("value", RESULT),
+        ("cost", "rule cost exceeds budget by factor of "),
+    ];
+    markers.into_iter().find_map(|(name, marker)| {
+        let [expected, found] = [expected, found].map(|causes| {
+            let mut messages = causes.iter().map(|cause| text(cause, &["message"]));
+            messages.find_map(|m| m.split_once(marker)?.1.split(" (try").next())
+        });
+        (expected != found).then(|| Difference {
+            signature: format!("another {name} in CEL"),
+            detail: format!("{name}: upstream {expected:?}, Kontiki {found:?}"),
+        })
+    })
 }
 
 fn body_differences(upstream: &Value, kontiki: &Value) -> Vec<Difference> {

@@ -3,6 +3,7 @@
 //! A cause removes its difference from the two answers before they are compared, so that it cannot
 //! hide another one.
 
+mod custom;
 mod environments;
 mod kinds;
 
@@ -58,13 +59,14 @@ const CAUSES: &[(&str, Remove)] = &[
     ("echoed_empty_labels", echoed_empty_labels),
 ];
 
+fn causes() -> impl Iterator<Item = &'static (&'static str, Remove)> {
+    let lists = [CAUSES, custom::CAUSES, kinds::CAUSES, environments::CAUSES];
+    lists.into_iter().flatten()
+}
+
 /// Removes the known differences from the answers, and returns their names.
 pub(super) fn remove(request: &Request, answers: &mut Answers) -> Vec<&'static str> {
-    let causes = CAUSES
-        .iter()
-        .chain(kinds::CAUSES)
-        .chain(environments::CAUSES);
-    let found = causes.filter(|(_, remove)| remove(request, answers));
+    let found = causes().filter(|(_, remove)| remove(request, answers));
     found.map(|(name, _)| *name).collect()
 }
 
@@ -601,11 +603,7 @@ mod tests {
     #[test]
     fn each_cause_is_documented() {
         let document = include_str!("../../../docs/reference/api-differences.md");
-        for (name, _) in CAUSES
-            .iter()
-            .chain(kinds::CAUSES)
-            .chain(environments::CAUSES)
-        {
+        for (name, _) in causes() {
             assert!(document.contains(&format!("| `{name}` |")), "{name}");
         }
     }

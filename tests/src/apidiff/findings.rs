@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use kontiki_api::object::{list, text};
+use kontiki_json::Value;
 
 use super::answer::Answer;
 use super::compare::Answers;
@@ -46,6 +47,8 @@ struct Counts {
 pub(super) struct Findings {
     groups: BTreeMap<String, Finding>,
     explained: BTreeMap<&'static str, usize>,
+    /// The generated schemas, by their API groups.
+    schemas: BTreeMap<String, String>,
     since_progress: Counts,
     sent: usize,
 }
@@ -83,6 +86,11 @@ impl Findings {
         differences.is_empty()
     }
 
+    /// Records a generated schema, which the report prints with the cases of its API group.
+    pub(super) fn add_schema(&mut self, group: &str, schema: &Value) {
+        self.schemas.insert(group.into(), schema.to_string());
+    }
+
     /// A line with the counts since the last one.
     pub(super) fn progress(&mut self, name: &str) -> String {
         let Counts {
@@ -117,7 +125,8 @@ impl Findings {
                 unrepeated.push((name, request.unwrap_or_default()));
                 continue;
             };
-            if reported < SHRUNK_MAX {
+            // Shrinking removes fields, and an expression has only those that it reads.
+            if reported < SHRUNK_MAX && !finding.kind.contains('$') {
                 case = shrink(case, &mut differs)?;
             }
             reported += 1;
@@ -128,6 +137,10 @@ impl Findings {
                 if self.groups.remove(&other).is_some() {
                     print(&format!("    and {other}"));
                 }
+            }
+            let group = case[0].path.split('/').nth(2).unwrap_or_default();
+            if let Some(schema) = self.schemas.get(group) {
+                print(&format!("  schema of spec: {schema}"));
             }
             print_case(&case, &answers, print);
         }

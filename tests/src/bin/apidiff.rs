@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_tests::apidiff::{DiffPlan, run};
 
-const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--only KIND-GROUP-OR-NAMESPACE,…]";
+const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--schemas N] [--expressions N] [--only KIND-GROUP-OR-NAMESPACE,…]";
 
 fn plan() -> Result<DiffPlan> {
     let mut kontiki = None;
@@ -16,6 +16,7 @@ fn plan() -> Result<DiffPlan> {
     let mut seed = std::time::UNIX_EPOCH.elapsed()?.as_secs();
     let mut objects = 10_000;
     let mut requests = None;
+    let (mut schemas, mut expressions) = (0, 0);
     let mut only = Vec::new();
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
@@ -30,6 +31,8 @@ fn plan() -> Result<DiffPlan> {
             "--seed" => seed = value.parse().with_context(no_number)?,
             "--objects" => objects = value.parse().with_context(no_number)?,
             "--requests" => requests = Some(value.parse().with_context(no_number)?),
+            "--schemas" => schemas = value.parse().with_context(no_number)?,
+            "--expressions" => expressions = value.parse().with_context(no_number)?,
             "--only" => only = value.split(',').map(str::to_owned).collect(),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }
@@ -41,6 +44,8 @@ fn plan() -> Result<DiffPlan> {
         seed,
         objects,
         requests: requests.unwrap_or(objects / 5),
+        schemas,
+        expressions,
         only,
     })
 }

@@ -389,10 +389,12 @@ fn scale_of_replication_controllers(request: &Request, answers: &mut Answers) ->
 
 fn sent_qos_class(request: &Request, answers: &mut Answers) -> bool {
     let sent = &request.body["status"]["qosClass"];
-    answers.upstream.code == 201
+    let is_kept = answers.upstream.code == 201
         && sent.is_string()
         && answers.upstream.body["status"]["qosClass"] == *sent
-        && adopt(answers, "/status/qosClass")
+        && adopt(answers, "/status/qosClass");
+    answers.diverges |= is_kept;
+    is_kept
 }
 
 fn template_generation(request: &Request, answers: &mut Answers) -> bool {
@@ -414,14 +416,19 @@ fn highest_generation(_: &Request, answers: &mut Answers) -> bool {
 }
 
 fn rule_beside_a_default(_: &Request, answers: &mut Answers) -> bool {
-    let is_failed = |message: &str| message.contains("compilation failed");
+    let known = [
+        "compilation failed",
+        "declType",
+        "need a schema with a type",
+    ];
+    let is_failed = |message: &str| known.iter().any(|k| message.contains(k));
     let is_refused = is_failed(text(&answers.kontiki.body, &["message"]));
     is_refused
         && remove_causes(answers, Side::Upstream, |f, m| {
             f.ends_with(".default") && is_failed(m)
         })
         && remove_causes(answers, Side::Kontiki, |f, m| {
-            f.ends_with("].rule") && is_failed(m)
+            f.contains(".x-kubernetes-validations") && is_failed(m)
         })
 }
 
