@@ -223,6 +223,9 @@ pub fn update_managed_fields(
     owners.retain(|o| ctx.keeps(&o.api_version));
     if is_changed {
         for owner in &mut owners {
+            if owner.api_version == ctx.api_version {
+                owner.fields.collapse_atomic(cursor);
+            }
             let changes = written.or_in_version(&owner.api_version, in_other_versions);
             owner.fields.subtract(&changes.changed);
             owner.fields.subtract(&changes.removed);
@@ -373,7 +376,11 @@ pub async fn apply_across_versions(
         fields.subtract_subtrees(ignored);
     }
     let mut applier = ctx.as_manager(ManagerOperation::Apply, fields);
-    let owners = take_managers(cursor, &mut live, ctx).into_iter();
+    let owners = take_managers(cursor, &mut live, ctx).into_iter().map(|mut owner| {
+        let own = other_versions.schema(&owner.api_version).unwrap_or(schema);
+        owner.fields.collapse_atomic(SchemaCursor::root(own));
+        owner
+    });
     let (previous, mut others): (Vec<_>, _) = owners.partition(|o| o.has_same_identity(&applier));
     let previous = previous.first();
     others.retain(|o| ctx.keeps(&o.api_version));

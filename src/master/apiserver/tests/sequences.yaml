@@ -546,3 +546,19 @@ a-default-may-have-unknown-metadata:
             served: true
             storage: true
             schema: {openAPIV3Schema: {type: object, properties: {a: {<<: *free, x-kubernetes-embedded-resource: true, default: {<<: *chart, metadata: {other: 1}}}}}}
+
+a-map-that-becomes-atomic-keeps-its-managers:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: pools.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Pool, plural: pools}
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {selector: &selector {type: object, additionalProperties: {type: string}}}}}}]
+  - {send: GET /apis/example.com/v1/pools}
+  - {send: "PATCH /apis/example.com/v1/pools/a?fieldManager=a", body: {<<: &pool {apiVersion: example.com/v1, kind: Pool, metadata: *a}, selector: {a: a}}}
+  - send: PATCH /apis/apiextensions.k8s.io/v1/customresourcedefinitions/pools.example.com
+    body: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {selector: {<<: *selector, x-kubernetes-map-type: atomic}}}}}]}}
+  - {send: "PATCH /apis/example.com/v1/pools/a?fieldManager=b&dryRun=All", body: {<<: *pool, selector: {b: b}}, status: 409}
+  - {send: PATCH /apis/example.com/v1/pools/a, body: {selector: {b: b}}, has: {/metadata/managedFields/1: null}}

@@ -8,6 +8,7 @@ use kontiki_api::field::{ERRORS_MAX, abbreviate};
 use kontiki_json::{Map, Value};
 
 use crate::cursor::SchemaCursor;
+use crate::schema::SchemaType;
 
 /// A set of paths into an object, as a tree.
 ///
@@ -217,6 +218,22 @@ impl FieldSet {
             self.children.insert(step, child);
         }
         self
+    }
+
+    /// Replaces the paths into an atomic list or object by its own. There are such paths after a
+    /// CustomResourceDefinition has made it atomic.
+    pub(super) fn collapse_atomic(&mut self, cursor: SchemaCursor<'_>) {
+        for (step, child) in self.children.iter_mut().filter(|(_, c)| c.has_children()) {
+            let below = match step.strip_prefix("f:") {
+                Some(name) => cursor.field(name),
+                None => cursor.items(),
+            };
+            match below.filter(|below| below.ty() != SchemaType::Any) {
+                Some(below) if below.is_granular() => child.collapse_atomic(below),
+                Some(_) => *child = FieldSet::from_paths(&[&[]]),
+                None => {}
+            }
+        }
     }
 
     /// The first [`ERRORS_MAX`] paths, formatted as in conflict messages, parents first.
