@@ -90,7 +90,12 @@ fn secrets_of(volume: Field<'_, Volume>) -> [Field<'_, str>; 10] {
 /// The resource of something that a pod needs from the API, if there is any. Static pods and their
 /// mirror pods may need nothing (upstream's `HasAPIObjectReference`).
 pub fn needed_resource(pod: &Value) -> Option<String> {
-    if let Some(named) = referenced_objects(pod).first() {
+    // Claims count also if they come from a template, but not if only the status names them.
+    if !Pod::of(pod).spec().resource_claims().is_empty() {
+        return Some("resourceclaims".into());
+    }
+    let is_no_claim = |named: &&String| !named.starts_with("resourceclaims/");
+    if let Some(named) = referenced_objects(pod).iter().find(is_no_claim) {
         return named.split('/').next().map(str::to_owned);
     }
     let volumes = || Pod::of(pod).spec().volumes().iter();
@@ -121,6 +126,14 @@ mod tests {
     use kontiki_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_pod_needs_the_claims_of_its_spec_and_not_those_of_its_status() {
+        let claims = json!([{"name": "a", "resourceClaimTemplateName": "a"}]);
+        assert!(needed_resource(&json!({"spec": {"resourceClaims": claims}})).is_some());
+        let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "a"}});
+        assert_eq!(needed_resource(&json!({"status": status})), None);
+    }
 
     #[test]
     fn each_referenced_object_is_listed_once() {

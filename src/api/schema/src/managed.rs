@@ -376,11 +376,13 @@ pub async fn apply_across_versions(
         fields.subtract_subtrees(ignored);
     }
     let mut applier = ctx.as_manager(ManagerOperation::Apply, fields);
-    let owners = take_managers(cursor, &mut live, ctx).into_iter().map(|mut owner| {
-        let own = other_versions.schema(&owner.api_version).unwrap_or(schema);
-        owner.fields.collapse_atomic(SchemaCursor::root(own));
-        owner
-    });
+    let owners = take_managers(cursor, &mut live, ctx)
+        .into_iter()
+        .map(|mut owner| {
+            let own = other_versions.schema(&owner.api_version).unwrap_or(schema);
+            owner.fields.collapse_atomic(SchemaCursor::root(own));
+            owner
+        });
     let (previous, mut others): (Vec<_>, _) = owners.partition(|o| o.has_same_identity(&applier));
     let previous = previous.first();
     others.retain(|o| ctx.keeps(&o.api_version));
