@@ -38,6 +38,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("time_of_a_scaler", time_of_a_scaler),
     ("columns_of_a_scale", columns_of_a_scale),
     ("state_before_deletion", state_before_deletion),
+    ("grace_of_a_finished_pod", grace_of_a_finished_pod),
     ("status_in_another_version", status_in_another_version),
     ("scale_in_another_version", scale_in_another_version),
     ("atomic_in_another_version", atomic_in_another_version),
@@ -117,6 +118,8 @@ fn created_as_deleted(request: &Request, answers: &mut Answers) -> bool {
     let is_created = request.method != "POST" && answers.upstream.code == 201;
     let is_about_it = |d: &Difference| {
         d.detail.contains("deletionTimestamp") || d.signature.starts_with("metadata.managedFields")
+        // `echoed_version` in the same answer.
+        || !request.is_write() && d.signature == "metadata.resourceVersion: value only upstream"
     };
     let is_sent = request.body.to_string().contains("deletionTimestamp");
     skip_if(
@@ -354,6 +357,16 @@ fn uid_in_a_scale(request: &Request, answers: &mut Answers) -> bool {
         && request.path.ends_with("/scale")
         && matches!(answers.upstream.code, 200 | 422)
         && text(&answers.kontiki.body, &["message"]).contains("UID in precondition");
+    skip_if(is_known, answers)
+}
+
+fn grace_of_a_finished_pod(request: &Request, answers: &mut Answers) -> bool {
+    let [expected, found] = [&answers.upstream, &answers.kontiki].map(|a| &a.body);
+    let grace = |pod: &Value| pod["metadata"]["deletionGracePeriodSeconds"].as_i64();
+    let is_known = request.method == "DELETE"
+        && matches!(text(found, &["status", "phase"]), "Succeeded" | "Failed")
+        && grace(expected) > Some(0)
+        && grace(found) == Some(0);
     skip_if(is_known, answers)
 }
 

@@ -32,7 +32,7 @@ int:
   schemas: [{type: integer}]
   values: [0, 1, 2, 3, -1, 1, 2, -7, 100, 9007199254740993, 9223372036854775807]
   forms: [
-    "$int + $int", "$int - $int", "$int * $int", "$int / $int", "$int % $int", "-$int", "$bool ? $int : $int",
+    "$int + $int", "$int - $int", "$int * $int", "$int / $int", "$int % $int", "-($int)", "$bool ? $int : $int",
     "int($double)", "int($uint)", "int($number)", "int($time)", "int($duration)", "int($either)",
     "size($string)", "$bytes.size()", "size($ints)", "$map.size()", "size($set + $set)",
     "$ints[$int]", "$ints.sum()", "$ints.min()", "$ints.max()", "$ints.indexOf($int)", "$strings.lastIndexOf($string)",

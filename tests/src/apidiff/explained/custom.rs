@@ -11,6 +11,8 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("failing_constants", failing_constants),
     ("applied_non_scalars", applied_non_scalars),
     ("applied_nulls_without_a_type", applied_nulls_without_a_type),
+    ("applied_null_keys", applied_null_keys),
+    ("sum_of_duplicates", sum_of_duplicates),
     ("ratcheted_unknown_fields", ratcheted_unknown_fields),
     ("spelling_of_paths", spelling_of_paths),
 ];
@@ -31,10 +33,15 @@ fn applied_non_scalars(_: &Request, answers: &mut Answers) -> bool {
     skip_if(is_known && !answers.kontiki.is_success(), answers)
 }
 
-fn applied_nulls_without_a_type(request: &Request, answers: &mut Answers) -> bool {
-    let is_sent = request.path.starts_with("/apis/g")
+/// Whether the request is an apply under a generated schema, and its JSON has this text.
+fn is_applied(request: &Request, json: &str) -> bool {
+    request.path.contains(".example.com/v")
         && request.content_type == APPLY
-        && request.body.to_string().contains(":null");
+        && request.body.to_string().contains(json)
+}
+
+fn applied_nulls_without_a_type(request: &Request, answers: &mut Answers) -> bool {
+    let is_sent = is_applied(request, ":null");
     let is_generation = |d: &Difference| {
         ["metadata.generation", "metadata.resourceVersion"]
             .iter()
@@ -44,6 +51,15 @@ fn applied_nulls_without_a_type(request: &Request, answers: &mut Answers) -> boo
         && (remove_causes(answers, Side::Upstream, |_, m| {
             m.ends_with("self == oldSelf")
         }) || skip_if(answers.differences().iter().all(is_generation), answers))
+}
+
+fn applied_null_keys(request: &Request, answers: &mut Answers) -> bool {
+    skip_if(is_applied(request, r#""port":null"#), answers)
+}
+
+fn sum_of_duplicates(_: &Request, answers: &mut Answers) -> bool {
+    text(&answers.kontiki.body, &["message"]).contains("Duplicate value")
+        && remove_causes(answers, Side::Upstream, |_, m| m.contains("oldSelf + self"))
 }
 
 fn ratcheted_unknown_fields(request: &Request, answers: &mut Answers) -> bool {

@@ -425,7 +425,7 @@ fn rule_beside_a_default(_: &Request, answers: &mut Answers) -> bool {
     let is_refused = is_failed(text(&answers.kontiki.body, &["message"]));
     is_refused
         && remove_causes(answers, Side::Upstream, |f, m| {
-            f.ends_with(".default") && is_failed(m)
+            f.contains(".default") && is_failed(m)
         })
         && remove_causes(answers, Side::Kontiki, |f, m| {
             f.contains(".x-kubernetes-validations") && is_failed(m)
