@@ -36,6 +36,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("repeated_owners", repeated_owners),
     ("repeated_managers", repeated_managers),
     ("time_of_a_scaler", time_of_a_scaler),
+    ("time_of_empty_labels", time_of_empty_labels),
     ("columns_of_a_scale", columns_of_a_scale),
     ("state_before_deletion", state_before_deletion),
     ("grace_of_a_finished_pod", grace_of_a_finished_pod),
@@ -247,6 +248,18 @@ fn time_of_a_scaler(_: &Request, answers: &mut Answers) -> bool {
         })
     };
     skip_if(answers.differences().iter().all(is_known), answers)
+}
+
+fn time_of_empty_labels(request: &Request, answers: &mut Answers) -> bool {
+    let is_sent = request.content_type == APPLY
+        && request.path.contains("/horizontalpodautoscalers/")
+        && request.body["metadata"]["labels"] == json!({});
+    let is_time =
+        |d: &Difference| d.signature == "metadata.managedFields.time: value only in Kontiki";
+    skip_if(
+        is_sent && answers.differences().iter().all(is_time),
+        answers,
+    )
 }
 
 fn columns_of_a_scale(request: &Request, answers: &mut Answers) -> bool {

@@ -1,5 +1,5 @@
 //! Explores CEL with the well-typed expressions that `expressions.yaml` describes. Each is sent in
-//! two dry runs of a CustomResourceDefinition, whose refusals show its estimated cost and its value.
+//! two dry runs of a CustomResourceDefinition, whose refusals show its cost and its value.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -14,6 +14,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("addresses_of_kubelets", addresses_of_kubelets),
     ("invalid_mirror_pods", invalid_mirror_pods),
     ("defaults_beside_huge_pages", defaults_beside_huge_pages),
+    ("saturated_sums", saturated_sums),
     ("more_telling_cells", more_telling_cells),
 ];
 
@@ -69,6 +70,12 @@ fn invalid_mirror_pods(_: &Request, answers: &mut Answers) -> bool {
         invalid.code == 422 && known.iter().any(|k| message.contains(k)),
         answers,
     )
+}
+
+fn saturated_sums(_: &Request, answers: &mut Answers) -> bool {
+    let message = text(&answers.kontiki.body, &["message"]);
+    let is_refused = (answers.upstream.code, answers.kontiki.code) == (403, 403);
+    is_refused && message.contains(&format!("={}", i64::MAX)) && adopt(answers, "/message")
 }
 
 fn defaults_beside_huge_pages(request: &Request, answers: &mut Answers) -> bool {
