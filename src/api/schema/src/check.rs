@@ -346,8 +346,8 @@ impl SchemaChecker {
             {
                 Ok(())
             }
-            (SchemaType::Bytes, Value::String(s)) => {
-                scalar::normalize_base64(s).map_err(DecodeError::Malformed)
+            (SchemaType::Bytes, Value::String(_) | Value::Array(_)) => {
+                scalar::normalize_bytes(json).map_err(DecodeError::Malformed)
             }
             (SchemaType::Time, Value::String(s)) => {
                 scalar::normalize_time(s).map_err(DecodeError::Malformed)

@@ -420,6 +420,18 @@ impl JsonParser<'_> {
     }
 }
 
+/// Removes the null fields of all objects in a value. Null items of lists stay.
+pub(crate) fn remove_null_fields(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_null_fields);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_null_fields),
+        _ => {}
+    }
+}
+
 /// The type of a value as Go's JSON decoder calls it.
 pub fn type_name(value: &Value) -> &'static str {
     match value {

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use jiff::Timestamp;
 use kontiki_api::Quantity;
 use kontiki_json::Value;
+use serde::Deserialize;
 
 const WITH_TRAILING_BITS: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -125,7 +126,7 @@ fn first_mismatch(text: &str) -> (&str, &'static str) {
 /// Normalizes a quantity, which can be text or a number.
 pub(crate) fn normalize_quantity(value: &mut Value) -> Result<(), String> {
     let parsed = match &*value {
-        Value::String(s) => s.parse::<Quantity>(),
+        Value::String(s) => s.trim_matches(' ').parse::<Quantity>(),
         other => other.to_string().parse::<Quantity>(),
     };
     let canonical = parsed.map_err(|_| BAD_QUANTITY.to_owned())?.to_string();
@@ -135,34 +136,51 @@ pub(crate) fn normalize_quantity(value: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Normalizes base64 text: padded, without line breaks and unused bits.
-pub(crate) fn normalize_base64(text: &mut String) -> Result<(), String> {
-    if text.contains(['\n', '\r']) {
-        text.retain(|c| c != '\n' && c != '\r');
+/// Decodes a `[]byte` as Go's `encoding/json` does: from base64 text, from a list of numbers, which
+/// is how serde writes bytes, or from null.
+///
+/// # Errors
+/// The text is not padded base64, or the value has another type.
+pub fn decode_bytes(value: &Value) -> Result<Vec<u8>, String> {
+    match value {
+        Value::Null => Ok(Vec::new()),
+        Value::String(text) => decode_base64(text),
+        other => Vec::deserialize(other)
+            .map_err(|_| "expected base64 text, or a list of numbers from 0 to 255".to_owned()),
     }
-    match STANDARD.decode(text.as_bytes()) {
-        Ok(_) => Ok(()),
-        Err(e) => {
-            // Go ignores the unused bits of the last symbol.
-            if let Ok(decoded) = WITH_TRAILING_BITS.decode(text.as_bytes()) {
-                *text = STANDARD.encode(decoded);
-                return Ok(());
+}
+
+/// Like Go, it ignores line breaks and the unused bits of the last symbol.
+pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, String> {
+    let text = text.replace(['\n', '\r'], "");
+    WITH_TRAILING_BITS.decode(&text).map_err(|e| {
+        let at = match e {
+            base64::DecodeError::InvalidByte(at, _)
+            | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+            // Go reports the offset of the missing byte.
+            base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => {
+                text.len() / 4 * 4
             }
-            let at = match e {
-                base64::DecodeError::InvalidByte(at, _)
-                | base64::DecodeError::InvalidLastSymbol(at, _) => at,
-                // Go reports the offset of the missing byte.
-                base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => {
-                    text.len() / 4 * 4
-                }
-            };
-            Err(format!("illegal base64 data at input byte {at}"))
-        }
+        };
+        format!("illegal base64 data at input byte {at}")
+    })
+}
+
+/// Normalizes bytes to base64 text: padded, without line breaks and unused bits.
+pub(crate) fn normalize_bytes(value: &mut Value) -> Result<(), String> {
+    if value
+        .as_str()
+        .is_none_or(|text| STANDARD.decode(text).is_err())
+    {
+        *value = STANDARD.encode(decode_bytes(value)?).into();
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]
@@ -220,24 +238,15 @@ mod tests {
     }
 
     #[test]
-    fn base64_is_validated() {
-        let mut s = "aGVs\nbG8=".to_owned();
-        normalize_base64(&mut s).unwrap();
-        assert_eq!(s, "aGVsbG8=");
-        assert_eq!(
-            normalize_base64(&mut "a%==".to_owned()).unwrap_err(),
-            "illegal base64 data at input byte 1"
-        );
-        assert_eq!(
-            normalize_base64(&mut "aGVsbG8".to_owned()).unwrap_err(),
-            "illegal base64 data at input byte 4"
-        );
-    }
-
-    #[test]
-    fn unused_bits_of_base64_are_cleared() {
-        let mut text = "YWJ=".to_owned();
-        assert_eq!(normalize_base64(&mut text), Ok(()));
-        assert_eq!(text, "YWI=");
+    fn bytes_become_canonical_base64() {
+        let normalized = |mut value: Value| normalize_bytes(&mut value).map(|()| value);
+        for sent in [json!("YQ=="), json!("Y\r\nQ=="), json!("YR=="), json!([97])] {
+            assert_eq!(normalized(sent), Ok(json!("YQ==")));
+        }
+        for (sent, offset) in [("a%==", 1), ("aGVsbG8", 4)] {
+            let message = format!("illegal base64 data at input byte {offset}");
+            assert_eq!(normalized(sent.into()), Err(message));
+        }
+        assert!(normalized(json!([256])).is_err());
     }
 }

@@ -13,7 +13,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::budget::{DEPTH_MAX, DecodeBudget, LimitExceeded, check_key};
-use crate::json::{self, SyntaxError};
+use crate::json::{self, SyntaxError, remove_null_fields};
+use crate::scalar::decode_base64;
 
 /// The maximum number of duplicate keys that are reported.
 const DUPLICATES_MAX: usize = 100;
@@ -164,17 +165,6 @@ fn refuse_duplicates(value: Value, messages: Vec<String>) -> Result<Value, YamlE
     first.map_or(Ok(value), |message| Err(YamlError::DuplicateKey(message)))
 }
 
-fn remove_null_fields(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(remove_null_fields);
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_null_fields),
-        _ => {}
-    }
-}
-
 /// Where a text comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum YamlSource {
@@ -262,6 +252,16 @@ impl<'a> Loader<'a> {
     fn value(&mut self, first: Event<'a>, name_bytes: usize) -> Result<Value, YamlError> {
         self.budget.charge_value()?;
         let (anchor, value) = match first {
+            Event::Scalar {
+                value,
+                anchor_id,
+                tag: Some(tag),
+                ..
+            } if (tag.handle(), tag.suffix()) == ("tag:yaml.org,2002:", "binary") => {
+                let bytes = decode_base64(&value)
+                    .map_err(|_| YamlError::Unsupported("a !!binary value is not base64"))?;
+                (anchor_id, String::from_utf8_lossy(&bytes).into())
+            }
             Event::Scalar {
                 value,
                 style,

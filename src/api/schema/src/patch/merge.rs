@@ -3,7 +3,7 @@
 use kontiki_json::{Map, Value};
 
 use super::{PatchError, parse};
-use crate::json::type_name;
+use crate::json::{remove_null_fields, type_name};
 
 /// Parses a merge patch from the body of a request.
 pub fn parse_patch(body: &[u8]) -> Result<Value, PatchError> {
@@ -31,9 +31,10 @@ pub fn parse_patch_strictly(body: &[u8]) -> Result<(Value, Vec<String>), PatchEr
 pub fn apply(target: &mut Value, patch: Value) {
     match (target, patch) {
         (Value::Object(target), Value::Object(patch)) => apply_map(target, patch),
+        // In kube-apiserver, a list that replaces an object keeps its null fields.
         (target @ Value::Object(_), patch) => *target = patch,
         (target, mut patch) => {
-            prune_nulls(&mut patch);
+            remove_null_fields(&mut patch);
             *target = patch;
         }
     }
@@ -46,17 +47,6 @@ fn apply_map(target: &mut Map, patch: Map) {
         } else {
             apply(target.entry(key).or_insert(Value::Null), value);
         }
-    }
-}
-
-fn prune_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, v| !v.is_null());
-            map.values_mut().for_each(prune_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(prune_nulls),
-        _ => {}
     }
 }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use kontiki_json::{Map, Value};
 
 use crate::cursor::SchemaCursor;
-use crate::json::type_name;
+use crate::json::{remove_null_fields, type_name};
 use crate::patch::{PatchError, format_like_go, parse};
 use crate::schema::Schema;
 
@@ -166,22 +166,11 @@ fn merge_map(
 
 /// Sets a value of a patch, without its directives.
 fn set_from_patch(original: &mut JsonObject, key: String, mut value: Value) {
-    discard_nulls(&mut value);
+    remove_null_fields(&mut value);
     match without_directives(value) {
         Some(value) => original.insert(key, value),
         None => original.remove(&key),
     };
-}
-
-fn discard_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, v| !v.is_null());
-            map.values_mut().for_each(discard_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(discard_nulls),
-        _ => {}
-    }
 }
 
 /// The value without directives, for fields that do not exist yet; `None` if it is to be deleted.

@@ -17,6 +17,7 @@ fn scalars_are_parsed_as_in_kubernetes() {
         ("~", json!(null)),
         ("yes", json!(true)),
         ("Off", json!(false)),
+        ("!!binary YQ==", json!("a")),
         ("12", json!(12)),
         ("-12", json!(-12)),
         ("+1_000", json!(1000)),

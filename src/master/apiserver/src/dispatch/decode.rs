@@ -57,7 +57,7 @@ fn parse_yaml(
     validation: FieldValidation,
     warnings: &mut Vec<String>,
 ) -> Result<Value, ApiError> {
-    let (value, repeated) = kontiki_schema::yaml::parse_strict(bytes)
+    let (mut value, repeated) = kontiki_schema::yaml::parse_strict(bytes)
         .map_err(|e| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {e}")))?;
     match validation {
         FieldValidation::Strict if !repeated.is_empty() => {
@@ -69,6 +69,8 @@ fn parse_yaml(
         FieldValidation::Warn => warnings.extend(repeated),
         _ => {}
     }
+    // `2.0` is an integer, also in YAML that is written as JSON.
+    kontiki_apiextensions::canonicalize_numbers(&mut value);
     Ok(value)
 }
 
@@ -197,12 +199,7 @@ pub(super) fn patch(
         PatchType::Json => Patch::Json(bytes),
         PatchType::Merge => Patch::Merge(bytes),
         PatchType::Strategic => Patch::Strategic(bytes),
-        PatchType::Apply => {
-            let mut config = parse_yaml(&bytes, validation, &mut warnings)?;
-            // `2.0` is stored as `2`, and must not conflict with that.
-            kontiki_apiextensions::canonicalize_numbers(&mut config);
-            Patch::Apply(config)
-        }
+        PatchType::Apply => Patch::Apply(parse_yaml(&bytes, validation, &mut warnings)?),
     };
     Ok((patch, warnings))
 }

@@ -149,8 +149,10 @@ fn apply_unchecked(
             duplicate_warnings(duplicates)
         }
         Patch::Strategic(body) => {
-            let (p, duplicates) =
+            let (mut p, duplicates) =
                 strategic::parse_patch_strictly(body).map_err(|e| to_api_error(&e))?;
+            // Unlike in the other patches, upstream takes `2.0` for an integer.
+            kontiki_apiextensions::canonicalize_numbers(&mut p);
             strategic::apply(schema, &mut value, p).map_err(|e| to_api_error(&e))?;
             duplicate_warnings(duplicates)
         }

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use kontiki_json::Value;
 
 use super::{
-    PATCH_DIRECTIVE, bad_directive, bad_type, discard_nulls, merge_map, no_merge_key,
+    PATCH_DIRECTIVE, bad_directive, bad_type, merge_map, no_merge_key, remove_null_fields,
     strategic_error, without_directives,
 };
 use crate::cursor::SchemaCursor;
@@ -48,7 +48,7 @@ pub(super) fn merge(
 /// The new value of a list without the strategy `merge`: the items of the patch, without directives
 /// and null fields.
 fn replacement(mut patch: Vec<Value>) -> Vec<Value> {
-    patch.iter_mut().for_each(discard_nulls);
+    patch.iter_mut().for_each(remove_null_fields);
     match without_directives(Value::Array(patch)) {
         Some(Value::Array(items)) => items,
         _ => Vec::new(),
@@ -212,7 +212,7 @@ fn merge_unordered(
             }
             _ => {
                 let mut added = Value::Object(map);
-                discard_nulls(&mut added);
+                remove_null_fields(&mut added);
                 original.extend(without_directives(added));
             }
         }

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use kontiki_api::view;
 use kontiki_api::{ApiError, Status};
 use kontiki_json::{Value, json};
@@ -36,7 +34,7 @@ struct ResponseBody {
     uid: Option<String>,
     allowed: Option<bool>,
     status: Option<Value>,
-    patch: Option<String>,
+    patch: Option<Value>,
     patch_type: Option<String>,
     warnings: Vec<Option<String>>,
     audit_annotations: BTreeMap<String, Option<String>>,
@@ -95,14 +93,11 @@ pub(super) fn parse_response(
             )));
         }
     }
-    let patch = response.patch.unwrap_or_default();
+    let patch = kontiki_schema::decode_bytes(&response.patch.unwrap_or_default())
+        .map_err(|e| format!("failed to call webhook: cannot decode the patch: {e}"))?;
     if version == ReviewVersion::V1 {
         check_patch_type(&patch, response.patch_type.as_deref(), phase).map_err(invalid)?;
     }
-    // Some encoders break lines, which Go ignores.
-    let patch = BASE64_STANDARD.decode(patch.replace(['\r', '\n'], ""));
-    let patch =
-        patch.map_err(|e| format!("failed to call webhook: the patch is not base64: {e}"))?;
     Ok(ReviewResponse {
         is_allowed: response.allowed.unwrap_or(false),
         status: response.status.filter(|s| !s.is_null()),
@@ -119,7 +114,7 @@ pub(super) fn parse_response(
 
 /// Mutating webhooks return a patch with its type, or neither; validating ones return none.
 fn check_patch_type(
-    patch: &str,
+    patch: &[u8],
     patch_type: Option<&str>,
     phase: AdmissionPhase,
 ) -> Result<(), String> {
@@ -230,6 +225,16 @@ mod tests {
                 parse_response(garbage, ReviewVersion::V1, "1", AdmissionPhase::Mutating).is_err()
             );
         }
+    }
+
+    #[test]
+    fn a_patch_may_be_a_list_of_bytes_as_kube_rs_sends_it() {
+        let response =
+            json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": [91, 93]});
+        let review =
+            json!({"apiVersion": "admission.k8s.io/v1", "kind": KIND, "response": response});
+        let parsed = parse(ReviewVersion::V1, AdmissionPhase::Mutating, &review);
+        assert_eq!(parsed.expect("it is valid").patch, b"[]");
     }
 
     #[test]
