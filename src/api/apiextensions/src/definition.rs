@@ -138,7 +138,7 @@ pub struct ScalePaths {
     /// The observed number of replicas, in the status.
     pub status_replicas: JsonPathWithText,
     /// The label selector of the pods, as a string; `None` if the resource has none.
-    pub label_selector: Option<JsonPath>,
+    pub label_selector: Option<JsonPathWithText>,
 }
 
 /// A path with its text, for messages.
@@ -246,7 +246,7 @@ fn parse_version(
             status_replicas: JsonPathWithText::new(scale.status_replicas_path().get()),
             label_selector: match scale.label_selector_path().get() {
                 "" => None,
-                path => JsonPath::parse(path).ok(),
+                path => Some(JsonPathWithText::new(path)),
             },
         }),
         name,

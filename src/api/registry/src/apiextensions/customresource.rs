@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::{Error, Path, subtract};
 use kontiki_api::object::{name, text};
 use kontiki_api::{interned, names};
 use kontiki_apiextensions::{
@@ -114,13 +114,15 @@ impl CustomResource {
         (self.default_for_object_version(object), Vec::new())
     }
 
-    /// The errors of an object: those that its schema has found, and those of its scale. Ratcheted
-    /// errors become warnings.
-    fn errors(&self, cx: &Context<'_>, found: Violations, object: &Value) -> Vec<Error> {
+    /// The errors of an object: those that its schema has found, and those of its scale that `old`
+    /// (null for a create) does not have. Ratcheted errors of the schema become warnings.
+    fn errors(&self, cx: &Context<'_>, found: Violations, new: &Value, old: &Value) -> Vec<Error> {
         cx.warnings
             .warn(found.ratcheted.iter().map(Error::to_string).collect());
         let mut errors = found.errors;
-        errors.extend(self.validate_scale(object));
+        let mut scale_errors = self.validate_scale(new);
+        subtract(&mut scale_errors, &self.validate_scale(old));
+        errors.extend(scale_errors);
         errors
     }
 
@@ -129,22 +131,38 @@ impl CustomResource {
         let Some(scale) = &self.version().scale else {
             return Vec::new();
         };
-        let mut errors = Vec::new();
-        for path in [&scale.spec_replicas, &scale.status_replicas] {
-            let Some(replicas) = path.parsed.first_match(object).and_then(Value::as_i64) else {
-                continue;
-            };
-            let path = Path::new(&path.text);
-            if replicas < 0 {
-                let detail = "should be a non-negative integer";
-                errors.push(Error::invalid(&path, replicas, detail));
-            } else if replicas > i64::from(i32::MAX) {
-                let detail = format!("should be less than or equal to {}", i32::MAX);
-                errors.push(Error::invalid(&path, replicas, detail));
-            }
-        }
-        errors
+        let replicas = [&scale.spec_replicas, &scale.status_replicas].map(|path| {
+            validate_nested(object, &path.text, |value| match value.as_i64() {
+                None | Some(..0) => Some("should be a non-negative integer"),
+                Some(n) => {
+                    (n > i32::MAX.into()).then_some("should be less than or equal to 2147483647")
+                }
+            })
+        });
+        let selector = scale.label_selector.as_ref().and_then(|path| {
+            validate_nested(object, &path.text, |value| {
+                (!value.is_string()).then_some("should be a string")
+            })
+        });
+        replicas.into_iter().flatten().chain(selector).collect()
     }
+}
+
+/// Validates the value at a path such as `.spec.replicas`, if the object has one.
+fn validate_nested(
+    object: &Value,
+    path: &str,
+    fault_of: fn(&Value) -> Option<&'static str>,
+) -> Option<Error> {
+    let invalid = |value: &Value, detail| Error::invalid(&Path::new(path), value.clone(), detail);
+    let mut value = object;
+    for name in path.split('.').skip(1) {
+        if !value.is_object() && !value.is_null() {
+            return Some(invalid(value, "should be in an object"));
+        }
+        value = value.get(name)?;
+    }
+    fault_of(value).map(|detail| invalid(value, detail))
 }
 
 fn column_of(column: &PrinterColumn) -> Column {
@@ -232,15 +250,25 @@ impl Strategy for CustomResource {
     }
 
     fn validate(&self, cx: &Context<'_>, object: &Value) -> Vec<Error> {
-        self.errors(cx, self.version().schema.validate(object, None), object)
+        self.errors(
+            cx,
+            self.version().schema.validate(object, None),
+            object,
+            &Value::Null,
+        )
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
-        self.errors(cx, self.version().schema.validate(new, Some(old)), new)
+        self.errors(cx, self.version().schema.validate(new, Some(old)), new, old)
     }
 
     fn validate_status_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
-        self.errors(cx, self.version().schema.validate_status(new, old), new)
+        self.errors(
+            cx,
+            self.version().schema.validate_status(new, old),
+            new,
+            old,
+        )
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {

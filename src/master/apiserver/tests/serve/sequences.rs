@@ -208,3 +208,31 @@ async fn aggregated_discovery_is_not_sent_again_to_a_client_that_has_it() {
     assert_eq!((status, get(tag.as_bytes()).await.0), (200, 304));
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_custom_resource_stays_writable_when_its_definition_gets_a_scale() {
+    let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let fleets = "/apis/example.com/v1/fleets";
+    let definition = |subresources: Value| {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        json!({"metadata": {"name": "fleets.example.com"}, "spec": {
+            "group": "example.com", "scope": "Cluster", "names": {"kind": "Fleet", "plural": "fleets"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": subresources}],
+        }})
+    };
+    let scale = json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"});
+    let fleet = json!({"apiVersion": "example.com/v1", "kind": "Fleet", "metadata": {"name": "a"}, "spec": {"size": "large"}});
+    let c = start_apiserver().await;
+    for step in [
+        json!({"send": format!("POST {crds}"), "body": definition(json!({}))}),
+        json!({"send": format!("POST {fleets}"), "body": fleet}),
+        json!({"send": format!("PATCH {crds}/fleets.example.com"), "body": definition(json!({"scale": scale}))}),
+        json!({"send": format!("PATCH {fleets}/a?dryRun=All"), "body": {"spec": {"size": "small"}}, "status": 422}),
+        json!({"send": format!("PATCH {fleets}/a"), "body": {"spec": {"other": 1}}}),
+    ] {
+        let step: Step = kontiki_json::from_value(step).expect("a step");
+        let checked = WAIT.try_until(&step.send, || step.check(&c, "default"));
+        checked.await.expect("the expected answer");
+    }
+    c.tasks.stop().await;
+}

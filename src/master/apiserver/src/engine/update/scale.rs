@@ -298,7 +298,7 @@ fn scale_of(kind: &Kind, value: &Value) -> Value {
             let selector = paths
                 .label_selector
                 .as_ref()
-                .and_then(|path| path.first_match(value));
+                .and_then(|path| path.parsed.first_match(value));
             let selector = selector.and_then(Value::as_str).unwrap_or_default();
             let observed = paths.status_replicas.parsed.first_match(value);
             let observed = observed.and_then(Value::as_i64);
