@@ -13,8 +13,8 @@ use crate::value::{MapKey, Value};
 const JSON_COST_MAX: u64 = 1_000_000;
 
 impl Value<'_> {
-    /// Converts the value to JSON; `None` for types, library values such as URLs, and values that
-    /// are too large.
+    /// Converts the value to JSON; `None` for types, library values such as URLs, doubles that are
+    /// not finite, and values that are too large.
     pub fn to_json(&self) -> Option<Json> {
         let no_compiled_regexes = HashMap::new();
         let json =
@@ -41,6 +41,7 @@ impl Value<'_> {
             Value::Bool(b) => Json::from(*b),
             Value::Int(n) => Json::from(*n),
             Value::Uint(n) => Json::from(*n),
+            Value::Double(f) if !f.is_finite() => return Ok(None),
             Value::Double(f) => Json::from(*f),
             Value::String(text) => Json::from(&**text),
             Value::Bytes(bytes) => Json::from(time::bytes_to_base64(bytes)),

@@ -121,3 +121,10 @@ fn invalid_patches_are_refused_with_their_position() {
         assert!(compile(source).is_err(), "{source}");
     }
 }
+
+#[test]
+fn infinity_does_not_become_the_null_that_removes_a_field() {
+    let evaluate = |source| evaluate_patch(source, |v| v.to_apply_configuration());
+    assert_eq!(evaluate("Object{a: 1.0 / 2.0}"), Ok(json!({"a": 0.5})));
+    assert!(evaluate("Object{a: 1.0 / 0.0}").is_err());
+}

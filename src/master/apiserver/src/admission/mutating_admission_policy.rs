@@ -7,7 +7,7 @@ mod tests;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::{ApiError, Cause, Reason};
+use kontiki_api::{ApiError, Cause, Reason, catalogue};
 use kontiki_base::run_cpu_bound;
 use kontiki_json::Value;
 use kontiki_registry::PolicyPatch;
@@ -30,7 +30,7 @@ pub(super) struct MutatingAdmissionPolicy {
 enum MutationError {
     /// The evaluation failed; the policy's `failurePolicy` applies.
     Failed(String),
-    /// The result is not an object of the kind.
+    /// The result of a JSON patch is not an object of the kind, which upstream never ignores.
     InvalidResult(ApiError),
 }
 
@@ -175,7 +175,12 @@ fn mutate(
             .evaluate_mutation(index, variables)
     });
     let (resource, subresource) = (invocation.resource, request.subresource);
-    let changed = match patch.map_err(MutationError::Failed)? {
+    let mut patch = patch.map_err(MutationError::Failed)?;
+    let is_json_patch = matches!(patch, PolicyPatch::Json(_));
+    // A double without a fraction fits a field that is an integer.
+    let (PolicyPatch::ApplyConfiguration(values) | PolicyPatch::Json(values)) = &mut patch;
+    kontiki_apiextensions::canonicalize_numbers(values);
+    let changed = match patch {
         PolicyPatch::ApplyConfiguration(mut configuration) => {
             for key in ["apiVersion", "kind"] {
                 if let Some(value) = object.get(key) {
@@ -200,14 +205,22 @@ fn mutate(
     if changed == *object {
         return Ok(None);
     }
-    let stored = cx.version_converter.mutated_to_stored(
-        object,
-        changed,
-        resource,
-        subresource,
-        Strictness::Strict,
-    );
-    let stored = stored.map_err(|why| MutationError::InvalidResult(ApiError::internal(why)))?;
+    // Unknown fields of custom resources are pruned.
+    let strictness = if catalogue::is_builtin(resource.group, resource.plural) {
+        Strictness::Strict
+    } else {
+        Strictness::Ignore
+    };
+    let stored =
+        cx.version_converter
+            .mutated_to_stored(object, changed, resource, subresource, strictness);
+    let stored = stored.map_err(|why| {
+        if is_json_patch {
+            MutationError::InvalidResult(ApiError::internal(why))
+        } else {
+            MutationError::Failed(why)
+        }
+    })?;
     Ok((request.object.as_ref() != Some(&stored)).then_some(stored))
 }
 

@@ -22,8 +22,7 @@ pub(super) fn resolve(
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<Vec<Option<Value>>, String> {
-    let (Some((api_version, kind)), Some(reference)) = (&policy.param_kind, &binding.param_ref)
-    else {
+    let Some((api_version, kind)) = &policy.param_kind else {
         return Ok(vec![None]);
     };
     let Some(resource) = cx.version_converter.resource_for_kind(api_version, kind) else {
@@ -31,13 +30,16 @@ pub(super) fn resolve(
             "paramKind kind `{api_version}, Kind={kind}` not known"
         ));
     };
+    let Some(reference) = &binding.param_ref else {
+        return Ok(vec![None]);
+    };
     let namespace = match (resource.namespaced, reference.namespace.as_str()) {
         (false, "") => "",
         (false, _) => {
             let why = "paramRef.namespace must not be provided for a cluster-scoped `paramKind`";
             return Err(why.to_owned());
         }
-        (true, "") => request.namespace,
+        (true, "") => request.namespace_or_name_of_namespace(),
         (true, explicit) => explicit,
     };
     if resource.namespaced && namespace.is_empty() {
