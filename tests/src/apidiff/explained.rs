@@ -379,7 +379,11 @@ fn grace_of_a_finished_pod(request: &Request, answers: &mut Answers) -> bool {
     let is_known = request.method == "DELETE"
         && matches!(text(found, &["status", "phase"]), "Succeeded" | "Failed")
         && grace(expected) > Some(0)
-        && grace(found) == Some(0);
+        && grace(found) == Some(0)
+        && answers
+            .differences()
+            .iter()
+            .all(|d| d.signature.starts_with("metadata."));
     skip_if(is_known, answers)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kontiki_api::object::text;
 
 use super::kinds::{Side, remove_causes};
-use super::{APPLY, Answers, Difference, Remove, Request, skip_if};
+use super::{APPLY, Answers, Difference, Remove, Request, differ_only_in_managers, skip_if};
 
 pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("failing_constants", failing_constants),
@@ -54,7 +54,9 @@ fn applied_nulls_without_a_type(request: &Request, answers: &mut Answers) -> boo
 }
 
 fn applied_null_keys(request: &Request, answers: &mut Answers) -> bool {
-    skip_if(is_applied(request, r#""port":null"#), answers)
+    let is_sent = is_applied(request, r#""port":null"#);
+    answers.diverges |= is_sent;
+    skip_if(is_sent && differ_only_in_managers(answers), answers)
 }
 
 fn sum_of_duplicates(_: &Request, answers: &mut Answers) -> bool {
@@ -82,11 +84,7 @@ fn ratcheted_unknown_fields(request: &Request, answers: &mut Answers) -> bool {
 
 fn spelling_of_paths(_: &Request, answers: &mut Answers) -> bool {
     let [expected, found] = [&answers.upstream, &answers.kontiki].map(|answer| {
-        let same = |field: &str| {
-            field
-                .replace("4.294967296e+09", "4294967296")
-                .replace("default.[", "default[")
-        };
+        let same = |field: &str| field.replace("4.294967296e+09", "4294967296");
         let causes = answer.causes().into_iter();
         BTreeSet::from_iter(causes.map(|(field, reason)| (same(field), reason)))
     });
