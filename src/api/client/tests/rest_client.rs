@@ -36,7 +36,7 @@ fn json_response(status: u16, v: &Value) -> http::Response<Body> {
 }
 
 /// The scripted API: pods can be listed and watched; creations conflict.
-fn respond(request: &http::Request<Incoming>, user: &str) -> http::Response<Body> {
+fn respond(request: &HttpRequest, user: &str) -> http::Response<Body> {
     let query = request.uri().query().unwrap_or_default();
     match (request.method().as_str(), request.uri().path()) {
         ("GET", "/api/v1/pods") if query.contains("watch=true") => {
@@ -71,11 +71,7 @@ async fn serve(ca: &Ca) -> SocketAddr {
 
 async fn serve_with_handler(
     ca: &Ca,
-    answer: impl Fn(&http::Request<Incoming>, &str) -> http::Response<Body>
-    + Clone
-    + Send
-    + Sync
-    + 'static,
+    answer: impl Fn(&HttpRequest, &str) -> http::Response<Body> + Clone + Send + Sync + 'static,
 ) -> SocketAddr {
     let identity = ca
         .issue(&CertificateProfile::server(
@@ -281,11 +277,11 @@ fn initially_unavailable_handler(
     status: u16,
 ) -> (
     Arc<AtomicUsize>,
-    impl Fn(&http::Request<Incoming>, &str) -> http::Response<Body> + Clone + Send + Sync + 'static,
+    impl Fn(&HttpRequest, &str) -> http::Response<Body> + Clone + Send + Sync + 'static,
 ) {
     let count = Arc::new(AtomicUsize::new(0));
     let requests = count.clone();
-    let answer = move |_: &http::Request<Incoming>, _: &str| {
+    let answer = move |_: &HttpRequest, _: &str| {
         if requests.fetch_add(1, Ordering::SeqCst) >= calls {
             return json_response(201, &json!({"metadata": {"name": "made"}}));
         }
@@ -395,7 +391,7 @@ fn invalid_configurations_are_refused() {
 async fn many_small_unread_frames_do_not_close_the_connection() {
     const FRAMES: usize = 2000;
     let ca = Ca::create("test").expect("a CA");
-    let answer = |request: &http::Request<Incoming>, user: &str| {
+    let answer = |request: &HttpRequest, user: &str| {
         if request.uri().path() != "/lines" {
             return respond(request, user);
         }

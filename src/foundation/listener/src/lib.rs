@@ -11,6 +11,7 @@
 mod connections;
 mod date;
 mod header_deadline;
+mod request_body;
 mod serve;
 mod socket;
 
@@ -19,16 +20,16 @@ use std::io;
 
 use futures::TryFutureExt;
 use hyper::Request;
-use hyper::body::Incoming;
 use tower_service::Service;
 
 pub use connections::ConnectionLimits;
 pub use date::{http_date, set_date};
+pub use request_body::{RequestBody, UnreadBody};
 pub use serve::{FiniteBody, HttpListener, HttpPeer, HttpTransport, RequestHandler};
 pub use socket::ListeningSocket;
 
 /// A request as handlers get it.
-pub type HttpRequest = Request<Incoming>;
+pub type HttpRequest = Request<RequestBody>;
 
 /// Calls a gRPC service of tonic. Such a service is always ready, and reports errors in its
 /// response.

@@ -33,6 +33,7 @@ use crate::connections::{
 use crate::date::set_date;
 use crate::header_deadline::{HeaderDeadline, Transport};
 use crate::socket::ListeningSocket;
+use crate::{HttpRequest, UnreadBody};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -124,7 +125,7 @@ impl HttpPeer {
 #[derive(Clone, Copy, Debug)]
 pub struct FiniteBody;
 
-/// Answers the requests of one connection: any `Fn(Request<Incoming>)` whose future returns
+/// Answers the requests of one connection: any `Fn(HttpRequest)` whose future returns
 /// `io::Result<Response<_>>`. An error aborts the request, and over HTTP/1.1 the connection.
 pub trait RequestHandler: Send + 'static {
     /// The body of its responses.
@@ -133,19 +134,19 @@ pub trait RequestHandler: Send + 'static {
     type Future: Future<Output = io::Result<Response<Self::Body>>> + Send + 'static;
 
     /// Answers a request.
-    fn call(&self, request: Request<Incoming>) -> Self::Future;
+    fn call(&self, request: HttpRequest) -> Self::Future;
 }
 
 impl<H, F, B> RequestHandler for H
 where
-    H: Fn(Request<Incoming>) -> F + Send + 'static,
+    H: Fn(HttpRequest) -> F + Send + 'static,
     F: Future<Output = io::Result<Response<B>>> + Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
 {
     type Body = B;
     type Future = F;
 
-    fn call(&self, request: Request<Incoming>) -> F {
+    fn call(&self, request: HttpRequest) -> F {
         self(request)
     }
 }
@@ -311,10 +312,14 @@ impl HttpListener {
             // hyper drops the body of such a response only in HTTP/1.1.
             let omits_body = is_http2 && request.method() == hyper::Method::HEAD;
             let open_request = connection.begin_request();
+            let (request, unread) = UnreadBody::track(request);
             // The future can have many kilobytes, which hyper and tokio would copy each time that
             // they move it.
-            Box::pin(handler.call(request).map(move |response| {
+            Box::pin(handler.call(request).then(move |response| async move {
                 let mut response = response?;
+                if let Some(unread) = unread {
+                    unread.finish(&mut response).await;
+                }
                 set_date(response.headers_mut());
                 let is_finite = response.extensions().get::<FiniteBody>().is_some();
                 io::Result::Ok(response.map(|body| {

@@ -121,3 +121,37 @@ async fn the_response_to_head_has_no_body_in_http2() {
         assert_eq!(body.to_bytes(), expected);
     }
 }
+
+/// Sends a POST whose body the handler does not read, and returns the head of the response.
+async fn post(client: &mut TcpStream, headers: &str, body: &[u8]) -> String {
+    let head = format!("POST / HTTP/1.1\r\nHost: test\r\n{headers}\r\n\r\n");
+    let request = [head.as_bytes(), body].concat();
+    client.write_all(&request).await.expect("sent");
+    let mut response = Vec::with_capacity(256);
+    let read = timeout(DEADLINE, client.read_buf(&mut response)).await;
+    read.expect("in time").expect("a response");
+    String::from_utf8(response).expect("text")
+}
+
+#[tokio::test]
+async fn an_unread_body_does_not_cost_the_next_request() {
+    let mut client = connect(2, start(ConnectionLimits::default()).await).await;
+    // hyper itself discards only what arrives in one read.
+    post(&mut client, "Content-Length: 60000", &vec![0; 60_000]).await;
+    let chunks = "1\r\na\r\n".repeat(10) + "0\r\n\r\n";
+    post(&mut client, "Transfer-Encoding: chunked", chunks.as_bytes()).await;
+    assert!(is_answered(&mut client, "/").await);
+}
+
+#[tokio::test]
+async fn the_end_of_a_connection_is_announced_if_an_unread_body_is_late_or_large() {
+    let server = start(ConnectionLimits::default()).await;
+    for length in ["1", "1000000000", "1\r\nExpect: 100-continue"] {
+        let headers = format!("Content-Length: {length}");
+        let response = post(&mut connect(2, server).await, &headers, b"").await;
+        assert!(
+            response.starts_with("HTTP/1.1 200") && response.contains("connection: close"),
+            "{length}: {response}"
+        );
+    }
+}

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason, UserInfo};
 use kontiki_auth::authenticator::RequestAuthenticator;
@@ -22,6 +21,7 @@ use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::reviews::{Reviewer, is_review};
 use kontiki_auth::serviceaccount::ServiceAccountTokens;
 use kontiki_json::Value;
+use kontiki_listener::RequestBody;
 
 use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::egress::aggregator::Aggregator;
@@ -87,7 +87,7 @@ pub(crate) enum ApiRequestBody<'a> {
     Full(Bytes),
     /// An HTTP body. The request waits for its seats (its share of concurrency in API Priority and
     /// Fairness) only after the body has been read.
-    Incoming(&'a mut Incoming, &'a FlowControlRequest),
+    Incoming(&'a mut RequestBody, &'a FlowControlRequest),
 }
 
 /// The outcome of a request.
@@ -230,7 +230,8 @@ impl Dispatcher {
         let path = pods_path.as_ref().unwrap_or(path);
         let kind = self.find_kind(path)?;
         if path.is_streaming_subresource() {
-            self.admit_connection(&kind, &request).await?;
+            self.admit_connection(&kind, &request, &mut response.warnings)
+                .await?;
             let upstream = streams::locate_upstream(&self.engine, &kind, path, query).await?;
             return Ok(upstream.map_or(Reply::NoContent, Reply::Forward));
         }

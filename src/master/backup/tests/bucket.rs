@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
 use kontiki_backup::{BackupDestination, BucketOptions, Error, SnapshotName};
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use parking_lot::Mutex;
@@ -35,7 +34,7 @@ impl FakeS3 {
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: HttpRequest) -> Response<Full<Bytes>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.expect("a body").to_bytes();
         let authorization = head

@@ -6,10 +6,9 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt};
 use std::path::Path;
 use std::{fs, io};
 
-use hyper::body::Incoming;
 use kontiki_base::Tasks;
 use kontiki_base::files::ignore_not_found;
-use kontiki_listener::{HttpListener, HttpTransport, ListeningSocket, call_grpc};
+use kontiki_listener::{HttpListener, HttpRequest, HttpTransport, ListeningSocket, call_grpc};
 use tokio::net::UnixListener;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -45,7 +44,7 @@ fn listen(dir: &Path) -> io::Result<UnixListener> {
 /// so that pods that do not need it still run.
 pub(crate) fn serve<S>(dir: &Path, service: S, tasks: &Tasks)
 where
-    S: Service<http::Request<Incoming>, Response = http::Response<Body>, Error = Infallible>
+    S: Service<HttpRequest, Response = http::Response<Body>, Error = Infallible>
         + Clone
         + Send
         + Sync

@@ -19,6 +19,7 @@ impl Dispatcher {
         &self,
         kind: &Arc<Kind>,
         request: &ResourceRequest<'_>,
+        warnings: &mut Vec<String>,
     ) -> Result<(), ApiError> {
         let path = request.path;
         let subresource = kind.resource.subresource(&path.subresource);
@@ -33,10 +34,12 @@ impl Dispatcher {
         let call =
             RequestContext::new(request.user, WriteOptions::default()).with_audit(request.audit);
         let options = connect_options(subresource.kind, path, request.query);
-        let engine = &self.engine;
-        engine
+        let admitted = self
+            .engine
             .admit_connection(target, subresource.name, options, &call)
-            .await
+            .await;
+        warnings.extend(call.take_warnings());
+        admitted
     }
 }
 

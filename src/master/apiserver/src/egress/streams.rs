@@ -17,6 +17,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_auth::authenticator::bearer_token;
 use kontiki_auth::impersonation;
 use kontiki_base::Tasks;
+use kontiki_listener::HttpRequest;
 use tokio_rustls::TlsConnector;
 
 use crate::config::KubeletAccess;
@@ -133,7 +134,7 @@ impl StreamProxy {
         &self,
         mut upstream: StreamUpstream,
         path: &ResourcePath,
-        req: Request<Incoming>,
+        req: HttpRequest,
     ) -> Response<Body> {
         if let (true, Some(query)) = (upstream.forwards_query, req.uri().query()) {
             upstream.path = format!("{}?{query}", upstream.path);
@@ -147,7 +148,7 @@ async fn forward_by_subresource(
     proxy: &StreamProxy,
     upstream: StreamUpstream,
     path: &ResourcePath,
-    mut req: Request<Incoming>,
+    mut req: HttpRequest,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = req.headers().contains_key(UPGRADE);
     match path.subresource.as_str() {
@@ -213,7 +214,7 @@ fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
 
 /// The request to send to another server, and the client's end of a connection upgrade.
 pub(crate) fn forwarded_request(
-    mut req: Request<Incoming>,
+    mut req: HttpRequest,
 ) -> (Request<BoxBody<bytes::Bytes, BodyError>>, Option<OnUpgrade>) {
     let is_upgrade = req.headers().contains_key(UPGRADE);
     let upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut req));
@@ -239,7 +240,7 @@ fn forwarding_error(e: hyper::Error) -> ApiError {
 async fn forward(
     proxy: &StreamProxy,
     upstream: StreamUpstream,
-    req: Request<Incoming>,
+    req: HttpRequest,
 ) -> Result<Response<Body>, ApiError> {
     let mut sender = proxy.connect(&upstream).await?;
     let (mut out, client) = forwarded_request(req);

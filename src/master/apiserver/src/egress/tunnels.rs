@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
-use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
+use http::{Method, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_auth::authorizer::node::node_identity;
 use kontiki_base::{Clock, Tasks, error_chain};
+use kontiki_listener::HttpRequest;
 use kontiki_tunnel::{DialError, Dialer, PROTOCOL, TunnelStream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -123,7 +123,7 @@ impl Tunnels {
         &self,
         user: &UserInfo,
         expiry: impl Future<Output = ()> + Send + 'static,
-        mut req: Request<Incoming>,
+        mut req: HttpRequest,
         tasks: &Tasks,
     ) -> Response<Body> {
         let node = match node_name_of(user) {

@@ -12,7 +12,6 @@ use http::header::{
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body::Body as _;
-use hyper::body::Incoming;
 use jiff::Timestamp;
 use kontiki_api::user::ANONYMOUS;
 use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo, go_duration};
@@ -23,6 +22,7 @@ use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
 use kontiki_base::{Clock, Tasks};
 use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
+use kontiki_listener::HttpRequest;
 use kontiki_pki::RevocationList;
 
 use crate::audit::RequestAudit;
@@ -114,7 +114,7 @@ impl Router {
     pub(crate) async fn serve(
         &self,
         connection: &ClientConnection,
-        mut req: Request<Incoming>,
+        mut req: HttpRequest,
     ) -> Response<Body> {
         let started = Instant::now();
         let audit_id = audit::audit_id_or_new(req.headers());
@@ -193,7 +193,7 @@ impl Router {
         &self,
         path: Option<&ResourcePath>,
         query: &RequestQuery,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
     ) -> ApiRequestLabels {
         let kinds = self.dispatcher.engine.kinds();
         let kind = path.and_then(|p| kinds.get(&p.group, &p.version, &p.resource));
@@ -206,7 +206,7 @@ impl Router {
         client: &AuditedClient<'_>,
         path: Option<&ResourcePath>,
         query: &RequestQuery,
-        mut req: Request<Incoming>,
+        mut req: HttpRequest,
     ) -> Response<Body> {
         if path.is_none()
             && let Some(response) = Box::pin(self.serve_dashboard_anonymously(&req)).await
@@ -276,7 +276,7 @@ impl Router {
         user: &UserInfo,
         path: Option<&ResourcePath>,
         query: &RequestQuery,
-        req: Request<Incoming>,
+        req: HttpRequest,
         audit: Option<&RequestAudit>,
     ) -> Response<Body> {
         if req.uri().path() == kontiki_tunnel::PATH {
@@ -334,7 +334,7 @@ impl Router {
         user: &UserInfo,
         path: Option<&ResourcePath>,
         query: &RequestQuery,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
     ) -> FlowControlRequest {
         let url_path = req.uri().path();
         let Some(path) = path else {
@@ -368,7 +368,7 @@ impl Router {
         user: UserInfo,
         path: Option<&ResourcePath>,
         query: &RequestQuery,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
         audit: Option<&RequestAudit>,
     ) -> Result<UserInfo, ApiError> {
         let engine = &*self.dispatcher.engine;
@@ -400,7 +400,7 @@ impl Router {
         &self,
         user: &UserInfo,
         query: &RequestQuery,
-        req: Request<Incoming>,
+        req: HttpRequest,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
         let RequestGuards {
@@ -454,7 +454,7 @@ impl Router {
         user: &UserInfo,
         path: &ResourcePath,
         query: &RequestQuery,
-        req: Request<Incoming>,
+        req: HttpRequest,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
         let dispatched = |req| self.dispatch(user, path, query, req, guards);
@@ -479,7 +479,7 @@ impl Router {
         user: &UserInfo,
         path: &ResourcePath,
         query: &RequestQuery,
-        req: Request<Incoming>,
+        req: HttpRequest,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
         let (head, mut body) = req.into_parts();
@@ -528,7 +528,7 @@ impl Router {
             }
             Ok(Reply::Forward(upstream)) => {
                 let req = Request::from_parts(head, body);
-                return self.dispatcher.streams.forward(upstream, path, req).await;
+                self.dispatcher.streams.forward(upstream, path, req).await
             }
             Ok(Reply::NoContent) => respond::empty(StatusCode::NO_CONTENT),
             Ok(Reply::Extension(service)) => {

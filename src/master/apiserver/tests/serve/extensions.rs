@@ -14,7 +14,6 @@ use http::{HeaderMap, Method, Request, Response};
 use http_body::Frame;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kontiki_api::catalogue::known;
 use kontiki_api::{Resource, interned};
@@ -83,7 +82,7 @@ impl FakeExtensionServer {
         wardle
     }
 
-    fn respond(&self, mut request: Request<Incoming>) -> ExtensionResponse {
+    fn respond(&self, mut request: HttpRequest) -> ExtensionResponse {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let sent = (uri.to_string(), request.headers().clone());
         self.requests.lock().push(sent);

@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Method, Request, Response};
+use http::{Method, Response};
 use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
@@ -69,10 +68,7 @@ impl FakeWebhookServer {
     }
 
     /// Responds to a review; the URL path selects the behaviour. An error closes the connection.
-    async fn respond(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Full<Bytes>>, std::io::Error> {
+    async fn respond(&self, request: HttpRequest) -> Result<Response<Full<Bytes>>, std::io::Error> {
         let path = request.uri().path().to_owned();
         let body = request.into_body().collect().await;
         let body = body.map_err(std::io::Error::other)?.to_bytes();
@@ -93,7 +89,7 @@ impl FakeWebhookServer {
         let plain = |status: u16, body: String| {
             Ok(Response::builder()
                 .status(status)
-                .header("location", "/allow")
+                .header("location", "https://127.0.0.1:1/allow")
                 .body(Full::new(body.into()))
                 .expect("a response"))
         };

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
+use kontiki_listener::RequestBody;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
@@ -51,7 +52,7 @@ pub(crate) enum BackendRequestBody {
 /// A body that the client is sending.
 #[derive(Debug)]
 pub(crate) struct RequestStream {
-    incoming: Incoming,
+    incoming: RequestBody,
     /// How many more bytes the client may send.
     remaining_bytes: u64,
     /// Clients must keep sending, except in HTTP/2 bodies of unknown length, which can be
@@ -66,7 +67,11 @@ pub(crate) struct RequestStream {
 }
 
 impl RequestStream {
-    pub(crate) fn new(incoming: Incoming, bytes_max: u64, has_idle_timeout: bool) -> RequestStream {
+    pub(crate) fn new(
+        incoming: RequestBody,
+        bytes_max: u64,
+        has_idle_timeout: bool,
+    ) -> RequestStream {
         RequestStream {
             incoming,
             remaining_bytes: bytes_max,

@@ -12,9 +12,10 @@ use http::header::{CONTENT_TYPE, EXPECT, HeaderValue, LOCATION, SET_COOKIE, WWW_
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use kontiki_listener::RequestBody;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::time::timeout;
 
@@ -60,7 +61,7 @@ struct RoutedRequest<'r> {
 pub(crate) async fn respond(
     shared: &Arc<ProxyState>,
     client: &Arc<DownstreamClient>,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
 ) -> Response<ResponseBody> {
     if shared.is_draining.load(Ordering::Relaxed) {
         // The process is shutting down: this makes the connection close after the request.
@@ -186,7 +187,7 @@ impl RoutedRequest<'_> {
     async fn forward(
         self,
         mut head: Parts,
-        body: Incoming,
+        body: RequestBody,
         record: &mut RequestRecord,
     ) -> Result<Response<Option<ForwardedBody>>, LocalResponse> {
         let (uri, is_http2) = (head.uri.clone(), head.version == Version::HTTP_2);
@@ -343,7 +344,7 @@ async fn tunnel(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + A
 /// Prepares the request body for a backend. Short bodies are buffered if they may be sent more than
 /// once.
 async fn read_body(
-    body: Incoming,
+    body: RequestBody,
     bytes_max: u64,
     is_http2: bool,
     may_be_resent: bool,

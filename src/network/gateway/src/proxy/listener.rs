@@ -228,8 +228,12 @@ async fn serve_http(
     let service = service_fn(move |request| {
         let (state, service_client) = (state.clone(), service_client.clone());
         let active = request_counter.as_ref().map(Activity::begin_request);
+        let (request, unread) = kontiki_listener::UnreadBody::track(request);
         async move {
             let mut response = respond(&state, &service_client, request).await;
+            if let Some(unread) = unread {
+                unread.finish(&mut response).await;
+            }
             kontiki_listener::set_date(response.headers_mut());
             response.body_mut().keep_request_active_until_drop(active);
             let is_last = !is_http2 && state.is_draining.load(Ordering::Relaxed);

@@ -118,3 +118,15 @@ async fn a_chunked_get_keeps_its_body_and_loses_the_proxy_header() {
         "{response}"
     );
 }
+
+#[tokio::test]
+async fn the_body_of_a_refused_request_does_not_cost_the_next_one() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    let chunks = "1\r\na\r\n".repeat(10);
+    let requests = format!(
+        "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{chunks}0\r\n\r\n\
+         GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"
+    );
+    let responses = gateway.exchange(&requests).await;
+    assert_eq!(responses.matches("HTTP/1.1 404").count(), 2, "{responses}");
+}

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
+use http::{Method, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::{Metrics, metrics};
-use kontiki_listener::HttpPeer;
+use kontiki_listener::{HttpPeer, HttpRequest};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -134,7 +133,7 @@ pub(super) async fn handle(
     state: &Arc<ServerState>,
     peer: &Peer,
     connection: &HttpPeer,
-    req: Request<Incoming>,
+    req: HttpRequest,
 ) -> Response<KubeletResponseBody> {
     let path = req.uri().path().to_owned();
     let route = KubeletRoute::parse(&path);
@@ -170,7 +169,7 @@ pub(super) async fn handle(
 async fn dispatch(
     state: &Arc<ServerState>,
     route: KubeletRoute<'_>,
-    req: Request<Incoming>,
+    req: HttpRequest,
 ) -> Result<Response<KubeletResponseBody>, ApiError> {
     let query = KubeletQuery::parse(req.uri().query());
     Ok(match route {

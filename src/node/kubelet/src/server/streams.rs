@@ -7,11 +7,11 @@ use http::header::{
     CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
     SEC_WEBSOCKET_VERSION, UPGRADE,
 };
-use http::{HeaderMap, Request, Response, StatusCode};
-use hyper::body::Incoming;
+use http::{HeaderMap, Response, StatusCode};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kontiki_api::ApiError;
+use kontiki_listener::HttpRequest;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
@@ -254,7 +254,7 @@ pub(super) async fn handle(
     kind: StreamKind,
     container: ContainerRef<'_>,
     query: &KubeletQuery,
-    mut req: Request<Incoming>,
+    mut req: HttpRequest,
 ) -> Result<Response<KubeletResponseBody>, ApiError> {
     let upgrade = upgrade(req.headers())?;
     let streams = if kind == StreamKind::PortForward {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use http::header::LOCATION;
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use kontiki_api::{ApiError, UserInfo};
+use kontiki_listener::HttpRequest;
 use percent_encoding::percent_decode_str;
 
 use super::{Aggregator, identity};
@@ -27,7 +27,7 @@ impl Aggregator {
         &self,
         service: &Arc<ApiService>,
         user: &UserInfo,
-        mut req: Request<Incoming>,
+        mut req: HttpRequest,
     ) -> Response<Body> {
         // The extension server could normalize such a path, and serve a request that was not
         // authorized.

@@ -11,11 +11,11 @@ use http::header::{
     CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_EXTENSIONS, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kontiki_api::ApiError;
+use kontiki_listener::HttpRequest;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
@@ -64,7 +64,7 @@ fn select_subprotocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)
 pub(super) async fn serve(
     proxy: &StreamProxy,
     upstream: StreamUpstream,
-    mut req: Request<Incoming>,
+    mut req: HttpRequest,
 ) -> Result<Response<Body>, ApiError> {
     let protocol = select_subprotocol(req.headers())?;
     let key = req.headers().get(SEC_WEBSOCKET_KEY);

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request};
-use hyper::body::Incoming;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use kontiki_api::UserInfo;
 use kontiki_auth::authorizer::{self, Attributes};
+use kontiki_listener::HttpRequest;
 
 use super::Router;
 use crate::audit::{ObjectReference, RequestAudit, RequestMetadata, source_ips, user_agent};
@@ -43,7 +43,7 @@ impl Router {
         user: Option<&UserInfo>,
         path: Option<&ResourcePath>,
         query: &RequestQuery,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
     ) -> Option<Arc<RequestAudit>> {
         let auditor = self.dispatcher.auditor.as_ref()?;
         let verb = match path {

@@ -2,11 +2,11 @@
 //! handler, and converts its responses.
 
 use futures::TryStreamExt;
-use http::{Request, Response};
+use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
-use hyper::body::Incoming;
 use kontiki_api::{ApiError, Reason, UserInfo};
+use kontiki_listener::HttpRequest;
 use percent_encoding::percent_decode_str;
 
 use crate::engine::request::RequestQuery;
@@ -24,7 +24,7 @@ pub(super) async fn serve(
     user: UserInfo,
     path: &str,
     query: &RequestQuery,
-    req: Request<Incoming>,
+    req: HttpRequest,
     flow_request: &FlowControlRequest,
 ) -> Response<Body> {
     let method = req.method().clone();

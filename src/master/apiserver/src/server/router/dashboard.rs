@@ -10,14 +10,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
+use http::{HeaderMap, Method, Response, StatusCode, header};
 use kontiki_api::user::UNAUTHENTICATED;
 use kontiki_api::{ApiError, ObjectReader, Reason, UserInfo};
 use kontiki_auth::authenticator::{ClientCertificate, bearer_token};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::impersonation;
 use kontiki_json::{Value, json};
+use kontiki_listener::HttpRequest;
 use kontiki_model::discovery_v1::EndpointSlice;
 use kontiki_pki::CertificateSummary;
 use rustls_pki_types::CertificateDer;
@@ -120,7 +120,7 @@ impl Router {
     /// Serves a request that needs no credential; `None` for other paths.
     pub(super) async fn serve_dashboard_anonymously(
         &self,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
     ) -> Option<Response<Body>> {
         let path = req.uri().path();
         let rest = path
@@ -187,7 +187,7 @@ impl Router {
         &self,
         connection: &ClientConnection,
         user: &UserInfo,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
         audit: Option<&RequestAudit>,
     ) -> Response<Body> {
         let (engine, headers) = (&self.dispatcher.engine, req.headers());

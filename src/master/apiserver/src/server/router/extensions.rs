@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use http::{Request, Response};
-use hyper::body::Incoming;
+use http::Response;
 use kontiki_api::{ApiError, Reason, UserInfo};
+use kontiki_listener::HttpRequest;
 
 use super::Router;
 use crate::egress::aggregator::{DISCOVERY_TIME_MAX, openapi_reader_user};
@@ -35,7 +35,7 @@ impl Router {
         &self,
         service: &Arc<ApiService>,
         user: &UserInfo,
-        req: Request<Incoming>,
+        req: HttpRequest,
     ) -> Response<Body> {
         let reader = openapi_reader_user();
         let is_openapi = req.uri().path().starts_with(OPENAPI);

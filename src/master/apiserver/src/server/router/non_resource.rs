@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use http::header::{ACCEPT, ALLOW, CACHE_CONTROL, VARY};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
+use http::{HeaderMap, Method, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
 use kontiki_json::{Value, json};
+use kontiki_listener::HttpRequest;
 
 use super::{Router, statusz};
 use crate::dispatch::{method_not_allowed, resource_not_found};
@@ -47,7 +47,7 @@ impl Router {
         &self,
         path: &str,
         query: &RequestQuery,
-        req: &Request<Incoming>,
+        req: &HttpRequest,
     ) -> Response<Body> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         match parts[..] {
