@@ -6,7 +6,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{
+    ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION, TRANSFER_ENCODING, USER_AGENT,
+};
 use http::{Request, Response, Uri, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -38,6 +40,8 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Idle connections are not reused after this time, because the peer may have died without closing
 /// them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of redirects that one call follows.
+const REDIRECTS_MAX: usize = 3;
 /// The port of HTTPS.
 const HTTPS_PORT: u16 = 443;
 
@@ -188,7 +192,16 @@ impl WebhookEndpoint {
         // The webhook gets the timeout of the request.
         let seconds = post.timeout.as_secs() + u64::from(post.timeout.subsec_nanos() > 0);
         let target = format!("{}?timeout={seconds}s", self.path);
-        let exchange = self.exchange(client, objects, &tls, &target, post);
+        let exchange = async {
+            let mut response = self.exchange(client, objects, &tls, &target, post).await?;
+            for _ in 0..REDIRECTS_MAX {
+                let Some(target) = self.redirect_target(&response) else {
+                    break;
+                };
+                response = self.exchange(client, objects, &tls, &target, post).await?;
+            }
+            Ok(response)
+        };
         let response = match tokio::time::timeout(post.timeout, exchange).await {
             Ok(response) => response,
             Err(_) => {
@@ -209,6 +222,21 @@ impl WebhookEndpoint {
             Some(why) => Err(PostError::Failed(why)),
             None => Ok(response.into_body()),
         }
+    }
+
+    /// The path and query of a redirect that keeps the method and the server. Web frameworks send
+    /// one for a path whose trailing slash is missing. With other servers, a webhook could send
+    /// requests to any address that a master can reach.
+    fn redirect_target(&self, response: &Response<Bytes>) -> Option<String> {
+        let location = Uri::try_from(response.headers().get(LOCATION)?.as_bytes()).ok()?;
+        let own = self.authority.trim_end_matches(":443");
+        let is_same_server = match location.authority() {
+            Some(other) => other.as_str().trim_end_matches(":443") == own,
+            None => !location.path().starts_with("//"),
+        };
+        let target = location.path_and_query()?;
+        (matches!(response.status().as_u16(), 307 | 308) && is_same_server)
+            .then(|| target.to_string())
     }
 
     /// Sends a request on an idle connection or a new one.
@@ -255,23 +283,27 @@ impl WebhookEndpoint {
         post: &WebhookPost,
     ) -> Result<Response<Bytes>, String> {
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, post.response_bytes_max).collect().await;
-        let body = body.map_err(|e| {
-            if e.is::<LengthLimitError>() {
-                format!(
-                    "the response is longer than {} bytes",
-                    post.response_bytes_max
-                )
-            } else {
-                format!("unexpected error when reading response body: {e}")
+        let ends_with_connection = !head.headers.contains_key(CONTENT_LENGTH)
+            && !head.headers.contains_key(TRANSFER_ENCODING);
+        let bytes_max = post.response_bytes_max;
+        let (mut body, mut bytes) = (Limited::new(body, bytes_max), Vec::new());
+        while let Some(frame) = body.frame().await {
+            match frame {
+                Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Err(e) if e.is::<LengthLimitError>() => {
+                    return Err(format!("the response is longer than {bytes_max} bytes"));
+                }
+                // Some servers close without TLS's `close_notify`. A truncated review is not JSON.
+                Err(e) if ends_with_connection && error_text::is_caused_by_eof(&*e) => break,
+                Err(e) => return Err(format!("unexpected error when reading response body: {e}")),
             }
-        })?;
+        }
         let mut idle = self.idle_connections.lock();
         if idle.len() < IDLE_CONNECTIONS_MAX && !connection.is_closed() {
             let since = Instant::now();
             idle.push(IdleConnection { connection, since });
         }
-        Ok(Response::from_parts(head, body.to_bytes()))
+        Ok(Response::from_parts(head, bytes.into()))
     }
 
     /// The idle connection that was used last, as it is the most likely to be open.

@@ -66,16 +66,17 @@ fn certificate_error(e: &CertificateError) -> String {
     }
 }
 
+pub(super) fn is_caused_by_eof(e: &dyn Error) -> bool {
+    let source = e.source().and_then(|e| e.downcast_ref::<io::Error>());
+    source.is_some_and(|e| e.kind() == io::ErrorKind::UnexpectedEof)
+}
+
 /// The message for a connection that broke before the response arrived.
 pub(super) fn exchange_error(e: &hyper::Error) -> String {
-    let source = e.source();
-    let is_eof = source
-        .and_then(|e| e.downcast_ref::<io::Error>())
-        .is_some_and(|e| e.kind() == io::ErrorKind::UnexpectedEof);
-    if e.is_incomplete_message() || e.is_closed() || e.is_canceled() || is_eof {
+    if e.is_incomplete_message() || e.is_closed() || e.is_canceled() || is_caused_by_eof(e) {
         return "EOF".into();
     }
-    match source {
+    match e.source() {
         Some(source) => format!("{e}: {source}"),
         None => e.to_string(),
     }
@@ -87,8 +88,6 @@ pub(super) fn status_error(status: StatusCode, is_text: bool, body: &[u8]) -> Op
         return None;
     }
     if status.is_redirection() {
-        // Redirects are not followed: the webhook could send this server to any address that it can
-        // reach.
         return Some(format!(
             "the server answered with a redirect ({}), which is not followed",
             status.as_u16()

@@ -9,7 +9,9 @@ use kontiki_json::json;
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use kontiki_model::{FakeObjectReader, Field};
 use kontiki_pki::{Ca, CertificateProfile};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::egress::service_endpoints::ServiceEndpoint;
@@ -140,5 +142,81 @@ async fn a_service_is_dialled_at_its_endpoint_and_verified_by_its_dns_name() {
             post().await.expect("an answer");
         }
         assert_eq!(*dialer.dialled.lock(), [pod]);
+    }
+}
+
+/// Calls a server that gives this response, and `moved` for the path `/a/`. Like Python's
+/// `http.server`, it ends a response by closing the connection without `close_notify`.
+async fn call_http_1_0_server(response: &str) -> Result<Bytes, PostError> {
+    let ca = Ca::create("webhooks").expect("a CA");
+    let profile = CertificateProfile::server("webhook", &[], &[Ipv4Addr::LOCALHOST.into()]);
+    let identity = ca.issue(&profile).expect("a certificate");
+    let tls = kontiki_pki::tls::server(&identity, ca.cert_pem(), &["http/1.1"]);
+    let tls = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("bound");
+    let response = response.replace("SERVER", &address.to_string());
+    let serve = async {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut stream = tls.accept(stream).await.expect("a handshake");
+            let mut request = Vec::new();
+            while !request.ends_with(b"{}") {
+                request.push(stream.read_u8().await.expect("a request"));
+            }
+            let is_moved = request.starts_with(b"POST /a/");
+            let response = if is_moved {
+                "200 OK\r\n\r\nmoved"
+            } else {
+                &response
+            };
+            let response = format!("HTTP/1.0 {response}");
+            stream.write_all(response.as_bytes()).await.expect("sent");
+            stream.flush().await.expect("sent");
+        }
+    };
+    let client = WebhookClient {
+        dialer: Arc::new(LoopbackDialer {
+            port: 0,
+            dialled: Mutex::default(),
+        }),
+        tasks: Tasks::default(),
+        metrics: AdmissionMetrics::new(&Metrics::default()),
+    };
+    let config = json!({"url": format!("https://{address}/a/"), "caBundle": BASE64_STANDARD.encode(ca.cert_pem())});
+    let endpoint = WebhookEndpoint::new(Field::root(&config));
+    let post = WebhookPost {
+        body: Bytes::from_static(b"{}"),
+        timeout: Duration::from_secs(10),
+        response_bytes_max: 1024,
+    };
+    let objects = FakeObjectReader(Vec::new());
+    tokio::select! {
+        () = serve => panic!("the server cannot accept connections"),
+        result = endpoint.post(&client, &objects, &post) => result,
+    }
+}
+
+#[tokio::test]
+async fn a_response_without_a_length_ends_with_its_connection() {
+    let whole = call_http_1_0_server("200 OK\r\n\r\n{}").await;
+    assert_eq!(whole.expect("a response"), "{}");
+    let truncated = call_http_1_0_server("200 OK\r\ncontent-length: 3\r\n\r\n{}").await;
+    assert!(truncated.is_err());
+}
+
+#[tokio::test]
+async fn redirects_are_followed_only_within_the_server() {
+    for (code, location, is_followed) in [
+        (307, "/a/", true),
+        (308, "https://SERVER/a/?timeout=10s", true),
+        (302, "/a/", false),
+        (307, "/endless", false),
+        (307, "https://127.0.0.1:1/a/", false),
+    ] {
+        let response = format!("{code} Moved\r\nlocation: {location}\r\n\r\n");
+        match call_http_1_0_server(&response).await {
+            Ok(body) => assert!(is_followed && body == "moved", "{location}"),
+            Err(e) => assert!(!is_followed && e.to_string().contains("redirect"), "{e}"),
+        }
     }
 }
