@@ -505,6 +505,8 @@ applies-0-a-merge-patch-keeps-null-items:
   - {send: GET /apis/example.com/v1/charts}
   - {send: POST /apis/example.com/v1/charts, body: {<<: &chart {apiVersion: example.com/v1, kind: Chart}, metadata: *a}}
   - {send: PATCH /apis/example.com/v1/charts/a, body: {values: {a: [1, null, 2]}}, has: {/values/a: [1, null, 2]}}
+  - {send: PATCH /apis/example.com/v1/charts/a, body: {values: {b: {}}}}
+  - {send: PATCH /apis/example.com/v1/charts/a, body: {values: {b: [{a: null}]}}, has: {/values/b: [{a: null}]}}
   - {send: POST ~/podtemplates, body: {metadata: *a, template: {spec: {containers: [{name: a, image: a}]}}}}
   - {send: PATCH ~/podtemplates/a, body: {template: {spec: {containers: [{name: a, image: a, args: [a, null]}]}}}, has: {/template/spec/containers/0/args: [a, ""]}}
 
@@ -562,3 +564,115 @@ a-map-that-becomes-atomic-keeps-its-managers:
     body: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {selector: {<<: *selector, x-kubernetes-map-type: atomic}}}}}]}}
   - {send: "PATCH /apis/example.com/v1/pools/a?fieldManager=b&dryRun=All", body: {<<: *pool, selector: {b: b}}, status: 409}
   - {send: PATCH /apis/example.com/v1/pools/a, body: {selector: {b: b}}, has: {/metadata/managedFields/1: null}}
+
+forms-of-values-that-go-decodes:
+  - {send: POST ~/secrets, body: {metadata: *a, data: {a: [97, 98]}}, has: {/data/a: YWI=}}
+  - {send: POST ~/resourcequotas, body: {metadata: *a, spec: {hard: {memory: "1Gi "}}}, has: {/spec/hard/memory: 1Gi}}
+
+a-strategic-patch-may-have-an-integer-with-a-point:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {containers: [{name: a, image: a}]}}}
+  - {send: PATCH ~/pods/a, body: '{"spec": {"$setElementOrder/containers": [{"name": "a"}], "activeDeadlineSeconds": 2.0}}', has: {/spec/activeDeadlineSeconds: 2}}
+
+the-fields-of-a-scale-have-types:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: fleets.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Fleet, plural: fleets}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: *free}
+            subresources: {scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size, labelSelectorPath: .status.selector}}
+  - {send: GET /apis/example.com/v1/fleets}
+  - {send: POST /apis/example.com/v1/fleets, body: {apiVersion: example.com/v1, kind: Fleet, metadata: *a}}
+  - {send: PATCH /apis/example.com/v1/fleets/a, body: {spec: {size: "1"}}, status: 422}
+  - {send: PATCH /apis/example.com/v1/fleets/a, body: {spec: 1}, status: 422}
+  - {send: PATCH /apis/example.com/v1/fleets/a, body: {status: {selector: {a: a}}}, status: 422}
+  - {send: PATCH /apis/example.com/v1/fleets/a, body: {spec: {size: 1}, status: {selector: a=a}}}
+
+mutations-1-a-whole-double-is-an-integer:
+  - send: POST /apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies
+    body:
+      metadata: {name: doubles}
+      spec:
+        failurePolicy: Ignore
+        reinvocationPolicy: Never
+        matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods], resourceNames: [doubles]}]}
+        mutations:
+          - patchType: ApplyConfiguration
+            applyConfiguration: {expression: "Object{spec: Object.spec{terminationGracePeriodSeconds: 6.0 / double(object.metadata.labels.n)}}"}
+  - {send: POST /apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings, body: {metadata: {name: doubles}, spec: {policyName: doubles}}}
+  - send: "POST ~/pods?dryRun=All"
+    body: {metadata: {name: doubles, labels: {"n": "2"}}, spec: &graceful {terminationGracePeriodSeconds: 9, containers: [{name: a, image: a}]}}
+    has: {/spec/terminationGracePeriodSeconds: 3}
+
+mutations-2-a-fraction-is-an-ignored-failure:
+  - {send: POST ~/pods, body: {metadata: {name: doubles, labels: {"n": "4"}}, spec: *graceful}, has: {/spec/terminationGracePeriodSeconds: 9}}
+
+mutations-3-unknown-fields-of-a-custom-resource-are-pruned:
+  - send: POST /apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies
+    body:
+      metadata: {name: unknown}
+      spec:
+        reinvocationPolicy: Never
+        matchConstraints: {resourceRules: [{apiGroups: [example.com], apiVersions: [v1], operations: [CREATE], resources: [pools]}]}
+        mutations: [{patchType: JSONPatch, jsonPatch: {expression: "['/other', '/selector'].map(p, JSONPatch{op: 'add', path: p, value: {'a': 'a'}})"}}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings, body: {metadata: {name: unknown}, spec: {policyName: unknown}}}
+  - {send: "POST /apis/example.com/v1/pools?dryRun=All", body: {<<: *pool, metadata: {name: b}}, has: {/selector/a: a}}
+  - {send: POST /apis/example.com/v1/pools, body: {<<: *pool, metadata: {name: b}}, has: {/selector/a: a, /other: null}}
+
+a-namespace-has-its-own-parameters:
+  - {send: POST ~/configmaps, body: {metadata: *a}}
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: own}
+      spec:
+        paramKind: {apiVersion: v1, kind: ConfigMap}
+        matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [namespaces], resourceNames: [a-namespace-has-its-own-parameters]}]}
+        validations: [{expression: "params.metadata.name != 'a'", reason: Forbidden}]
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings
+    body: {metadata: {name: own}, spec: {policyName: own, validationActions: [Deny], paramRef: {name: a, parameterNotFoundAction: Allow}}}
+  - {send: "PATCH ~?dryRun=All", body: {}, status: 403}
+
+an-unknown-kind-of-parameters-fails-without-a-reference:
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: unknown}
+      spec:
+        paramKind: {apiVersion: v1, kind: Unknown}
+        matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [secrets], resourceNames: [unknown]}]}
+        validations: [{expression: "true"}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: unknown}, spec: {policyName: unknown, validationActions: [Deny]}}}
+  - {send: "POST ~/secrets?dryRun=All", body: {metadata: {name: unknown}}, status: 422}
+
+a-connection-gets-the-warnings-of-admission:
+  - send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+    body:
+      metadata: {name: exec}
+      spec:
+        matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CONNECT], resources: [pods/exec], resourceNames: [warned]}]}
+        validations: [{expression: "false", message: recorded}]
+  - {send: POST /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings, body: {metadata: {name: exec}, spec: {policyName: exec, validationActions: [Warn]}}}
+  - send: "GET ~/pods/warned/exec?command=a&stdout=1"
+    status: 404
+    warnings: ["Validation failed for ValidatingAdmissionPolicy 'exec' with binding 'exec': recorded"]
+
+the-path-of-a-key-in-a-default:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: keys.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Key, plural: keys}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {a: {type: object, default: {b: false}, additionalProperties: {type: boolean, x-kubernetes-validations: [{rule: self}]}}}}}
+    status: 422
+    has: {/details/causes/0/field: "spec.validation.openAPIV3Schema.properties[a].default[b]"}
