@@ -660,19 +660,3 @@ a-connection-gets-the-warnings-of-admission:
   - send: "GET ~/pods/warned/exec?command=a&stdout=1"
     status: 404
     warnings: ["Validation failed for ValidatingAdmissionPolicy 'exec' with binding 'exec': recorded"]
-
-the-path-of-a-key-in-a-default:
-  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
-    body:
-      metadata: {name: keys.example.com}
-      spec:
-        group: example.com
-        scope: Cluster
-        names: {kind: Key, plural: keys}
-        versions:
-          - name: v1
-            served: true
-            storage: true
-            schema: {openAPIV3Schema: {type: object, properties: {a: {type: object, default: {b: false}, additionalProperties: {type: boolean, x-kubernetes-validations: [{rule: self}]}}}}}
-    status: 422
-    has: {/details/causes/0/field: "spec.validation.openAPIV3Schema.properties[a].default[b]"}

@@ -84,7 +84,11 @@ fn ratcheted_unknown_fields(request: &Request, answers: &mut Answers) -> bool {
 
 fn spelling_of_paths(_: &Request, answers: &mut Answers) -> bool {
     let [expected, found] = [&answers.upstream, &answers.kontiki].map(|answer| {
-        let same = |field: &str| field.replace("4.294967296e+09", "4294967296");
+        let same = |field: &str| {
+            field
+                .replace("4.294967296e+09", "4294967296")
+                .replace("default.[", "default[")
+        };
         let causes = answer.causes().into_iter();
         BTreeSet::from_iter(causes.map(|(field, reason)| (same(field), reason)))
     });

@@ -64,14 +64,10 @@ fn validate_default(
         if is_null || is_int_or_string || error.kind == ErrorKind::Duplicate {
             continue;
         }
-        let point = if is_top_level || path.starts_with('[') {
-            ""
-        } else {
-            "."
-        };
-        let below = format!("{point}{path}");
-        errors.add(at, |path| Error {
-            field: format!("{}{below}", path.as_str()),
+        let field = error.field.clone();
+        let field_at = at.child(&field);
+        errors.add(if is_top_level { at } else { &field_at }, |path| Error {
+            field: path.as_str().to_owned(),
             ..error
         });
     }
