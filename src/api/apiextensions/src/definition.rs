@@ -22,6 +22,7 @@ mod tests;
 mod validation;
 mod version_rules;
 
+use kontiki_api::versions;
 use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::apiextensions_v1::{
@@ -29,7 +30,7 @@ use kontiki_model::apiextensions_v1::{
     CustomResourceDefinitionNames, CustomResourceDefinitionVersion, ResourceScope,
 };
 
-use crate::{JsonPath, StructuralSchema};
+use crate::StructuralSchema;
 pub use defaults::{record_storage_version, set_defaults};
 pub use formats::warnings;
 pub use validation::{validate, validate_status, validate_update};
@@ -134,28 +135,29 @@ pub struct PrinterColumn {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScalePaths {
     /// The desired number of replicas, in the spec.
-    pub spec_replicas: JsonPathWithText,
+    pub spec_replicas: ScalePath,
     /// The observed number of replicas, in the status.
-    pub status_replicas: JsonPathWithText,
+    pub status_replicas: ScalePath,
     /// The label selector of the pods, as a string; `None` if the resource has none.
-    pub label_selector: Option<JsonPathWithText>,
+    pub label_selector: Option<ScalePath>,
 }
 
-/// A path with its text, for messages.
+/// Names of fields, each after a point. Unlike in JSONPath, brackets are part of a name.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct JsonPathWithText {
+pub struct ScalePath {
     /// The path as written in the CRD.
     pub text: String,
-    /// The parsed path. A path that cannot be parsed selects the whole object.
-    pub parsed: JsonPath,
 }
 
-impl JsonPathWithText {
-    fn new(text: &str) -> JsonPathWithText {
-        JsonPathWithText {
-            text: text.to_owned(),
-            parsed: JsonPath::parse(text).unwrap_or_default(),
-        }
+impl ScalePath {
+    fn new(text: &str) -> ScalePath {
+        ScalePath { text: text.into() }
+    }
+
+    /// The names. Those beyond the deepest level of an object count as one.
+    pub fn names(&self) -> Vec<&str> {
+        let names = self.text.splitn(kontiki_schema::DEPTH_MAX, '.');
+        names.skip(1).collect()
     }
 }
 
@@ -173,9 +175,17 @@ impl Definition {
             return Err(ParseError("it has no names".to_owned()));
         }
         let group = spec.group().get().to_owned();
+        let current = spec
+            .versions()
+            .iter()
+            .filter(|v| v.served().get() && !v.deprecated().get());
+        let preferred = current
+            .map(|v| v.name().get())
+            .max_by(|a, b| versions::compare(a, b));
         let versions = spec.versions().iter();
-        let versions: Vec<CustomResourceVersion> =
-            versions.map(|v| parse_version(&group, &names, v)).collect();
+        let versions: Vec<CustomResourceVersion> = versions
+            .map(|v| parse_version(&group, &names, v, preferred))
+            .collect();
         if !versions.iter().any(|v| v.storage) {
             return Err(ParseError("it has no storage version".to_owned()));
         }
@@ -223,11 +233,17 @@ fn parse_version(
     group: &str,
     names: &CustomResourceNames,
     version: Field<'_, CustomResourceDefinitionVersion>,
+    preferred: Option<&str>,
 ) -> CustomResourceVersion {
     let name = version.name().get().to_owned();
-    let warning = || match version.deprecation_warning().get() {
-        "" => format!("{group}/{name} {} is deprecated", names.kind),
-        warning => warning.to_owned(),
+    let kind = &names.kind;
+    let newer = preferred.filter(|preferred| versions::compare(preferred, &name).is_gt());
+    let warning = || match (version.deprecation_warning().get(), newer) {
+        ("", None) => format!("{group}/{name} {kind} is deprecated"),
+        ("", Some(newer)) => {
+            format!("{group}/{name} {kind} is deprecated; use {group}/{newer} {kind}")
+        }
+        (warning, _) => warning.to_owned(),
     };
     let columns = version.additional_printer_columns().iter();
     let selectable = version.selectable_fields().iter();
@@ -242,11 +258,11 @@ fn parse_version(
         selectable_fields: selectable.map(|f| f.json_path().get().to_owned()).collect(),
         has_status: subresources.status().is_set(),
         scale: subresources.scale().present().map(|scale| ScalePaths {
-            spec_replicas: JsonPathWithText::new(scale.spec_replicas_path().get()),
-            status_replicas: JsonPathWithText::new(scale.status_replicas_path().get()),
+            spec_replicas: ScalePath::new(scale.spec_replicas_path().get()),
+            status_replicas: ScalePath::new(scale.status_replicas_path().get()),
             label_selector: match scale.label_selector_path().get() {
                 "" => None,
-                path => Some(JsonPathWithText::new(path)),
+                path => Some(ScalePath::new(path)),
             },
         }),
         name,

@@ -1,12 +1,12 @@
-//! Parses and evaluates the JSONPath of printer columns, selectable fields and the scale
-//! subresource, in kubectl's dialect. No I/O.
+//! Parses and evaluates the JSONPath of printer columns and selectable fields, in kubectl's
+//! dialect. No I/O.
 //!
 //! It supports `.name`, `['name']`, `[1]`, `[-1]`, `[-1:]`, `[0:2]`, `[*]`, `.*` and
 //! `[?(@.type=="Ready")]` with the operators `==`, `!=`, `<`, `<=`, `>` and `>=`.
 
 use std::cmp::Ordering;
 
-use kontiki_json::{Map, Value};
+use kontiki_json::Value;
 
 /// The longest path, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
@@ -100,23 +100,6 @@ impl JsonPath {
             };
         }
         Some(current)
-    }
-
-    /// Sets the value at a path that has only field names, and creates missing parent objects.
-    /// Returns false for other paths.
-    pub fn set(&self, object: &mut Value, value: Value) -> bool {
-        let mut current = object;
-        for step in &self.0 {
-            let JsonPathStep::Field(name) = step else {
-                return false;
-            };
-            if !current.is_object() {
-                *current = Value::Object(Map::new());
-            }
-            current = &mut current[name.as_str()];
-        }
-        *current = value;
-        true
     }
 }
 
@@ -360,15 +343,5 @@ mod tests {
         }
         assert!(JsonPath::parse(".a[?(@.b[?(@.c)])]").is_err());
         assert!(JsonPath::parse(&".a".repeat(PATH_BYTES_MAX)).is_err());
-    }
-
-    #[test]
-    fn values_are_set_at_plain_paths_only() {
-        let mut object = json!({"spec": null});
-        let replicas = JsonPath::parse(".spec.a.replicas").expect("valid");
-        assert!(replicas.set(&mut object, 3.into()));
-        assert_eq!(object, json!({"spec": {"a": {"replicas": 3}}}));
-        let item = JsonPath::parse(".spec.l[0]").expect("valid");
-        assert!(!item.set(&mut object, 3.into()));
     }
 }

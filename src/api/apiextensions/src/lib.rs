@@ -22,8 +22,8 @@ mod structural;
 pub use decode::{check_patched_object, decode_value};
 pub use definition::names;
 pub use definition::{
-    Conversion, CustomResourceNames, CustomResourceVersion, Definition, JsonPathWithText,
-    ParseError, PrinterColumn, ScalePaths,
+    Conversion, CustomResourceNames, CustomResourceVersion, Definition, ParseError, PrinterColumn,
+    ScalePath, ScalePaths,
 };
 pub use json_path::JsonPath;
 pub use rules::{Rules, Violations};

@@ -31,6 +31,7 @@ mod validation_result;
 
 pub use default::EncodedDefault;
 pub(crate) use formats::text_format;
+pub(crate) use metadata::is_type_or_object_meta_field;
 use node::StructuralNode;
 pub use numbers::canonicalize_numbers;
 pub(crate) use prune::{MalformedMetadata, has_unknown_fields};
@@ -66,9 +67,11 @@ impl StructuralSchema {
 
     fn root(&self) -> &StructuralNode {
         let source = &self.inner.source;
-        self.inner
-            .root
-            .get_or_init(|| StructuralNode::parse(&source.schema(), 0))
+        self.inner.root.get_or_init(|| {
+            let mut root = StructuralNode::parse(&source.schema(), 0);
+            prune::prune_defaults(&mut root, false);
+            root
+        })
     }
 
     /// Whether the schema has CEL validation rules (`x-kubernetes-validations`), whose evaluation

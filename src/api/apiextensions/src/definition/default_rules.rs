@@ -2,39 +2,67 @@
 //! declares it. No I/O.
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 
 use super::node::SchemaNode;
 use crate::StructuralSchema;
 use crate::errors::DefinitionErrors;
 use crate::linked_path::FieldPath;
-use crate::structural::has_unknown_fields;
+use crate::structural::{has_unknown_fields, is_type_or_object_meta_field};
+
+/// Puts a value of `apiVersion`, `kind` or `metadata`, or one below it, into a resource.
+type ToResource<'a> = &'a dyn Fn(Value) -> Value;
+
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 
 /// Adds the errors of all defaults in a schema that is structural.
 pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
-    if let Some(value) = schema.get("default") {
-        // The default of the whole object has to be a resource.
-        let mut root = schema.0.clone();
-        root["x-kubernetes-embedded-resource"] = true.into();
-        validate_default(errors, &at.child("default"), SchemaNode(&root), value);
-    }
-    validate_children(errors, at, schema);
+    let mut root = schema.0.clone();
+    root[EMBEDDED] = true.into();
+    validate_tree(errors, at, SchemaNode(&root), None);
 }
 
-fn validate_children(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
-    let mut validate = |at: &FieldPath<'_>, child: SchemaNode<'_>| {
-        if let Some(value) = child.get("default") {
-            validate_default(errors, &at.child("default"), child, value);
-        }
-        validate_children(errors, at, child);
-    };
+fn validate_tree(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    to_resource: Option<ToResource<'_>>,
+) {
+    if let Some(value) = schema.get("default") {
+        validate_default(errors, &at.child("default"), schema, value, to_resource);
+    }
     if let Some(items) = schema.object_field("items") {
-        validate(&at.child("items"), items);
+        let of_item = to_resource.map(|parent| |item: Value| parent(json!([item])));
+        validate_tree(
+            errors,
+            &at.child("items"),
+            items,
+            of_item.as_ref().map(|f| f as _),
+        );
     }
     let at = at.child("properties");
     for (name, property) in schema.named_schemas("properties") {
-        validate(&at.key(name), property);
+        let of_field = |value: Value| match to_resource {
+            Some(parent) => parent(json!({name: value})),
+            None => json!({"apiVersion": "v1", "kind": "Default", name: value}),
+        };
+        let is_meta =
+            to_resource.is_some() || schema.is_true(EMBEDDED) && is_type_or_object_meta_field(name);
+        validate_tree(
+            errors,
+            &at.key(name),
+            property,
+            is_meta.then_some(&of_field),
+        );
     }
+}
+
+/// Describes the first fault in the type or the metadata of a resource.
+fn check_resource(resource: &Value) -> Result<(), String> {
+    let schema = StructuralSchema::parse(&json!({"type": "object", EMBEDDED: true}));
+    has_unknown_fields(&schema, resource)?;
+    let errors = schema.validate(resource, None).errors;
+    errors.first().map_or(Ok(()), |e| Err(e.to_string()))
 }
 
 fn validate_default(
@@ -42,9 +70,14 @@ fn validate_default(
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     value: &Value,
+    to_resource: Option<ToResource<'_>>,
 ) {
     let schema = StructuralSchema::parse(schema.0);
-    match has_unknown_fields(&schema, value) {
+    let has_unknown = match to_resource {
+        Some(resource) => check_resource(&resource(value.clone())).map(|()| false),
+        None => has_unknown_fields(&schema, value),
+    };
+    match has_unknown {
         Ok(false) => {}
         Ok(true) => errors.invalid_json(at, value, "must not have unknown fields"),
         Err(why) => {

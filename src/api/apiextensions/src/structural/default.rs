@@ -179,7 +179,7 @@ fn encode(node: &StructuralNode, declared: &DefaultValue) -> Option<Encoded> {
     let mut value = declared.value.clone();
     // The size includes the memory that the nested defaults add.
     let bytes = declared.bytes + apply_defaults(node, &mut value);
-    prune_value(node, &mut value);
+    prune_value(node, &mut value, false);
     let json = value.to_string();
     (json.len() <= JSON_BYTES_MAX).then(|| Encoded {
         json: json.into(),

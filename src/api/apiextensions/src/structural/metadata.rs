@@ -22,7 +22,7 @@ pub(super) static OBJECT_META: LazyLock<&'static SchemaDefinition> = LazyLock::n
 
 /// Whether this is `apiVersion`, `kind` or `metadata`, which Kubernetes defines instead of the
 /// CRD's schema.
-pub(super) fn is_type_or_object_meta_field(name: &str) -> bool {
+pub(crate) fn is_type_or_object_meta_field(name: &str) -> bool {
     matches!(name, "apiVersion" | "kind" | "metadata")
 }
 
@@ -53,6 +53,18 @@ pub(super) fn prune_metadata_dropping_malformed(metadata: &mut Value) -> Vec<Str
         }
     }
     unknown
+}
+
+/// Prunes the default of an embedded resource's metadata, and drops those of its unknown fields.
+pub(super) fn prune_metadata_defaults(node: &mut StructuralNode) {
+    if let Some(default) = &mut node.default {
+        prune_metadata_dropping_malformed(&mut default.value);
+    }
+    for (name, field) in &mut node.properties {
+        field
+            .default
+            .take_if(|_| OBJECT_META.schema().property(name).is_none());
+    }
 }
 
 /// The errors of an object's embedded resources, without those that the stored object has, too.

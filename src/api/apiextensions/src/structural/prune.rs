@@ -4,7 +4,8 @@
 use kontiki_json::{Map, Value};
 
 use super::metadata::{
-    is_type_or_object_meta_field, prune_metadata, prune_metadata_dropping_malformed,
+    is_type_or_object_meta_field, prune_metadata, prune_metadata_defaults,
+    prune_metadata_dropping_malformed,
 };
 use super::node::{AdditionalProperties, StructuralNode};
 use super::{StructuralSchema, numbers};
@@ -51,10 +52,32 @@ pub(super) fn prune(
 }
 
 /// Prunes a value below an object.
-pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
+pub(super) fn prune_value(node: &StructuralNode, value: &mut Value, preserves_unknown: bool) {
     let mut pruning = Pruning::new(MalformedMetadata::Removed);
     // This cannot fail, because malformed metadata is removed.
-    let _ = pruning.prune_nested_value(node, value, &FieldPath::root(), false);
+    let _ = pruning.prune_nested_value(node, value, &FieldPath::root(), preserves_unknown);
+}
+
+/// Prunes the defaults of a schema, as upstream's `PruneDefaults` does. A valid definition can have
+/// unknown fields in those of metadata, and below `additionalProperties`.
+pub(super) fn prune_defaults(node: &mut StructuralNode, preserves_unknown: bool) {
+    if let Some(mut default) = node.default.take() {
+        prune_value(node, &mut default.value, preserves_unknown);
+        node.default = Some(default);
+    }
+    for (name, property) in &mut node.properties {
+        if node.embedded_resource && &**name == "metadata" {
+            prune_metadata_defaults(property);
+        } else {
+            prune_defaults(property, false);
+        }
+    }
+    if let Some(items) = &mut node.items {
+        prune_defaults(items, preserves_unknown || node.preserve_unknown);
+    }
+    if let AdditionalProperties::Schema(values) = &mut node.additional {
+        prune_defaults(values, false);
+    }
 }
 
 /// Whether a value has fields that its schema does not specify, other than in metadata.

@@ -10,7 +10,8 @@ use kontiki_api::field::{Error, Path, subtract};
 use kontiki_api::object::{name, text};
 use kontiki_api::{interned, names};
 use kontiki_apiextensions::{
-    CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn, Violations,
+    CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn, ScalePath,
+    Violations,
 };
 use kontiki_json::Value;
 use kontiki_model::metadata;
@@ -121,7 +122,9 @@ impl CustomResource {
             .warn(found.ratcheted.iter().map(Error::to_string).collect());
         let mut errors = found.errors;
         let mut scale_errors = self.validate_scale(new);
-        subtract(&mut scale_errors, &self.validate_scale(old));
+        if !scale_errors.is_empty() {
+            subtract(&mut scale_errors, &self.validate_scale(old));
+        }
         errors.extend(scale_errors);
         errors
     }
@@ -132,7 +135,7 @@ impl CustomResource {
             return Vec::new();
         };
         let replicas = [&scale.spec_replicas, &scale.status_replicas].map(|path| {
-            validate_nested(object, &path.text, |value| match value.as_i64() {
+            validate_nested(object, path, |value| match value.as_i64() {
                 None | Some(..0) => Some("should be a non-negative integer"),
                 Some(n) => {
                     (n > i32::MAX.into()).then_some("should be less than or equal to 2147483647")
@@ -140,7 +143,7 @@ impl CustomResource {
             })
         });
         let selector = scale.label_selector.as_ref().and_then(|path| {
-            validate_nested(object, &path.text, |value| {
+            validate_nested(object, path, |value| {
                 (!value.is_string()).then_some("should be a string")
             })
         });
@@ -151,12 +154,13 @@ impl CustomResource {
 /// Validates the value at a path such as `.spec.replicas`, if the object has one.
 fn validate_nested(
     object: &Value,
-    path: &str,
+    path: &ScalePath,
     fault_of: fn(&Value) -> Option<&'static str>,
 ) -> Option<Error> {
-    let invalid = |value: &Value, detail| Error::invalid(&Path::new(path), value.clone(), detail);
+    let invalid =
+        |value: &Value, detail| Error::invalid(&Path::new(&path.text), value.clone(), detail);
     let mut value = object;
-    for name in path.split('.').skip(1) {
+    for name in path.names() {
         if !value.is_object() && !value.is_null() {
             return Some(invalid(value, "should be in an object"));
         }

@@ -177,7 +177,9 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
             spec.insert("replicas".into(), replicas.into());
         }
         Some(paths) => {
-            paths.spec_replicas.parsed.set(workload, replicas.into());
+            if let Some((name, parents)) = paths.spec_replicas.names().split_last() {
+                object::map_mut(workload, parents).insert((*name).into(), replicas.into());
+            }
             // The objects on the path may be new.
             kind.strategy.default(workload);
         }
@@ -290,18 +292,10 @@ fn scale_of(kind: &Kind, value: &Value) -> Value {
             selector_text(value.pointer("/spec/selector")),
         ),
         Some(paths) => {
-            let replicas = paths
-                .spec_replicas
-                .parsed
-                .first_match(value)
-                .and_then(Value::as_i64);
-            let selector = paths
-                .label_selector
-                .as_ref()
-                .and_then(|path| path.parsed.first_match(value));
-            let selector = selector.and_then(Value::as_str).unwrap_or_default();
-            let observed = paths.status_replicas.parsed.first_match(value);
-            let observed = observed.and_then(Value::as_i64);
+            let selector = paths.label_selector.as_ref();
+            let selector = selector.map_or("", |path| object::text(value, &path.names()));
+            let replicas = object::int(value, &paths.spec_replicas.names());
+            let observed = object::int(value, &paths.status_replicas.names());
             (replicas, observed, selector.to_owned())
         }
     };
