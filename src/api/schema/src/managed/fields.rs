@@ -76,7 +76,7 @@ impl FieldSet {
             }
             let mut child = Self::from_value(value)?;
             child.contains_self |= child.children.is_empty();
-            set.children.insert(step, child);
+            set.children.insert(with_plain_escapes(step), child);
         }
         Ok(set)
     }
@@ -255,6 +255,17 @@ impl FieldSet {
         for (step, child) in self.children.iter().filter(|(_, c)| !c.children.is_empty()) {
             child.collect_paths(&path_to(step), paths);
         }
+    }
+}
+
+/// Go escapes `<`, `>` and `&` in the JSON of a path element. Elements are compared as text.
+fn with_plain_escapes(step: String) -> String {
+    match step.split_at_checked(2) {
+        Some((kind @ ("k:" | "v:"), json)) if json.contains("\\u") => {
+            let plain = json.parse::<Value>().map(|value| format!("{kind}{value}"));
+            plain.unwrap_or(step)
+        }
+        _ => step,
     }
 }
 

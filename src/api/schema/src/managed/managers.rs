@@ -49,10 +49,12 @@ impl Manager {
     /// Whether both entries belong to the same manager and operation. For `Apply`, the version does
     /// not matter.
     pub(super) fn has_same_identity(&self, other: &Manager) -> bool {
-        self.operation == other.operation
-            && self.name == other.name
-            && self.subresource == other.subresource
-            && (self.operation == ManagerOperation::Apply || self.api_version == other.api_version)
+        self.identity() == other.identity()
+    }
+
+    fn identity(&self) -> impl Ord + '_ {
+        let version = (self.operation == ManagerOperation::Update).then_some(&self.api_version);
+        (self.operation, &self.name, &self.subresource, version)
     }
 
     /// The manager, formatted as in conflict messages.
@@ -157,9 +159,13 @@ pub(super) fn decode_sent(list: Vec<Value>) -> Option<Vec<Manager>> {
     let is_complete = |entry: &Value| {
         entry["fieldsType"] == "FieldsV1" && !text(entry, &["apiVersion"]).is_empty()
     };
-    list.iter()
-        .all(is_complete)
-        .then(|| decode(Some(list.into())))?
+    let is_valid = list.iter().all(is_complete);
+    let mut managers = is_valid.then(|| decode(Some(list.into())))??;
+    // A client that renames managers can repeat one. Its last entry counts.
+    managers.reverse();
+    managers.sort_by(|a, b| a.identity().cmp(&b.identity()));
+    managers.dedup_by(|a, b| a.has_same_identity(b));
+    Some(managers)
 }
 
 /// Sets an object's `managedFields`, or removes it if there are no managers.
