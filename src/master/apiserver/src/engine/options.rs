@@ -27,6 +27,8 @@ pub(crate) struct WriteOptions {
     pub(crate) dry_run: bool,
     /// Whether the request is a POST.
     pub(crate) is_post: bool,
+    /// Whether it is a server-side apply.
+    pub(crate) is_apply: bool,
     /// The owner of the written fields.
     pub(crate) field_manager: String,
     /// What happens to unknown fields.
@@ -101,6 +103,7 @@ impl WriteOptions {
         Ok(WriteOptions {
             dry_run,
             is_post: verb == WriteVerb::Create,
+            is_apply: verb == WriteVerb::Apply,
             field_manager,
             field_validation,
             force: query.flag("force"),

@@ -93,12 +93,17 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<Bytes>, ApiError> {
         let kind = target.kind;
-        let bytes = self.encode(kind, value).await?;
+        let bytes = self.encode(kind, value, call).await?;
         let value = Some((value, bytes.clone()));
         let written = self
             .write(target, value, expected_revision, extras, call)
             .await?;
         Ok(match written {
+            // The cache may have compressed the object.
+            WriteOutcome::Written(revision) if kind.crd_converter.is_none() => {
+                let served = stored::ServedJson::new(&bytes, revision);
+                WriteOutcome::Written(served.expect("it was just encoded").bytes)
+            }
             WriteOutcome::Written(revision) => {
                 let entry = target.cached_entry();
                 let entry = entry.filter(|e| e.revision == revision).unwrap_or_else(|| {
@@ -123,7 +128,7 @@ impl Engine {
         expected_revision: u64,
         call: &RequestContext<'_>,
     ) -> Result<Option<u64>, ApiError> {
-        let value = Some((value, self.encode(target.kind, value).await?));
+        let value = Some((value, self.encode(target.kind, value, call).await?));
         let extras = ExtraTxnParts::default();
         let written = self
             .write(target, value, expected_revision, extras, call)
@@ -131,15 +136,31 @@ impl Engine {
         Ok(written.into_written())
     }
 
-    /// The object as it is stored.
-    async fn encode(&self, kind: &Kind, value: &Value) -> Result<Bytes, ApiError> {
+    /// The object as it is stored. One that is too large loses its managers, except in an apply.
+    async fn encode(
+        &self,
+        kind: &Kind,
+        value: &Value,
+        call: &RequestContext<'_>,
+    ) -> Result<Bytes, ApiError> {
         let object = self.converter.to_storage(kind, value).await?;
         kontiki_schema::check_storable(&object)
             .map_err(|e| ApiError::bad_request(format!("the object cannot be stored: {e}")))?;
         let bytes = stored::encode(&object);
-        if bytes.len() > OBJECT_BYTES_MAX {
+        if bytes.len() <= OBJECT_BYTES_MAX {
+            return Ok(bytes);
+        }
+        let mut object = object.into_owned();
+        kontiki_model::metadata_mut(&mut object)
+            .managed_fields()
+            .remove();
+        let bytes = stored::encode(&object);
+        if call.options.is_apply || bytes.len() > OBJECT_BYTES_MAX {
             return Err(too_large());
         }
+        call.warn(vec![
+            "metadata.managedFields: dropped, as the object is too large".into(),
+        ]);
         Ok(bytes)
     }
 
@@ -161,7 +182,7 @@ impl Engine {
         let Some(entry) = entry.filter(|e| !e.has_form(form)) else {
             return Ok(false);
         };
-        let bytes = self.encode(kind, value).await?;
+        let bytes = stored::encode(&*self.converter.to_storage(kind, value).await?);
         let served = stored::ServedJson::new(&bytes, entry.revision);
         Ok(served.is_ok_and(|served| served.bytes != entry.bytes()))
     }

@@ -236,3 +236,24 @@ async fn a_custom_resource_stays_writable_when_its_definition_gets_a_scale() {
     }
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn an_object_that_only_its_managers_make_too_large_is_stored_without_them() {
+    let data: kontiki_json::Map = (0..4000)
+        .map(|n| (format!("{n:0>200}"), "a".into()))
+        .collect();
+    let applied = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
+    let c = start_apiserver().await;
+    for step in [
+        json!({
+            "send": "POST ~/configmaps", "body": {"metadata": {"name": "a"}, "data": data},
+            "has": {"/metadata/managedFields": null},
+            "warnings": ["metadata.managedFields: dropped, as the object is too large"],
+        }),
+        json!({"send": "PATCH ~/configmaps/a?fieldManager=a", "body": applied, "status": 500}),
+    ] {
+        let step: Step = kontiki_json::from_value(step).expect("a step");
+        assert_eq!(step.check(&c, "default").await, Ok(()));
+    }
+    c.tasks.stop().await;
+}
