@@ -262,6 +262,7 @@ impl Dispatcher {
             content_type: request.content_type,
             accepted_media_type: response.accepted_media_type,
             context: RequestContext::new(request.user, write_options(&request, verb)?)
+                .with_timeout(query.timeout())
                 .with_fence(request.fence)
                 .with_audit(request.audit),
         };
@@ -453,8 +454,12 @@ impl AuthorizedOperation<'_> {
                 "the export parameter is no longer supported",
             ));
         }
+        if verb == "watch" && self.accepted_media_type.format == negotiate::MediaFormat::Yaml {
+            let why = "a watch is streamed as JSON or protobuf, not as YAML";
+            return Err(ApiError::new(Reason::NotAcceptable, why));
+        }
         let include = self.query.get("includeObject");
-        if matches!(verb, "get" | "list")
+        if matches!(verb, "get" | "list" | "watch")
             && self.accepted_media_type.transform == Transform::Table
             && !matches!(include, "" | "None" | "Metadata" | "Object")
         {

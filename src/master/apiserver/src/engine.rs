@@ -84,10 +84,6 @@ pub(crate) const CONFLICT_RETRIES_MAX: usize = 16;
 /// How long a read waits for a quorum to confirm it.
 const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How long a write may take in all, with the webhooks that it waits for; the time limit of
-/// upstream's requests.
-const WRITE_TIME_MAX: Duration = Duration::from_secs(60);
-
 /// The field manager of the server's own changes and of its controllers.
 pub(crate) const SERVER_FIELD_MANAGER: &str = "kube-apiserver";
 
@@ -129,7 +125,7 @@ impl<'a> RequestContext<'a> {
             user,
             options,
             fence: None,
-            deadline: Instant::now() + WRITE_TIME_MAX,
+            deadline: Instant::now() + request::REQUEST_TIME_MAX,
             webhook_time_ns: AtomicU64::new(0),
             is_refused_by_webhook: AtomicBool::new(false),
             warnings: Mutex::default(),
@@ -156,6 +152,12 @@ impl<'a> RequestContext<'a> {
     /// Makes the writes of this context conditional on the leader's fencing key.
     pub(crate) fn with_fence(mut self, fence: Option<u64>) -> RequestContext<'a> {
         self.fence = fence;
+        self
+    }
+
+    /// Limits the time that webhooks may take in all.
+    pub(crate) fn with_timeout(mut self, timeout: Duration) -> RequestContext<'a> {
+        self.deadline = Instant::now() + timeout;
         self
     }
 

@@ -17,3 +17,4 @@ pub(crate) mod router;
 pub(crate) mod sessions;
 pub(crate) mod table;
 pub(crate) mod watch_encoder;
+pub(crate) mod websocket;

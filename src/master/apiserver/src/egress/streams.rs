@@ -152,9 +152,7 @@ async fn forward_by_subresource(
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = req.headers().contains_key(UPGRADE);
     match path.subresource.as_str() {
-        "log" if log_socket::is_websocket(req.headers()) => {
-            log_socket::serve(proxy, upstream, req).await
-        }
+        "log" => log_socket::serve(proxy, upstream, req).await,
         "proxy" if !upgrade => {
             if let Some(redirect) =
                 link_rewriter::redirect_to_trailing_slash(&path.trailing_path, &req)

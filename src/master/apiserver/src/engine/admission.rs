@@ -122,7 +122,9 @@ impl Engine {
         if !self.webhooks.has_rule_for(target.kind.resource) {
             return Ok(review);
         }
-        self.admit_subresource(target, "", &review, call).await
+        let name = object::name(&review);
+        self.admit_subresource(TargetObject { name, ..target }, "", &review, call)
+            .await
     }
 
     /// Runs both phases for a connection with these options.

@@ -1,10 +1,15 @@
 //! Parses the URL path and query of a request, and derives its verb and authorization attributes.
 //! No I/O.
 
+use std::time::Duration;
+
 use http::Method;
-use kontiki_api::{ApiError, Resource, field_selector, names};
+use kontiki_api::{ApiError, Resource, field_selector, go_duration, names};
 use kontiki_auth::authorizer::Attributes;
 use percent_encoding::percent_decode_str;
+
+/// The timeout of requests other than watches and streams.
+pub(super) const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A path that names a resource:
 /// `/api/v1/namespaces/{namespace}/{resource}/{name}/{subresource}/{rest}`.
@@ -267,6 +272,13 @@ impl RequestQuery {
     /// The first value of a parameter, or an empty one.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.first(name).unwrap_or_default()
+    }
+
+    /// The time that the request may take, with its webhooks.
+    pub(crate) fn timeout(&self) -> Duration {
+        let requested = go_duration::parse(self.get("timeout"), go_duration::GO_UNITS);
+        let requested = requested.filter(|time| !time.is_zero() && *time < REQUEST_TIME_MAX);
+        requested.unwrap_or(REQUEST_TIME_MAX)
     }
 
     /// A parameter that is a number; `None` if it is absent or empty.

@@ -46,6 +46,7 @@ use crate::server::negotiate::header_text;
 use crate::server::openapi::OpenApi;
 use crate::server::respond::{self, ResponseFormat, TerminatedByServer};
 use crate::server::watch_encoder::{WatchEncoder, error_event};
+use crate::server::websocket::Handshake;
 use crate::version::BuildInfo;
 use audit::{AUDIT_ID, AuditedClient};
 
@@ -59,9 +60,6 @@ mod dashboard;
 mod extensions;
 mod non_resource;
 mod statusz;
-
-/// The timeout of requests other than watches and streams.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A response extension that marks requests with a valid credential other than the connection's
 /// client certificate. The connection then counts as authenticated for the connection limits.
@@ -133,6 +131,11 @@ impl Router {
             req.extensions_mut().insert(gauge_guard.clone());
             gauge_guard
         });
+        let is_watch = |p: &ResourcePath| {
+            !p.is_streaming_subresource() && p.verb(req.method(), &query) == "watch"
+        };
+        let watch_socket =
+            Handshake::of(&req).filter(|_| matches!(&path, Ok(Some(p)) if is_watch(p)));
         let cluster_id = self
             .cluster_id
             .check_requested_id(req.headers(), &self.dispatcher.engine);
@@ -176,8 +179,11 @@ impl Router {
             response_bytes: response.body().size_hint().exact(),
             is_terminated_by_server: extensions.get::<TerminatedByServer>().is_some(),
         });
-        match gauge_guard {
-            Some(gauge_guard) => response.map(|body| body.keep_alive_until_sent(gauge_guard)),
+        if let Some(gauge_guard) = gauge_guard {
+            response = response.map(|body| body.keep_alive_until_sent(gauge_guard));
+        }
+        match watch_socket {
+            Some(handshake) => handshake.accept_watch(&self.tasks, response),
             None => response,
         }
     }
@@ -299,16 +305,18 @@ impl Router {
         };
         let mut response = match path {
             Some(path) => self.serve_resource(user, path, query, req, guards).await,
-            None if req.uri().path().starts_with(dashboard::API_PATH) => match flow_request
-                .wait_for_seats()
-                .await
-            {
-                Ok(()) => {
-                    with_deadline(self.serve_dashboard_api(client.connection, user, &req, audit))
+            None if req.uri().path().starts_with(dashboard::API_PATH) => {
+                match flow_request.wait_for_seats().await {
+                    Ok(()) => {
+                        with_deadline(
+                            query,
+                            self.serve_dashboard_api(client.connection, user, &req, audit),
+                        )
                         .await
+                    }
+                    Err(e) => respond::api_error(&e),
                 }
-                Err(e) => respond::api_error(&e),
-            },
+            }
             None => {
                 self.authorize_and_serve_non_resource(user, query, req, guards)
                     .await
@@ -421,7 +429,7 @@ impl Router {
             return forbidden(&e, req.headers());
         }
         if let Some(explain) = self.explain.filter(|_| path == authorizer::WHY_PATH) {
-            return with_deadline(async {
+            return with_deadline(query, async {
                 if let Err(e) = flow_request.wait_for_seats().await {
                     return respond::api_error(&e);
                 }
@@ -433,7 +441,7 @@ impl Router {
         if let (Some(rest), Some(e)) = (path.strip_prefix(ENDPOINTS_PATH), &self.endpoints) {
             let response =
                 custom_endpoints::serve(e.as_ref(), user.clone(), rest, query, req, flow_request);
-            return with_deadline(response).await;
+            return with_deadline(query, response).await;
         }
         let extension = self.extension_for_discovery_or_openapi(&path);
         let seats = match &extension {
@@ -471,7 +479,7 @@ impl Router {
             return dispatched(req).await;
         }
         let _gauge = self.metrics.track_inflight(is_mutating);
-        with_deadline(dispatched(req)).await
+        with_deadline(query, dispatched(req)).await
     }
 
     async fn dispatch(
@@ -572,9 +580,12 @@ fn forbidden(e: &ApiError, request: &HeaderMap) -> Response<Body> {
     response
 }
 
-/// Returns the response, or a timeout error if it does not begin within [`REQUEST_TIME_MAX`].
-async fn with_deadline(response: impl Future<Output = Response<Body>>) -> Response<Body> {
-    let response = tokio::time::timeout(REQUEST_TIME_MAX, Box::pin(response));
+/// Returns the response, or a timeout error if it does not begin in the request's time.
+async fn with_deadline(
+    query: &RequestQuery,
+    response: impl Future<Output = Response<Body>>,
+) -> Response<Body> {
+    let response = tokio::time::timeout(query.timeout(), Box::pin(response));
     response.await.unwrap_or_else(|_| {
         let message = "Timeout: request did not complete within requested timeout";
         terminated_response(&ApiError::new(Reason::Timeout, message))

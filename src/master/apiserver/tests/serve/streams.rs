@@ -47,6 +47,16 @@ async fn start_fake_kubelet(c: &TestApiServer, tasks: &Tasks) -> u16 {
 
 /// The subprotocol that the server has selected, and the messages of a log.
 async fn log_over_websocket(c: &TestApiServer, protocol: &str) -> (Option<String>, Vec<Message>) {
+    over_websocket(c, "pods/web/log?follow=true", protocol, "*/*").await
+}
+
+/// As [`log_over_websocket`], for a path in the namespace `default`.
+async fn over_websocket(
+    c: &TestApiServer,
+    path: &str,
+    protocol: &str,
+    accept: &str,
+) -> (Option<String>, Vec<Message>) {
     let admin = c.admin_identity();
     let ca = c.pki.ca().cert_pem();
     let tls = kontiki_pki::tls::client(ca, Some(&admin), &["http/1.1"]).expect("a configuration");
@@ -56,8 +66,11 @@ async fn log_over_websocket(c: &TestApiServer, protocol: &str) -> (Option<String
         .connect(name, c.connect_tcp().await)
         .await
         .expect("TLS");
-    let url = "wss://127.0.0.1/api/v1/namespaces/default/pods/web/log?follow=true";
+    let url = format!("wss://127.0.0.1/api/v1/namespaces/default/{path}");
     let mut request = url.into_client_request().expect("a request");
+    request
+        .headers_mut()
+        .insert("accept", accept.parse().expect("a header"));
     if !protocol.is_empty() {
         let value = protocol.parse().expect("a header");
         request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, value);
@@ -71,6 +84,33 @@ async fn log_over_websocket(c: &TestApiServer, protocol: &str) -> (Option<String
     let messages = messages.take_while(|m| std::future::ready(!m.is_close()));
     let all = tokio::time::timeout(DEADLINE, messages.collect()).await;
     (chosen, all.expect("the log ends"))
+}
+
+#[tokio::test]
+async fn a_watch_over_websocket_has_one_message_for_each_event() {
+    let c = start_apiserver().await;
+    for name in ["a", "b"] {
+        let object = json!({"metadata": {"name": name}, "data": {"lines": "1\n2"}});
+        c.send_as_admin(Method::POST, CONFIGMAPS, object).await;
+    }
+    let path = "configmaps?watch=1&timeoutSeconds=1";
+    let offered = "base64url.bearer.authorization.k8s.io.c2VjcmV0, base64.binary.k8s.io";
+    let (chosen, messages) = over_websocket(&c, path, offered, "*/*").await;
+    assert_eq!(chosen.as_deref(), Some("base64.binary.k8s.io"));
+    let name = |message: &Message| {
+        assert!(message.is_text());
+        let event: Value = message.to_string().parse().expect("one event");
+        event["object"]["metadata"]["name"].clone()
+    };
+    assert_eq!(Vec::from_iter(messages.iter().map(name)), ["a", "b"]);
+
+    let (_, messages) = over_websocket(&c, path, "", kontiki_schema::protobuf::MEDIA_TYPE).await;
+    assert_eq!(messages.len(), 2);
+    for message in messages {
+        // The first field of a `WatchEvent` is its type.
+        assert!(message.is_binary() && message.into_data().starts_with(b"\n\x05ADDED"));
+    }
+    c.tasks.stop().await;
 }
 
 #[tokio::test]

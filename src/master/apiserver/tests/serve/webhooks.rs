@@ -507,6 +507,31 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
 }
 
 #[tokio::test]
+async fn the_timeout_of_a_client_ends_its_write_even_if_the_webhook_fails_open() {
+    let c = start_apiserver().await;
+    let hooks = FakeWebhookServer::start_with_alpn(&["h2"]).await;
+    let options = json!({"failurePolicy": "Ignore", "timeoutSeconds": 30});
+    c.configure_validating_webhooks("v", vec![hooks.webhook_entry("hang", "secrets", options)])
+        .await;
+    let (path, secret) = (
+        format!("{SECRETS}?timeout=300ms"),
+        json!({"metadata": {"name": "a"}}),
+    );
+    assert_eq!(
+        c.send_as_admin(Method::POST, &path, secret).await.status,
+        504
+    );
+    let path = format!("{SECRETS}/a");
+    assert_eq!(
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status,
+        404
+    );
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
 async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
     let c = start_apiserver().await;
     let hooks = FakeWebhookServer::start_with_alpn(&["h2"]).await;
@@ -590,8 +615,13 @@ async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
 
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     let refused = c
-        .send_as_admin(Method::POST, path, json!({"spec": {"token": "t"}}))
+        .send_as_admin(
+            Method::POST,
+            path,
+            json!({"metadata": {"name": "a"}, "spec": {"token": "t"}}),
+        )
         .await;
+    assert_eq!(hooks.requests.lock()[0].1["name"], "a");
     assert_eq!(refused.status, 418, "{:?}", refused.body);
 
     let path = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";

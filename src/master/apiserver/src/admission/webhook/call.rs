@@ -2,6 +2,7 @@
 //! failure into an admission result.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use kontiki_api::{ApiError, ObjectReader, Reason, Resource, names};
 use kontiki_json::Value;
@@ -145,11 +146,7 @@ impl WebhookCall<'_> {
             );
             return Err(ApiError::bad_request(why).into());
         }
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        if remaining.is_zero() {
-            let why = "Timeout: request did not complete within requested timeout";
-            return Err(ApiError::new(Reason::Timeout, why).into());
-        }
+        let remaining = self.remaining_time()?;
         let Some(version) = webhook.review_version else {
             let why = "could not create admission objects: webhook does not accept known AdmissionReview versions (v1, v1beta1)";
             return Err(CallError::Failed(why.into()));
@@ -166,6 +163,8 @@ impl WebhookCall<'_> {
             PostError::InvalidClientConfig(why) => why,
             PostError::Failed(why) => format!("failed to call webhook: {why}"),
         });
+        // A client chooses its timeout, and must not get past a webhook that fails open with it.
+        self.remaining_time()?;
         let response = response.and_then(|a| parse_response(&a, version, &uid, phase));
         let ReviewResponse {
             is_allowed,
@@ -186,6 +185,16 @@ impl WebhookCall<'_> {
             return Ok(None);
         }
         self.apply_patch(review.object, &patch, request.subresource)
+    }
+
+    /// The time until the deadline of the client's request, or its refusal after that.
+    fn remaining_time(&self) -> Result<Duration, ApiError> {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            let why = "Timeout: request did not complete within requested timeout";
+            return Err(ApiError::new(Reason::Timeout, why));
+        }
+        Ok(remaining)
     }
 
     /// Applies the patch of a webhook. `None` if it changes nothing.
