@@ -115,6 +115,7 @@ sets.contains([1, 2], [2]) && sets.equivalent([1, 2], [2, 1, 1]) && sets.interse
 url('https://u@example.com:80/p%20q?a=1&a=2&b=#f').getHost() == 'example.com:80' && url('https://[::1]:80/').getHostname() == '::1' && url('https://a/').getPort() == ''
 url('https://e.com/p q?a=1&a=2').getQuery() == {'a': ['1', '2']} && url('/a/b').getEscapedPath() == '/a/b' && isURL('https://e.com') && !isURL('a b') && !isURL('')
 quantity('1Gi').isGreaterThan(quantity('1G')) && quantity('500m').add(quantity('0.5')) == quantity('1') && quantity('2').asInteger() == 2 && isQuantity('1k') && !isQuantity('1kk')
+!quantity('9999999999999999999999G').isInteger() && quantity('1E').isInteger()
 quantity('1').compareTo(quantity('2')) == -1 && quantity('-1').sign() == -1 && quantity('5').sub(2).asApproximateFloat() == 3.0 && !quantity('1m').isInteger()
 ip('10.0.0.1').family() == 4 && isIP('::1') && !isIP('10.0.0') && ip.isCanonical('::1') && !ip.isCanonical('0::1') && ip('127.0.0.1').isLoopback() && string(ip('::1')) == '::1'
 cidr('10.0.0.0/8').containsIP('10.1.2.3') && !cidr('10.0.0.0/8').containsIP(ip('11.0.0.1')) && cidr('10.0.0.0/8').containsCIDR('10.1.0.0/16') && cidr('10.1.2.3/8').masked() == cidr('10.0.0.0/8')

@@ -660,3 +660,131 @@ a-connection-gets-the-warnings-of-admission:
   - send: "GET ~/pods/warned/exec?command=a&stdout=1"
     status: 404
     warnings: ["Validation failed for ValidatingAdmissionPolicy 'exec' with binding 'exec': recorded"]
+
+defaults-are-pruned:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: presets.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Preset, plural: presets}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  map: {type: object, additionalProperties: {type: object, properties: {a: {type: string}}, default: {a: a, other: a}}}
+                  whole:
+                    <<: &embedded {type: object, x-kubernetes-embedded-resource: true, x-kubernetes-preserve-unknown-fields: true}
+                    default: {apiVersion: v1, kind: A, metadata: {name: a, other: a}, kept: a}
+                  part: {<<: *embedded, properties: {metadata: {type: object, default: {labels: {a: a}, other: a}, properties: {more: {type: string, default: a}}}}}
+  - send: POST /apis/example.com/v1/presets?dryRun=All
+    body: {apiVersion: example.com/v1, kind: Preset, metadata: *a, map: {a: null}, part: {apiVersion: v1, kind: A}}
+    has: {/map/a: {a: a}, /whole/metadata: *a, /whole/kept: a, /part/metadata: {labels: {a: a}}}
+
+brackets-in-a-path-of-a-scale-are-part-of-a-name:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: racks.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Rack, plural: racks}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+            subresources: {scale: {specReplicasPath: ".spec.sizes[0]", statusReplicasPath: .status.size}}
+  - {send: GET /apis/example.com/v1/racks}
+  - {send: POST /apis/example.com/v1/racks, body: {apiVersion: example.com/v1, kind: Rack, metadata: *a, spec: {sizes: [1]}}}
+  - {send: GET /apis/example.com/v1/racks/a/scale, status: 500}
+  - {send: PATCH /apis/example.com/v1/racks/a/scale, body: {spec: {replicas: 2}}, has: {/spec/replicas: 2}}
+
+defaults-meet-transition-rules-and-those-of-metadata:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    body:
+      metadata: {name: counters.example.com}
+      spec:
+        <<: &counters {group: example.com, scope: Cluster, names: {kind: Counter, plural: counters}}
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: integer, default: 1, x-kubernetes-validations: [{rule: self >= oldSelf}]}}}}}]
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    body:
+      metadata: {name: counters.example.com}
+      spec:
+        <<: *counters
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: integer, default: 1, x-kubernetes-validations: [{rule: self > oldSelf}]}}}}}]
+    status: 422
+    has: {/details/causes/0/field: "spec.validation.openAPIV3Schema.properties[a].default"}
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    body:
+      metadata: {name: counters.example.com}
+      spec:
+        <<: *counters
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {<<: *embedded, properties: {kind: {type: string, default: a b}}}}}}}]
+    status: 422
+    has: {/details/causes/0/field: "spec.validation.openAPIV3Schema.properties[a].properties[kind].default"}
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    body:
+      metadata: {name: counters.example.com}
+      spec:
+        <<: *counters
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {<<: *embedded, properties: {metadata: {type: object, properties: {finalizers: {type: array, items: {type: string, default: a b}}}}}}}}}}]
+    status: 422
+    has: {/details/causes/0/field: "spec.validation.openAPIV3Schema.properties[a].properties[metadata].properties[finalizers].items.default"}
+
+the-last-entry-of-a-repeated-manager-counts:
+  - {send: POST ~/configmaps, body: {metadata: *a, data: {a: a, b: b}}}
+  - send: PATCH ~/configmaps/a
+    body:
+      metadata:
+        managedFields:
+          - &applier {manager: a, operation: Apply, apiVersion: v1, fieldsType: FieldsV1, fieldsV1: {"f:data": {"f:a": {}}}}
+          - {<<: *applier, fieldsV1: &last {"f:data": {"f:b": {}}}}
+    has: {/metadata/managedFields/0/fieldsV1: *last, /metadata/managedFields/1: null}
+
+a-manager-owns-an-item-whose-key-go-has-escaped:
+  - {send: POST ~/podtemplates, body: {metadata: *a, template: {spec: {containers: [{name: a, image: a, env: [{name: "a&b", value: a}]}]}}}}
+  - send: PATCH ~/podtemplates/a
+    body:
+      metadata:
+        managedFields:
+          - <<: *applier
+            fieldsV1: {"f:template": {"f:spec": {"f:containers": {'k:{"name":"a"}': {"f:env": {'k:{"name":"a\u0026b"}': {"f:value": {}}}}}}}}
+  - send: PATCH ~/podtemplates/a?fieldManager=b
+    body: {apiVersion: v1, kind: PodTemplate, metadata: *a, template: {spec: {containers: [{name: a, env: [{name: "a&b", value: b}]}]}}}
+    status: 409
+
+a-deprecated-version-names-a-newer-one:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: relics.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {kind: Relic, plural: relics}
+        versions:
+          - &relic {name: v1, served: true, storage: false, deprecated: true, schema: {openAPIV3Schema: {type: object}}}
+          - {<<: *relic, name: v2, storage: true, deprecated: false}
+          - {<<: *relic, name: v3}
+  - {send: GET /apis/example.com/v1/relics, warnings: ["example.com/v1 Relic is deprecated; use example.com/v2 Relic"]}
+  - {send: GET /apis/example.com/v3/relics, warnings: [example.com/v3 Relic is deprecated]}
+
+a-watch-refuses-an-unknown-include-object:
+  - {send: "GET ~/pods?watch=1&timeoutSeconds=1&includeObject=a", status: 400, has: {/rows: null}}
+
+a-token-request-has-the-name-of-its-account:
+  - {send: POST ~/serviceaccounts/default/token, body: {metadata: *a}, status: 422, has: {/details/causes/0/field: metadata.name}}
+  - {send: POST ~/serviceaccounts/default/token, body: {metadata: {namespace: a}}, status: 400}
+
+an-overhead-without-a-class-is-refused-after-validation:
+  - {send: POST ~/pods, body: {metadata: *a, spec: {overhead: {cpu: "1"}}}, status: 422}
+  - {send: POST ~/pods, body: {metadata: *a, spec: {overhead: {cpu: "1"}, containers: [{name: a, image: a}]}}, status: 403}
+
+the-table-of-an-address-has-the-resource-in-lower-case:
+  - {send: POST /apis/networking.k8s.io/v1/ipaddresses, body: {metadata: {name: 192.0.2.99}, spec: {parentRef: {resource: A, name: B}}}}
+  - {send: GET /apis/networking.k8s.io/v1/ipaddresses/192.0.2.99, has: {/rows/0/cells/1: a/B}}

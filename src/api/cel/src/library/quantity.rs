@@ -42,12 +42,15 @@ pub(super) fn call<'a>(
         },
         _ => return None,
     };
+    // Parsing turns each larger amount into the largest integer.
+    let is_integer =
+        quantity.is_integer() && quantity.to_int_rounded_up().saturating_abs() < i64::MAX;
     Some(Ok(match (function, other) {
         ("sign", None) => {
             Value::Int(i64::from(!quantity.is_zero()) - 2 * i64::from(quantity.is_negative()))
         }
-        ("isInteger", None) => Value::Bool(quantity.is_integer()),
-        ("asInteger", None) if quantity.is_integer() => Value::Int(quantity.to_int_rounded_up()),
+        ("isInteger", None) => Value::Bool(is_integer),
+        ("asInteger", None) if is_integer => Value::Int(quantity.to_int_rounded_up()),
         ("asInteger", None) => {
             let message = "cannot convert value to integer";
             return Some(Err(EvaluationError::new(message)));

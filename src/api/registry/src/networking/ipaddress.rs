@@ -81,10 +81,11 @@ impl Strategy for IpAddress {
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let parent = IPAddress::of(object).spec().parent_ref();
-        let mut text = parent.resource().get().to_owned();
-        for (separator, part) in [('.', parent.group()), ('/', parent.namespace())] {
+        let mut text = parent.resource().get().to_lowercase();
+        let group = parent.group().get().to_lowercase();
+        for (separator, part) in [('.', &*group), ('/', parent.namespace().get())] {
             if !part.is_empty() {
-                text = format!("{text}{separator}{}", part.get());
+                text = format!("{text}{separator}{part}");
             }
         }
         // Like upstream, it has a cell for the age, and no column.

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, object};
 use kontiki_auth::serviceaccount::token_request;
 use kontiki_json::{Value, json};
@@ -141,10 +142,10 @@ impl AuthorizedOperation<'_> {
     async fn request_token(&self, request: &Value) -> Result<Reply, ApiError> {
         let name = object::name(request);
         if !name.is_empty() && name != self.path.name {
-            return Err(ApiError::bad_request(format!(
-                "the name of the object ({name}) does not match the name on the URL ({})",
-                self.path.name
-            )));
+            let why = "must match the service account name if specified";
+            let errors = [Error::invalid(&Path::new("metadata.name"), name, why)];
+            let (group, kind) = (TOKEN_REQUEST.group, TOKEN_REQUEST.kind);
+            return Err(ApiError::invalid(group, kind, &self.path.name, &errors));
         }
         let target = self.target();
         let mut request = self

@@ -278,7 +278,13 @@ fn check_ratio(
     let Some(limit) = non_zero(limit) else {
         return Some(format!("{start}, but no limit is specified or limit is 0"));
     };
-    let ratio = limit.ratio(request);
+    // Upstream divides whole units if an amount has too many thousandths for 64 bits.
+    let ratio = if [request, limit, max].iter().any(|q| q.millis() == i64::MAX) {
+        let limit = limit.rounded_up_to_integer();
+        limit.ratio(request.rounded_up_to_integer())
+    } else {
+        limit.ratio(request)
+    };
     (ratio > max.ratio(Quantity::from_units(1)))
         .then(|| format!("{start}, but provided ratio is {ratio:.6}"))
 }
@@ -359,6 +365,8 @@ mod tests {
                     "{start}cpu max limit to request ratio per {kind} is 1500m, but provided ratio is 2.000000"
                 ))
             );
+            let why = error_for(&pod("500m", "1E")).expect("refused");
+            assert!(why.contains("ratio is 1000000000000000000.000000"), "{why}");
             let bare = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
             let why = error_for(&bare).expect("refused");
             assert!(why.starts_with(&format!("{start}[")), "{why}");

@@ -35,26 +35,53 @@ impl AdmissionPlugin for RuntimeClassAdmission {
         let applied = apply(request.object_mut(), cx);
         applied.map_err(|reason| request.forbidden(reason))
     }
+
+    async fn validate(
+        &self,
+        request: &AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let pod = request.object.as_ref().unwrap_or_default();
+        let checked = class_of(pod, cx).and_then(|class| check_overhead(pod, &class));
+        checked.map_err(|reason| request.forbidden(reason))
+    }
+}
+
+/// Null for a pod without a class.
+fn class_of(pod: &Value, cx: &AdmissionContext<'_>) -> Result<Value, String> {
+    let name = Pod::of(pod).spec().runtime_class_name().get();
+    if name.is_empty() {
+        return Ok(Value::Null);
+    }
+    let class = cx.objects.get("node.k8s.io", "runtimeclasses", "", name);
+    class.ok_or_else(|| format!("pod rejected: RuntimeClass {name:?} not found"))
+}
+
+fn check_overhead(pod: &Value, class: &Value) -> Result<(), String> {
+    let (own, overhead) = (
+        Pod::of(pod).spec().overhead(),
+        RuntimeClass::of(class).overhead(),
+    );
+    let why = match overhead.is_set() {
+        _ if own.amounts() == overhead.pod_fixed().amounts() => return Ok(()),
+        true => "Pod's Overhead doesn't match RuntimeClass's defined Overhead",
+        false => "Pod Overhead set without corresponding RuntimeClass defined Overhead",
+    };
+    Err(format!("pod rejected: {why}"))
 }
 
 fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
-    let spec = Pod::of(pod).spec();
-    let (pod_overhead, name) = (spec.overhead(), spec.runtime_class_name().get());
-    if name.is_empty() {
-        return match pod_overhead.is_empty() { true => Ok(()), false => Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into()) };
+    let stored = class_of(pod, cx)?;
+    if stored.is_null() {
+        return Ok(());
     }
-    let Some(class) = cx.objects.get("node.k8s.io", "runtimeclasses", "", name) else {
-        return Err(format!("pod rejected: RuntimeClass {name:?} not found"));
-    };
     cx.effects
-        .make_write_depend_on(("node.k8s.io", "runtimeclasses"), &class);
-    let class = RuntimeClass::of(&class);
-    let overhead = class.overhead().pod_fixed();
-    if pod_overhead.is_set() && !pod_overhead.equals(overhead) {
-        return Err(
-            "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into(),
-        );
+        .make_write_depend_on(("node.k8s.io", "runtimeclasses"), &stored);
+    let class = RuntimeClass::of(&stored);
+    if class.overhead().is_set() && !Pod::of(pod).spec().overhead().is_empty() {
+        check_overhead(pod, &stored)?;
     }
+    let overhead = class.overhead().pod_fixed();
     let mut pod = Pod::of_mut(pod);
     let mut spec = pod.spec();
     for (key, value) in class.scheduling().node_selector().iter() {
