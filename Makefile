@@ -119,12 +119,12 @@ fuzz: setup-build ## Feeds generated input to the parsers, each for so long: mak
 apicheck: release ## Replays upstream's recorded answers: make apicheck RECORDINGS=DIR [ONLY='kind.core/*']
 	cargo xtask apicheck $(RELEASE_BIN) "$(RECORDINGS)" "$(ONLY)"
 
-apidiff: build ## Compares the answers to generated requests with upstream's: make apidiff REFERENCE=PATH/TO/kube-apiserver [SEED=N] [OBJECTS=N] [REQUESTS=N] [SCHEMAS=N] [EXPRESSIONS=N] [ONLY=pod,apps]
+apidiff: build ## Compares the answers to generated requests with upstream's: make apidiff REFERENCE=PATH/TO/kube-apiserver [SEED=N] [OBJECTS=N] [REQUESTS=N] [SCHEMAS=N] [EXPRESSIONS=N] [CASES=FILE] [ONLY=pod,apps]
 	@tests/scripts/setup bench
 	cargo build --locked --workspace --bin apidiff
 	$(DEBUG_DIR)/apidiff --kontiki $(BIN) $(call option,--reference,$(REFERENCE)) $(call option,--seed,$(SEED)) \
 	  $(call option,--objects,$(OBJECTS)) $(call option,--requests,$(REQUESTS)) $(call option,--only,$(ONLY)) \
-	  $(call option,--schemas,$(SCHEMAS)) $(call option,--expressions,$(EXPRESSIONS))
+	  $(call option,--schemas,$(SCHEMAS)) $(call option,--expressions,$(EXPRESSIONS)) $(call option,--cases,$(CASES))
 
 crdcheck: build setup-test ## Installs and uses the CRDs that five operators publish: make crdcheck CRDS=DIR (see docs/workloads/custom-resources.md)
 	cargo xtask crdcheck $(BIN) "$(CRDS)"

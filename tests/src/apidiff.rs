@@ -32,6 +32,7 @@ mod values;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use kontiki_json::Value;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use sha2::{Digest, Sha256};
@@ -58,6 +59,8 @@ pub struct DiffPlan {
     pub schemas: usize,
     /// The number of generated CEL expressions.
     pub expressions: usize,
+    /// Objects of built-in kinds, each with merge patches for it.
+    pub cases: Vec<(Value, Vec<Value>)>,
     /// Kinds or API groups (`core` for the one without a name), in any case, or the namespaces of
     /// environments. Empty selects all.
     pub only: Vec<String>,
@@ -98,6 +101,13 @@ pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
             "{name:?} is unknown; name a kind in the singular (pod), a group (apps) or an environment (quotas)"
         );
     }
+    for (object, _) in &plan.cases {
+        let (version, kind) = (&object["apiVersion"], &object["kind"]);
+        ensure!(
+            kinds.iter().any(|k| k.has(object)),
+            "a case has the kind {kind} of {version}, which is not built in"
+        );
+    }
     kinds.retain(|k| plan.selects(names(k)));
     subjects.retain(|s| plan.selects([s.group(), s.kind(), ""]));
     let _host = TestHost::enter_new_network_namespace()?;
@@ -107,6 +117,14 @@ pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
     print(&format!("seed {}, {}", plan.seed, servers.versions()?));
 
     let mut findings = Findings::default();
+    for (object, patches) in &plan.cases {
+        if let Some(kind) = kinds.iter().find(|kind| kind.has(object)) {
+            kind.replay(&mut servers, &mut findings, object, patches)?;
+        }
+    }
+    if !plan.cases.is_empty() {
+        print(&findings.progress("cases from the file"));
+    }
     let weights: usize = kinds.iter().map(objects::Kind::weight).sum();
     for kind in kinds.iter().filter(|_| plan.objects > 0) {
         let count = (plan.objects * kind.weight()).div_ceil(weights);

@@ -154,7 +154,6 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
             .query
             .iter()
             .any(|q| q.starts_with("fieldSelector=")),
-        (422, 403) => text(&answers.kontiki.body, &["message"]).contains("Pod Overhead"),
         (400, 404) => {
             request.path.ends_with("/bindings")
                 || text(&answers.upstream.body, &["message"])
@@ -165,7 +164,7 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
                 .upstream
                 .causes()
                 .iter()
-                .any(|c| c.0 == "metadata.resourceVersion") =>
+                .any(|c| matches!(c.0, "metadata.resourceVersion" | "kind")) =>
         {
             answers.kontiki.causes().iter().any(|c| c.0 == "kind")
         }

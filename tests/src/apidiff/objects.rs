@@ -48,8 +48,7 @@ pub(super) struct Kind {
 /// The kinds of which the environments have objects.
 pub(super) fn kinds() -> Vec<Kind> {
     let kind = |environment: &'static Environment, resource: &'static Resource| {
-        let is_of_kind =
-            |o: &&Value| o["kind"] == resource.kind && o["apiVersion"] == resource.api_version();
+        let is_of_kind = |object: &&Value| is_of(resource, object);
         let bases = Vec::from_iter(environment.objects.iter().filter(is_of_kind).cloned());
         let schema = Schemas::builtin().get(resource.group, resource.version, resource.kind)?;
         (!bases.is_empty()).then(|| Kind {
@@ -95,6 +94,66 @@ impl Kind {
         }
         Ok(())
     }
+
+    /// Whether an object is of this kind and version.
+    pub(super) fn has(&self, object: &Value) -> bool {
+        is_of(self.resource, object)
+    }
+
+    /// The paths below an object that take all of it, with the fields that each is for.
+    fn parts(&self) -> Vec<(&'static str, &'static str)> {
+        let mut parts = vec![("", "")];
+        let is_served = |(name, _): &&(&str, _)| self.resource.subresource(name).is_some();
+        parts.extend(SUBRESOURCES.iter().filter(is_served));
+        parts
+    }
+
+    /// Creates an object, and sends the changes of each merge patch to it and to its subresources.
+    pub(super) fn replay(
+        &self,
+        servers: &mut Servers,
+        findings: &mut Findings,
+        object: &Value,
+        patches: &[Value],
+    ) -> Result<()> {
+        let collection = self.resource.path(Some(&self.environment.namespace), None);
+        let path = object_path(&collection, object::name(object));
+        let mut request = Request::new("POST", &collection).with_body(JSON, object.clone());
+        object::map_mut(&mut request.body, &["metadata"]).remove("namespace");
+        let parts = self.parts();
+        let mut updates = patches
+            .iter()
+            .flat_map(|patch| parts.iter().map(move |part| (patch, part.0)));
+        let (mut history, mut stored) = (Vec::new(), Value::Null);
+        loop {
+            let exchange = servers.send(&request)?;
+            let is_equal = findings.record(self.resource.kind, &history, &request, &exchange);
+            if self.has(&exchange.object) {
+                history.push(request);
+                stored = exchange.object;
+            }
+            let goes_on = is_equal && !exchange.answers.diverges && !stored.is_null();
+            let Some((patch, part)) = updates.next().filter(|_| goes_on) else {
+                return servers.reset();
+            };
+            let mut changed = stored.clone();
+            kontiki_schema::patch::merge::apply(&mut changed, patch.clone());
+            request = update(&path, part, &stored, &changed);
+        }
+    }
+}
+
+fn is_of(resource: &Resource, object: &Value) -> bool {
+    object["kind"] == resource.kind && object["apiVersion"] == resource.api_version()
+}
+
+/// A patch leaves each server its own uid, resourceVersion and allocated values.
+fn update(path: &str, subresource: &str, stored: &Value, new: &Value) -> Request {
+    Request::new(
+        "PATCH",
+        format!("{path}/{subresource}").trim_end_matches('/'),
+    )
+    .with_body(JSON_PATCH, json_patch(stored, new))
 }
 
 struct Round<'a> {
@@ -132,20 +191,9 @@ impl Round<'_> {
         if !self.read(&object_path)? {
             return Ok(());
         }
-        let mut parts = vec![("", "")];
-        parts.extend(
-            SUBRESOURCES
-                .iter()
-                .filter(|(s, _)| resource.subresource(s).is_some()),
-        );
         // The second pass finds the rules for changes of what the first has written.
-        for (subresource, prefix) in parts.repeat(2) {
-            let path = format!("{object_path}/{subresource}");
-            // A patch leaves each server its own uid, resourceVersion and allocated values.
-            let update = |object: &Value| {
-                Request::new("PATCH", path.trim_end_matches('/'))
-                    .with_body(JSON_PATCH, json_patch(&stored, object))
-            };
+        for (subresource, prefix) in self.kind.parts().repeat(2) {
+            let update = |object: &Value| update(&object_path, subresource, &stored, object);
             let grown = self.grow(&stored, prefix, UPDATES_PER_SUBRESOURCE, &update)?;
             if grown != stored {
                 match self.write(update(&grown))? {

@@ -6,9 +6,23 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_json::Value;
 use kontiki_tests::apidiff::{DiffPlan, run};
 
-const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--schemas N] [--expressions N] [--only KIND-GROUP-OR-NAMESPACE,…]";
+const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--schemas N] [--expressions N] [--cases FILE] [--only KIND-GROUP-OR-NAMESPACE,…]";
+
+/// Reads a stream of JSON objects. Those without a `kind` are patches for the preceding one.
+fn read_cases(path: &str) -> Result<Vec<(Value, Vec<Value>)>> {
+    let mut cases: Vec<(Value, Vec<Value>)> = Vec::new();
+    for value in serde_json::Deserializer::from_slice(&std::fs::read(path)?).into_iter() {
+        let value: Value = value?;
+        match cases.last_mut() {
+            Some((_, patches)) if value["kind"].is_null() => patches.push(value),
+            _ => cases.push((value, Vec::new())),
+        }
+    }
+    Ok(cases)
+}
 
 fn plan() -> Result<DiffPlan> {
     let mut kontiki = None;
@@ -17,7 +31,7 @@ fn plan() -> Result<DiffPlan> {
     let mut objects = 10_000;
     let mut requests = None;
     let (mut schemas, mut expressions) = (0, 0);
-    let mut only = Vec::new();
+    let (mut cases, mut only) = (Vec::new(), Vec::new());
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
         ensure!(flag != "--help", "{USAGE}");
@@ -33,6 +47,9 @@ fn plan() -> Result<DiffPlan> {
             "--requests" => requests = Some(value.parse().with_context(no_number)?),
             "--schemas" => schemas = value.parse().with_context(no_number)?,
             "--expressions" => expressions = value.parse().with_context(no_number)?,
+            "--cases" => {
+                cases = read_cases(&value).with_context(|| format!("cannot read {value}"))?
+            }
             "--only" => only = value.split(',').map(str::to_owned).collect(),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }
@@ -46,6 +63,7 @@ fn plan() -> Result<DiffPlan> {
         requests: requests.unwrap_or(objects / 5),
         schemas,
         expressions,
+        cases,
         only,
     })
 }

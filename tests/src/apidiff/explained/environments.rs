@@ -75,7 +75,10 @@ fn invalid_mirror_pods(_: &Request, answers: &mut Answers) -> bool {
 fn saturated_sums(_: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.kontiki.body, &["message"]);
     let is_refused = (answers.upstream.code, answers.kontiki.code) == (403, 403);
-    is_refused && message.contains(&format!("={}", i64::MAX)) && adopt(answers, "/message")
+    let largest = i64::MAX.to_string();
+    let is_of_pod = |part: &str| part.contains(" per Pod ") && part.contains(&largest);
+    let is_sum = message.contains(&format!("={largest}")) || message.split("usage").any(is_of_pod);
+    is_refused && is_sum && adopt(answers, "/message")
 }
 
 fn defaults_beside_huge_pages(request: &Request, answers: &mut Answers) -> bool {
