@@ -48,7 +48,7 @@ fn plan() -> Result<DiffPlan> {
             "--schemas" => schemas = value.parse().with_context(no_number)?,
             "--expressions" => expressions = value.parse().with_context(no_number)?,
             "--cases" => {
-                cases = read_cases(&value).with_context(|| format!("cannot read {value}"))?
+                cases = read_cases(&value).with_context(|| format!("cannot read {value}"))?;
             }
             "--only" => only = value.split(',').map(str::to_owned).collect(),
             _ => bail!("{flag} is not an option\n{USAGE}"),

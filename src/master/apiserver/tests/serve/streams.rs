@@ -7,7 +7,7 @@ use futures::StreamExt;
 use http::Method;
 use http::header::{LOCATION, SEC_WEBSOCKET_PROTOCOL};
 use kontiki_base::Tasks;
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 use kontiki_pki::CertificateProfile;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use super::tunnels::start_web_server;
-use super::{DEADLINE, TestApiServer, start_apiserver};
+use super::{CONFIGMAPS, DEADLINE, TestApiServer, start_apiserver};
 
 /// Starts a kubelet that answers every request with a log of two lines, and returns its port.
 async fn start_fake_kubelet(c: &TestApiServer, tasks: &Tasks) -> u16 {

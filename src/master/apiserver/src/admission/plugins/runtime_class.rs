@@ -186,8 +186,8 @@ mod tests {
                 "forbidden: conflict: runtimeClass",
             ),
             (
-                json!({"overhead": {"cpu": "1"}}),
-                "Pod Overhead set without corresponding RuntimeClass",
+                json!({"runtimeClassName": "rc", "overhead": {"cpu": "2"}}),
+                "Overhead doesn't match",
             ),
         ] {
             let refusal = admit(spec).expect_err("refused");
