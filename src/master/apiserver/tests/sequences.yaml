@@ -788,3 +788,7 @@ an-overhead-without-a-class-is-refused-after-validation:
 the-table-of-an-address-has-the-resource-in-lower-case:
   - {send: POST /apis/networking.k8s.io/v1/ipaddresses, body: {metadata: {name: 192.0.2.99}, spec: {parentRef: {resource: A, name: B}}}}
   - {send: GET /apis/networking.k8s.io/v1/ipaddresses/192.0.2.99, has: {/rows/0/cells/1: a/B}}
+
+tolerations-of-a-claim-have-no-limit:
+  - send: POST /apis/resource.k8s.io/v1/namespaces/default/resourceclaims?dryRun=All
+    body: {metadata: *a, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: a, tolerations: [{}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}]}}]}}}

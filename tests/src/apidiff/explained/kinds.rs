@@ -35,7 +35,6 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("highest_generation", highest_generation),
     ("rule_beside_a_default", rule_beside_a_default),
     ("paths_of_warnings", paths_of_warnings),
-    ("tolerations_of_templates", tolerations_of_templates),
     ("established_later", established_later),
     ("warnings_of_the_old_template", warnings_of_the_old_template),
     ("dropped_device_fields", dropped_device_fields),
@@ -439,13 +438,6 @@ fn paths_of_warnings(_: &Request, answers: &mut Answers) -> bool {
             && message.starts_with("Invalid")
     };
     remove_causes(answers, Side::Upstream, is_path) | remove_causes(answers, Side::Kontiki, is_path)
-}
-
-fn tolerations_of_templates(request: &Request, answers: &mut Answers) -> bool {
-    is_for(request, "resourceclaimtemplates")
-        && remove_causes(answers, Side::Kontiki, |field, message| {
-            field.ends_with(".tolerations") && message.contains("Too many")
-        })
 }
 
 fn established_later(request: &Request, answers: &mut Answers) -> bool {

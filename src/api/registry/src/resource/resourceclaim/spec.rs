@@ -18,7 +18,6 @@ use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
 const SUBREQUESTS_MAX: usize = 8;
-const TOLERATIONS_MAX: usize = 16;
 /// The label of namespaces in which claims can have admin access.
 const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 
@@ -167,7 +166,7 @@ fn validate_request(errors: &mut Errors, request: Field<'_, ExactDeviceRequest>)
         }
         _ => {}
     }
-    for toleration in items_within_limit(errors, request.tolerations(), TOLERATIONS_MAX) {
+    for toleration in request.tolerations().iter() {
         let value = toleration.value();
         errors.check_text_unless_empty(toleration.key(), names::qualified_name_errors);
         match errors.check_required_known(toleration.operator()) {
