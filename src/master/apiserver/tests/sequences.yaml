@@ -783,7 +783,10 @@ a-token-request-has-the-name-of-its-account:
 
 an-overhead-without-a-class-is-refused-after-validation:
   - {send: POST ~/pods, body: {metadata: *a, spec: {overhead: {cpu: "1"}}}, status: 422}
-  - {send: POST ~/pods, body: {metadata: *a, spec: {overhead: {cpu: "1"}, containers: [{name: a, image: a}]}}, status: 403}
+  - send: POST ~/pods
+    body: {metadata: *a, spec: {overhead: {cpu: "1"}, containers: [{name: a, image: a}]}}
+    status: 403
+    has: {/message: 'pods "a" is forbidden: pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead'}
 
 the-table-of-an-address-has-the-resource-in-lower-case:
   - {send: POST /apis/networking.k8s.io/v1/ipaddresses, body: {metadata: {name: 192.0.2.99}, spec: {parentRef: {resource: A, name: B}}}}

@@ -152,7 +152,9 @@ async fn forward_by_subresource(
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = req.headers().contains_key(UPGRADE);
     match path.subresource.as_str() {
-        "log" => log_socket::serve(proxy, upstream, req).await,
+        "log" if crate::server::websocket::is_websocket(&req) => {
+            log_socket::serve(proxy, upstream, req).await
+        }
         "proxy" if !upgrade => {
             if let Some(redirect) =
                 link_rewriter::redirect_to_trailing_slash(&path.trailing_path, &req)

@@ -99,8 +99,8 @@ impl Engine {
             .write(target, value, expected_revision, extras, call)
             .await?;
         Ok(match written {
-            // The cache may have compressed the object.
-            WriteOutcome::Written(revision) if kind.crd_converter.is_none() => {
+            // The cached object would have to be decompressed.
+            WriteOutcome::Written(revision) if kind.strategy.compression_dictionary().is_some() => {
                 let served = stored::ServedJson::new(&bytes, revision);
                 WriteOutcome::Written(served.expect("it was just encoded").bytes)
             }

@@ -31,6 +31,11 @@ const MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// How long the client may take to answer the close frame.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// Whether the request upgrades to WebSocket.
+pub(crate) fn is_websocket(req: &HttpRequest) -> bool {
+    header_text(req.headers(), UPGRADE).is_some_and(|to| to.eq_ignore_ascii_case("websocket"))
+}
+
 /// A client's request for a WebSocket.
 pub(crate) struct Handshake {
     /// The offered subprotocols, without a bearer token. The first is selected.
@@ -42,8 +47,7 @@ pub(crate) struct Handshake {
 impl Handshake {
     /// `None` for any other request.
     pub(crate) fn of(req: &HttpRequest) -> Option<Handshake> {
-        let headers = req.headers();
-        header_text(headers, UPGRADE).filter(|to| to.eq_ignore_ascii_case("websocket"))?;
+        let headers = is_websocket(req).then(|| req.headers())?;
         let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter();
         let offered = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
         let is_protocol = |name: &&str| !name.is_empty() && !name.starts_with(WEBSOCKET_PREFIX);

@@ -23,14 +23,14 @@ use crate::server::websocket::Handshake;
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 
-/// Serves a log request, over WebSocket if it asks for that. Errors of the kubelet are forwarded.
+/// Serves a log request over WebSocket. Errors of the kubelet are forwarded.
 pub(super) async fn serve(
     proxy: &StreamProxy,
     upstream: StreamUpstream,
     mut req: HttpRequest,
 ) -> Result<Response<Body>, ApiError> {
     let Some(mut handshake) = Handshake::of(&req) else {
-        return forward(proxy, upstream, req).await;
+        return Err(ApiError::bad_request("Sec-WebSocket-Key is missing"));
     };
     let offered = handshake.protocols.join(", ");
     handshake.protocols.retain(|p| p == BINARY || p == BASE64);
