@@ -40,6 +40,9 @@ mod writer;
 /// The maximum total size of a request's annotations. Further ones are omitted.
 const ANNOTATIONS_BYTES_MAX: usize = 64 << 10;
 
+/// The start of the annotations with the patches of mutating webhooks.
+pub(crate) const PATCH_ANNOTATION_PREFIX: &str = "patch.webhook.admission.k8s.io/";
+
 /// The configuration of the audit log.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
@@ -177,10 +180,16 @@ impl RequestAudit {
 
     /// Adds an annotation. An existing value of the key is not overwritten.
     pub(crate) fn annotate(&self, key: String, value: String) {
+        // A patch has content of the object, and must leave room for the verdicts that follow it.
+        let bytes_max = match key.starts_with(PATCH_ANNOTATION_PREFIX) {
+            true if self.decision.level < AuditLevel::Request => return,
+            true => ANNOTATIONS_BYTES_MAX / 2,
+            false => ANNOTATIONS_BYTES_MAX,
+        };
         let mut outcome = self.outcome.lock();
         let annotations = outcome.annotations.iter();
         let used_bytes: usize = annotations.map(|(k, v)| k.len() + v.len()).sum();
-        if used_bytes + key.len() + value.len() > ANNOTATIONS_BYTES_MAX {
+        if used_bytes + key.len() + value.len() > bytes_max {
             tracing::debug!(key, "an annotation is too large for the audit log");
             return;
         }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
+use kontiki_json::json;
 use tokio::time::Instant;
 
 use super::reinvocation::MutatorKind;
 use super::webhook::{WebhookCall, WebhookConfigurations, matched_resource};
 use super::{AdmissionContext, AdmissionPhase, AdmissionPlugin, AdmissionRequest};
+use crate::audit::PATCH_ANNOTATION_PREFIX;
 use crate::egress::webhook_client::WebhookClient;
 
 pub(super) struct MutatingAdmissionWebhook {
@@ -52,13 +54,18 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
                 deadline: cx.deadline,
             };
             let started = Instant::now();
-            let outcome = call.run(request, AdmissionPhase::Mutating).await;
+            let mut outcome = call.run(request, AdmissionPhase::Mutating).await;
             cx.effects.webhook_time += started.elapsed();
-            let round = cx.reinvocation.round();
-            let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{i}");
+            let place = format!("round_{}_index_{i}", cx.reinvocation.round());
+            if let Some(patch) = outcome.patch.take() {
+                let key = format!("{PATCH_ANNOTATION_PREFIX}{place}");
+                let call = webhook.describe_call(json!({"patch": patch, "patchType": "JSONPatch"}));
+                cx.effects.add_audit_annotation(key, call);
+            }
+            let key = format!("mutation.webhook.admission.k8s.io/{place}");
             let object = outcome.record_effects(&mut cx.effects, &key);
             let is_changed = matches!(object, Ok(Some(_)));
-            let mutation = webhook.describe_mutation(is_changed);
+            let mutation = webhook.describe_call(json!({"mutated": is_changed}));
             cx.effects.add_audit_annotation(key, mutation);
             // A rejected write is normally checked again after this server's cache has caught up
             // with the store. A webhook's rejection does not depend on that cache, so it is marked

@@ -199,7 +199,8 @@ async fn events_have_the_audit_id_header_and_the_impersonated_user() {
 
 #[tokio::test]
 async fn events_have_the_annotations_of_webhooks() {
-    let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
+    let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy,
+        rules: [{level: Request, namespaces: [kube-public]}, {level: Metadata}]}";
     let (log, hooks) = (
         AuditedCluster::start(policy).await,
         FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
@@ -240,6 +241,14 @@ async fn events_have_the_annotations_of_webhooks() {
     );
     let skipped = r#"webhook_fail_open_count{name="garbage.example.com",type="validating"} 1"#;
     assert!(c.metrics.encode().contains(skipped));
+
+    let public = "/api/v1/namespaces/kube-public/configmaps";
+    c.send_as_admin(Method::POST, public, configmap("a")).await;
+    let event = log.wait_for_completion_event("create", public).await;
+    assert_eq!(
+        event["annotations"]["patch.webhook.admission.k8s.io/round_0_index_0"],
+        r#"{"configuration":"m","patch":[{"op":"add","path":"/data/once","value":"1"}],"patchType":"JSONPatch","webhook":"once.example.com"}"#
+    );
     c.tasks.stop().await;
 }
 

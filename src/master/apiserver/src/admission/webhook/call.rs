@@ -38,6 +38,8 @@ pub(in crate::admission) struct WebhookCall<'a> {
 pub(in crate::admission) struct WebhookOutcome {
     /// The object as it would be stored, if the webhook has patched it.
     result: Result<Option<Value>, ApiError>,
+    /// The JSON patch, if it has changed the object.
+    pub(in crate::admission) patch: Option<Value>,
     warnings: Vec<String>,
     audit_annotations: Vec<(String, String)>,
     /// The name of the webhook if it could not be called and the request is admitted without it.
@@ -90,6 +92,7 @@ impl WebhookCall<'_> {
         let (name, started) = (&self.webhook.name, Instant::now());
         let mut outcome = WebhookOutcome {
             result: Ok(None),
+            patch: None,
             warnings: Vec::new(),
             audit_annotations: Vec::new(),
             failed_open_webhook: None,
@@ -184,7 +187,11 @@ impl WebhookCall<'_> {
         if patch.is_empty() {
             return Ok(None);
         }
-        self.apply_patch(review.object, &patch, request.subresource)
+        let patched = self.apply_patch(review.object, &patch, request.subresource)?;
+        outcome.patch = serde_json::from_slice(&patch)
+            .ok()
+            .filter(|_| patched.is_some());
+        Ok(patched)
     }
 
     /// The time until the deadline of the client's request, or its refusal after that.

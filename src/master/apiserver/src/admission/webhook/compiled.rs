@@ -79,10 +79,10 @@ impl Webhook {
         }
     }
 
-    /// Describes a call for the audit log.
-    pub(in crate::admission) fn describe_mutation(&self, is_changed: bool) -> String {
-        let configuration = self.id.split('/').next();
-        json!({"configuration": configuration, "webhook": self.name, "mutated": is_changed})
-            .to_string()
+    /// Describes a call for the audit log, by the webhook's names and these further fields.
+    pub(in crate::admission) fn describe_call(&self, mut fields: Value) -> String {
+        fields["configuration"] = json!(self.id.split('/').next());
+        fields["webhook"] = self.name.as_str().into();
+        fields.to_string()
     }
 }
