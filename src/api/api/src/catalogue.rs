@@ -3,9 +3,10 @@
 //! The table is `resources.tsv`, with the content of Kubernetes' discovery. What only the API
 //! server needs of a kind is in `kontiki-registry`.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::LazyLock;
+
+use rustc_hash::FxHashMap;
 
 /// An API group and version. The core group's name is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -118,20 +119,17 @@ impl Resource {
     }
 }
 
+#[derive(Default)]
 struct Catalogue {
     resources: Vec<Resource>,
     /// The index in `resources`, by group, version and plural name.
-    by_name: HashMap<(&'static str, &'static str, &'static str), usize>,
+    by_name: FxHashMap<(&'static str, &'static str, &'static str), usize>,
     /// The index in `resources`, by group, version and kind.
-    by_kind: HashMap<(&'static str, &'static str, &'static str), usize>,
+    by_kind: FxHashMap<(&'static str, &'static str, &'static str), usize>,
 }
 
 static CATALOGUE: LazyLock<Catalogue> = LazyLock::new(|| {
-    let mut catalogue = Catalogue {
-        resources: Vec::new(),
-        by_name: HashMap::new(),
-        by_kind: HashMap::new(),
-    };
+    let mut catalogue = Catalogue::default();
     for line in include_str!("../resources.tsv").lines().skip(1) {
         let columns: Vec<&'static str> = line.split('\t').collect();
         let [group, version, plural, sub, kind, namespaced, verbs] = columns[..] else {

@@ -66,11 +66,7 @@ impl<V> Fields<V> {
         if !self.many.is_empty() {
             return self.many.entry(name).or_insert_with(new);
         }
-        // Fields mostly arrive in their order.
-        let found = match self.few.last() {
-            Some((last, _)) if *last >= name => self.few.binary_search_by(|f| f.0.cmp(&name)),
-            _ => Err(self.few.len()),
-        };
+        let found = self.few.binary_search_by(|field| field.0.cmp(&name));
         let at = found.unwrap_or_else(|at| {
             self.few.insert(at, (name, new()));
             at
@@ -79,6 +75,12 @@ impl<V> Fields<V> {
     }
 
     pub(crate) fn insert(&mut self, name: String, value: V) -> Option<V> {
+        // Fields mostly arrive in their order.
+        let has_room = self.few.len() < LISTED_MAX && self.many.is_empty();
+        if has_room && self.few.last().is_none_or(|(last, _)| *last < name) {
+            self.few.push((name, value));
+            return None;
+        }
         let mut unused = Some(value);
         let field = self.get_or_insert_with(name, || unused.take().expect("it is called once"));
         unused.map(|value| std::mem::replace(field, value))

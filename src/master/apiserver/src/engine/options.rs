@@ -25,10 +25,8 @@ pub(crate) enum FieldValidation {
 pub(crate) struct WriteOptions {
     /// Whether nothing is stored.
     pub(crate) dry_run: bool,
-    /// Whether the request is a POST.
-    pub(crate) is_post: bool,
-    /// Whether it is a server-side apply.
-    pub(crate) is_apply: bool,
+    /// `None` for a deletion, and for a write that the server makes itself.
+    pub(crate) verb: Option<WriteVerb>,
     /// The owner of the written fields.
     pub(crate) field_manager: String,
     /// What happens to unknown fields.
@@ -102,8 +100,7 @@ impl WriteOptions {
         };
         Ok(WriteOptions {
             dry_run,
-            is_post: verb == WriteVerb::Create,
-            is_apply: verb == WriteVerb::Apply,
+            verb: Some(verb),
             field_manager,
             field_validation,
             force: query.flag("force"),

@@ -20,6 +20,7 @@ use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
 use tokio::sync::OwnedMutexGuard;
 
 use super::fence::{fence_conflict, fence_unchanged};
+use super::options::WriteVerb;
 use super::{Engine, OBJECT_BYTES_MAX, RequestContext, TargetObject, store_api_error};
 use crate::kinds::kind::Kind;
 use crate::storage::keys;
@@ -155,7 +156,7 @@ impl Engine {
             .managed_fields()
             .remove();
         let bytes = stored::encode(&object);
-        if call.options.is_apply || bytes.len() > OBJECT_BYTES_MAX {
+        if call.options.verb == Some(WriteVerb::Apply) || bytes.len() > OBJECT_BYTES_MAX {
             return Err(too_large());
         }
         call.warn(vec![

@@ -1,18 +1,18 @@
 //! Looks up the schemas of built-in kinds, and encodes objects as protobuf with them. No I/O.
 
-use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
 
 use kontiki_api::{ApiError, Reason, Resource, catalogue};
 use kontiki_json::Value;
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
+use rustc_hash::FxHashMap;
 
 use crate::engine::options::FieldValidation;
 
 /// The schema of a resource's kind.
 pub(crate) fn for_resource(resource: &Resource) -> &'static Schema {
     // A write asks several times, and [`for_kind`] has to build the name of the definition.
-    type Found = HashMap<[&'static str; 3], OnceLock<&'static Schema>>;
+    type Found = FxHashMap<[&'static str; 3], OnceLock<&'static Schema>>;
     static FOUND: LazyLock<Found> = LazyLock::new(|| {
         let kinds = catalogue::all().iter();
         kinds

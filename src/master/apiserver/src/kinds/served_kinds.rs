@@ -1,13 +1,13 @@
 //! [`ServedKinds`]: the in-memory registry of all kinds that this server serves, both built-in and
 //! from CustomResourceDefinitions.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use kontiki_api::Resource;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 use kontiki_json::Value;
 use kontiki_registry::{SharedStrategy, storage_resource, strategy};
+use rustc_hash::FxHashMap;
 
 use crate::admission::AdmissionPolicies;
 use crate::admission::webhook::WebhookConfigurations;
@@ -23,7 +23,7 @@ use crate::storage::keys;
 pub(crate) struct ServedKinds {
     built_in: Vec<Arc<Kind>>,
     /// The built-in kinds by plural name, which several groups and versions can share.
-    by_plural: HashMap<&'static str, Vec<Arc<Kind>>>,
+    by_plural: FxHashMap<&'static str, Vec<Arc<Kind>>>,
     custom_kinds: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
     pub(crate) pod_ranges: PodRangeIndex,
@@ -54,9 +54,9 @@ impl ServedKinds {
                 .or_else(|| policies.cache_follower(r.group, r.plural))
                 .or_else(|| api_services.cache_follower(r.group, r.plural))
         };
-        let mut caches: HashMap<String, Arc<Cache>> = HashMap::new();
+        let mut caches: FxHashMap<String, Arc<Cache>> = FxHashMap::default();
         let mut built_in = Vec::new();
-        let mut by_plural: HashMap<&str, Vec<Arc<Kind>>> = HashMap::new();
+        let mut by_plural: FxHashMap<&str, Vec<Arc<Kind>>> = FxHashMap::default();
         for resource in built_in_resources() {
             let storage = storage_resource(resource);
             let strategy_of = |r: &Resource| strategy(r.group, r.plural);

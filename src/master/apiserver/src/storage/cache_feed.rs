@@ -7,6 +7,7 @@ use std::thread;
 
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart, StoreChange};
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 use crate::kinds::custom_kinds::CustomKinds;
 use crate::storage::cache::{Cache, Entry};
@@ -17,7 +18,7 @@ type EntriesByPrefix = HashMap<String, BTreeMap<Box<str>, Arc<Entry>>>;
 
 /// Observes the store and passes each change to the cache of its resource.
 pub(crate) struct CacheFeed {
-    built_in: HashMap<String, Arc<Cache>>,
+    built_in: FxHashMap<String, Arc<Cache>>,
     custom: Arc<CustomKinds>,
     /// Held during a load, whose new caches are empty and unused until its end.
     loading: Mutex<()>,

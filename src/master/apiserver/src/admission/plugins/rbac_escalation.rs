@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use kontiki_api::ApiError;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
+use crate::engine::options::WriteVerb;
 use kontiki_auth::authorizer::rbac;
 use kontiki_auth::authorizer::rbac::escalation::{self, RoleWrite};
 
@@ -36,7 +37,7 @@ impl AdmissionPlugin for RbacEscalation {
             resource: request.resource,
             namespace: request.namespace,
             name: request.name,
-            is_post: request.options.is_post,
+            is_post: request.options.verb == Some(WriteVerb::Create),
             new: object,
             old: request.old_object,
         };

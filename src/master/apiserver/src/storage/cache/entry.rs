@@ -268,10 +268,8 @@ impl Entry {
 }
 
 fn labels_of(object: &Value) -> Box<[(Box<str>, Box<str>)]> {
-    let labels = object
-        .pointer("/metadata/labels")
-        .and_then(Value::as_object);
-    labels
+    object["metadata"]["labels"]
+        .as_object()
         .into_iter()
         .flatten()
         .filter_map(|(k, v)| v.as_str().map(|v| (k.as_str().into(), v.into())))
