@@ -2,7 +2,7 @@
 
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, ErrorKind, Path};
-use kontiki_api::object::{map_mut, name, text};
+use kontiki_api::object::{name, text};
 use kontiki_json::Value;
 use kontiki_schema::body_summary;
 use kontiki_schema::{DecodedObject, ExpectedKind, Strictness};
@@ -69,8 +69,7 @@ pub fn decode_value(
     Ok(DecodedObject { value, warnings })
 }
 
-/// [`decode_value`] for the result of a patch or an apply. An empty list of managed fields stays,
-/// as it resets them. Returns warnings.
+/// [`decode_value`] for the result of a patch or an apply. Returns warnings.
 ///
 /// # Errors
 /// 422 if the object has another kind or version, has malformed metadata or, under
@@ -90,19 +89,12 @@ pub fn check_patched_object(
         return Err(refuse("Object 'Kind' is missing".to_owned()));
     }
     check_kind(value, expected)?;
-    let managed_fields = value.pointer("/metadata/managedFields");
-    let resets_managed_fields =
-        managed_fields.is_some_and(|m| m.as_array().is_some_and(Vec::is_empty));
     let unknown = schema
         .coerce(value, MalformedMetadata::Refused)
         .map_err(refuse)?;
     let warnings = warnings(&[], &unknown, strictness);
     if strictness == Strictness::Strict && !warnings.is_empty() {
         return Err(refuse(strict_error(&warnings)));
-    }
-    if resets_managed_fields {
-        let metadata = map_mut(value, &["metadata"]);
-        metadata.insert("managedFields".into(), Value::Array(Vec::new()));
     }
     Ok(warnings)
 }

@@ -62,7 +62,8 @@ pub fn decode(
     )
 }
 
-/// [`decode`] for a parsed value, such as YAML; `body` is only for error messages.
+/// [`decode`] for a parsed value, such as YAML; `body` is only for error messages. An empty list of
+/// managed fields stays, as it resets them.
 ///
 /// # Errors
 /// The same as [`decode`].
@@ -115,8 +116,12 @@ pub fn decode_value(
         });
     }
     let refuse = |why: &dyn std::fmt::Display| refuse(expected.kind, expected.version, why);
+    let resets_managers = value["metadata"]["managedFields"] == Value::Array(Vec::new());
     let checked =
         check_keeping_empty_lists(schema, &mut value, strictness).map_err(|e| refuse(&e))?;
+    if resets_managers {
+        value["metadata"]["managedFields"] = Value::Array(Vec::new());
+    }
     let mut warnings = Vec::new();
     if strictness != Strictness::Ignore {
         warnings.extend(

@@ -795,3 +795,10 @@ the-table-of-an-address-has-the-resource-in-lower-case:
 tolerations-of-a-claim-have-no-limit:
   - send: POST /apis/resource.k8s.io/v1/namespaces/default/resourceclaims?dryRun=All
     body: {metadata: *a, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: a, tolerations: [{}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}]}}]}}}
+
+an-empty-list-resets-the-managers-in-any-body:
+  - {send: POST ~/configmaps, body: {metadata: {name: a}, data: {a: a}}}
+  - {send: "PUT ~/configmaps/a?dryRun=All", body: "--- {metadata: {name: a}, data: {a: a}}", has: {/metadata/managedFields/0/operation: Update}}
+  - {send: "PUT ~/configmaps/a?dryRun=All", body: "--- {metadata: {name: a, managedFields: []}, data: {a: a}}", has: {/metadata/managedFields: null}}
+  - {send: "PUT ~/configmaps/a?dryRun=All", body: '{"metadata": {"name": "a", "managedFields": [], "managedFields": []}, "data": {"a": "a"}}', has: {/metadata/managedFields: null}}
+  - {send: PATCH ~/configmaps/a, body: {metadata: {managedFields: []}}, has: {/metadata/managedFields: null}}

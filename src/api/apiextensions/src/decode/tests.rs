@@ -100,7 +100,7 @@ fn patched_objects_are_checked_as_a_whole() {
     assert_eq!(warnings.unwrap(), ["unknown field \"spec.b\""]);
     assert_eq!(
         (&pruned["metadata"], &pruned["spec"]),
-        (&json!({"managedFields": []}), &json!({}))
+        (&json!({}), &json!({}))
     );
     let (_, refused) = patched(object, Strictness::Strict);
     let wanted =

@@ -89,10 +89,6 @@ pub(super) fn object(
     // The engine version is the API version in which the REST engine handles objects of this kind;
     // it can differ from the served one.
     kind.to_engine_version_with_defaults(&mut decoded);
-    if resets_managed_fields(bytes) {
-        kontiki_api::object::map_mut(&mut decoded, &["metadata"])
-            .insert("managedFields".into(), Value::Array(Vec::new()));
-    }
     Ok((decoded, warnings))
 }
 
@@ -128,28 +124,6 @@ fn decode_custom(
         strictness,
     )?;
     Ok((decoded.value, [repeated, decoded.warnings].concat()))
-}
-
-/// Whether a JSON body has an empty list of managed fields, which resets them. Decoding leaves such
-/// a list out.
-fn resets_managed_fields(bytes: &[u8]) -> bool {
-    #[derive(serde::Deserialize)]
-    struct View {
-        metadata: Option<Metadata>,
-    }
-    #[derive(serde::Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Metadata {
-        managed_fields: Option<Vec<serde::de::IgnoredAny>>,
-    }
-    let is_present = memchr::memmem::find(bytes, b"managedFields").is_some();
-    let view = || {
-        serde_json::from_slice::<View>(bytes)
-            .ok()?
-            .metadata?
-            .managed_fields
-    };
-    is_present && view().is_some_and(|list| list.is_empty())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,6 @@
 use kontiki_api::object::{map_mut, text};
 use kontiki_api::{ApiError, Cause, Reason};
 use kontiki_json::Value;
-use kontiki_model::{metadata, metadata_mut};
 use kontiki_registry::WritableMetadata;
 use kontiki_schema::Strictness;
 use kontiki_schema::check::drop_empty_lists;
@@ -82,11 +81,6 @@ pub(crate) fn on_write(
         now: write.time,
         ignored_fields: ignored.as_ref(),
     };
-    // The metadata of a custom resource loses an empty list when it is decoded, so only `[{}]`
-    // resets its managers.
-    if kind.custom_resource().is_some() && metadata(new).managed_fields().is_empty() {
-        metadata_mut(new).managed_fields().remove();
-    }
     if kind.is_converted_when_served() {
         let old = old.map(|o| kind.to_served_version(o));
         let mut served = kind.to_served_version(new);

@@ -181,8 +181,6 @@ fn check_patched_object(
     object: &mut Value,
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
-    let managed = object.pointer("/metadata/managedFields");
-    let resets_managed_fields = managed.and_then(Value::as_array).is_some_and(Vec::is_empty);
     // A patched value has no duplicate fields (`&[]`), and no request body that errors could quote
     // (`b""`).
     let patched = std::mem::take(object);
@@ -196,9 +194,6 @@ fn check_patched_object(
         invalid_patch(why)
     })?;
     *object = value;
-    if resets_managed_fields {
-        map_mut(object, &["metadata"]).insert("managedFields".into(), Value::Array(Vec::new()));
-    }
     Ok(warnings)
 }
 

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use kontiki_api::{ApiError, Resource, catalogue, object};
 use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_json::Value;
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::managed::{OtherVersions, merge_configuration};
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
@@ -211,6 +212,9 @@ fn check_against_schema(
     let decoded = kontiki_schema::decode_value(v, &[], b"", schema, expected, strictness);
     let mut value = decoded.map_err(message)?.value;
     drop_empty_lists(schema, &mut value);
+    if metadata(&value).managed_fields().is_empty() {
+        metadata_mut(&mut value).managed_fields().remove();
+    }
     Ok(value)
 }
 

@@ -39,6 +39,7 @@ impl Step {
                 "application/strategic-merge-patch+json"
             }
             "PATCH" => "application/merge-patch+json",
+            _ if self.body.as_str().is_some_and(|raw| raw.starts_with("---")) => "application/yaml",
             _ => "application/json",
         };
         let mut request = Request::builder().method(method).uri(path);
