@@ -802,3 +802,40 @@ an-empty-list-resets-the-managers-in-any-body:
   - {send: "PUT ~/configmaps/a?dryRun=All", body: "--- {metadata: {name: a, managedFields: []}, data: {a: a}}", has: {/metadata/managedFields: null}}
   - {send: "PUT ~/configmaps/a?dryRun=All", body: '{"metadata": {"name": "a", "managedFields": [], "managedFields": []}, "data": {"a": "a"}}', has: {/metadata/managedFields: null}}
   - {send: PATCH ~/configmaps/a, body: {metadata: {managedFields: []}}, has: {/metadata/managedFields: null}}
+
+a-status-without-a-spec-keeps-the-default-labels:
+  - send: POST ~/replicationcontrollers
+    body: {metadata: {name: labelled}, spec: {template: {metadata: {labels: {a: a}}, spec: {restartPolicy: Always, containers: [{name: a, image: a}]}}}}
+  - {send: PUT ~/replicationcontrollers/labelled/status, body: {metadata: {name: labelled}}, has: {/metadata/labels/a: a}}
+  - send: POST /apis/batch/v1/namespaces/default/jobs
+    body: {metadata: {name: labelled}, spec: {template: {metadata: {labels: {a: a}}, spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}}
+  - {send: PUT /apis/batch/v1/namespaces/default/jobs/labelled/status, body: {metadata: {name: labelled}}, has: {/metadata/labels/a: a}}
+
+an-apply-keeps-what-is-owned-as-a-whole-in-another-version:
+  - send: POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    body:
+      metadata: {name: wholes.whole.example.com}
+      spec:
+        group: whole.example.com
+        scope: Cluster
+        names: {kind: Whole, plural: wholes}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: {
+              hosts: {type: array, items: {type: string}, x-kubernetes-list-type: set},
+              sizes: {type: object, additionalProperties: {type: string}, x-kubernetes-map-type: granular}}}}}}
+          - name: v2
+            served: true
+            storage: false
+            schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: {
+              hosts: {type: array, items: {type: string}, x-kubernetes-list-type: atomic},
+              sizes: {type: object, additionalProperties: {type: string}, x-kubernetes-map-type: atomic}}}}}}
+  - {send: GET /apis/whole.example.com/v2/wholes}
+  - {send: "PATCH /apis/whole.example.com/v2/wholes/list?fieldManager=one", body: {apiVersion: whole.example.com/v2, kind: Whole, metadata: {name: list}, spec: {}}}
+  - {send: "PATCH /apis/whole.example.com/v2/wholes/list?fieldManager=two", body: {apiVersion: whole.example.com/v2, kind: Whole, metadata: {name: list}, spec: {hosts: [a]}}}
+  - {send: "PATCH /apis/whole.example.com/v1/wholes/list?fieldManager=one", body: {apiVersion: whole.example.com/v1, kind: Whole, metadata: {name: list}}, has: {/spec/hosts: [a]}}
+  - {send: "PATCH /apis/whole.example.com/v2/wholes/map?fieldManager=one", body: {apiVersion: whole.example.com/v2, kind: Whole, metadata: {name: map}, spec: {}}}
+  - {send: "PATCH /apis/whole.example.com/v2/wholes/map?fieldManager=two", body: {apiVersion: whole.example.com/v2, kind: Whole, metadata: {name: map}, spec: {sizes: {a: b}}}}
+  - {send: "PATCH /apis/whole.example.com/v1/wholes/map?fieldManager=one", body: {apiVersion: whole.example.com/v1, kind: Whole, metadata: {name: map}}, has: {/spec/sizes/a: b}}

@@ -60,6 +60,10 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
         if previous.fields.is_subset(&owned[last]) {
             return Ok(merged);
         }
+        if !self.others.may_rename_fields() {
+            let translated = owners.iter().filter_map(|o| self.translate(o, &merged));
+            translated.for_each(|fields| owned.entry(last).or_default().union_with(fields));
+        }
         let cursor = self.cursor(last);
         let given_up = previous.fields.clone().with_declared_ancestors(cursor);
         let in_last = self.convert(merged.clone(), self.applied.0, last).await?;
@@ -88,6 +92,19 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
         }
         let pruned = without_fields(cursor, &in_last, &removed);
         self.convert(pruned, last, self.applied.0).await
+    }
+
+    /// The fields that a manager of another version owns by other paths than the version of the
+    /// apply has for them, such as the items of a list that is atomic only in its version.
+    fn translate(&self, owner: &Manager, object: &Value) -> Option<FieldSet> {
+        let own = Some(SchemaCursor::root(self.others.schema(&owner.api_version)?));
+        let applied = Some(self.applied.1);
+        let mut fields = applied_fields(applied, object);
+        let mut foreign = owner.fields.intersection(&applied_fields(own, object));
+        foreign.subtract(&fields);
+        let rest = without_fields(own, object, &foreign);
+        fields.subtract(&applied_fields(applied, &rest));
+        Some(fields)
     }
 
     /// The owned fields in each version that has an owner, and in `last`.

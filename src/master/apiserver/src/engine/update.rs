@@ -229,6 +229,12 @@ impl Engine {
                 kind.strategy.prepare_for_update(&cx, &mut new, old);
             }
             WritablePart::Status | WritablePart::Approval => {
+                // Jobs and ReplicationControllers take default labels from the spec, which the
+                // request may have left out.
+                let has_labels = |object| !kontiki_model::metadata(object).labels().is_empty();
+                if !has_labels(&new) && has_labels(old) {
+                    kind.strategy.default(&mut new);
+                }
                 kind.strategy.prepare_for_status_update(&cx, &mut new, old);
             }
             WritablePart::Finalize | WritablePart::Resize => {}
