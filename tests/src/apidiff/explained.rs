@@ -118,9 +118,9 @@ fn own_annotations(request: &Request, answers: &mut Answers) -> bool {
 fn created_as_deleted(request: &Request, answers: &mut Answers) -> bool {
     let is_created = request.method != "POST" && answers.upstream.code == 201;
     let is_about_it = |d: &Difference| {
-        d.detail.contains("deletionTimestamp") || d.signature.starts_with("metadata.managedFields")
+        d.detail.contains("deletionTimestamp") || signature_in_object(d).starts_with("metadata.managedFields")
         // `echoed_version` in the same answer.
-        || !request.is_write() && d.signature == "metadata.resourceVersion: value only upstream"
+        || !request.is_write() && signature_in_object(d) == "metadata.resourceVersion: value only upstream"
     };
     let is_sent = request.body.to_string().contains("deletionTimestamp");
     skip_if(
@@ -153,7 +153,7 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
         (422, 400) => request
             .query
             .iter()
-            .any(|q| q.starts_with("fieldSelector=")),
+            .any(|q| q.starts_with("fieldSelector=") || q == "resourceVersion=a"),
         (400, 404) => {
             request.path.ends_with("/bindings")
                 || text(&answers.upstream.body, &["message"])
@@ -215,7 +215,8 @@ fn needless_writes(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn echoed_version(request: &Request, answers: &mut Answers) -> bool {
-    let is_version = |d: &Difference| d.signature.starts_with("metadata.resourceVersion: value");
+    let is_version =
+        |d: &Difference| signature_in_object(d).starts_with("metadata.resourceVersion: value");
     let is_echoed = answers.upstream.code == 201 && answers.differences().iter().all(is_version);
     let is_refused =
         text(&answers.kontiki.body, &["message"]).starts_with("resourceVersion should not be set");
@@ -253,8 +254,9 @@ fn time_of_empty_labels(request: &Request, answers: &mut Answers) -> bool {
     let is_sent = request.content_type == APPLY
         && request.path.contains("/horizontalpodautoscalers/")
         && request.body["metadata"]["labels"] == json!({});
-    let is_time =
-        |d: &Difference| d.signature == "metadata.managedFields.time: value only in Kontiki";
+    let is_time = |d: &Difference| {
+        signature_in_object(d) == "metadata.managedFields.time: value only in Kontiki"
+    };
     skip_if(
         is_sent && answers.differences().iter().all(is_time),
         answers,
@@ -280,17 +282,18 @@ fn status_in_another_version(request: &Request, answers: &mut Answers) -> bool {
 
 fn scale_in_another_version(request: &Request, answers: &mut Answers) -> bool {
     // The answer may be the object, a list, a table or a watch.
-    let count = |body: &Value| {
-        let text = body.to_string();
-        let entries = text.split(r#""fieldsV1":{"f:spec":{"f:replicas":{}}},"#);
-        let entries = entries.skip(1).filter_map(|rest| rest.split('}').next());
+    let count = |body: &Value, version: &str| {
+        let start = r#"","fieldsType":"FieldsV1","fieldsV1":{"f:spec":{"f:replicas":{}}},"#;
+        let (text, start) = (body.to_string(), format!("{version}{start}"));
+        let entries = text.split(&start).skip(1);
         entries
+            .filter_map(|rest| rest.split('}').next())
             .filter(|rest| rest.contains(r#""operation":"Update""#))
             .count()
     };
-    let is_split = || count(&answers.upstream.body) > count(&answers.kontiki.body);
+    let is_moved = |to| count(&answers.upstream.body, to) > count(&answers.kontiki.body, to);
     let is_manager = |d: &Difference| d.signature.contains("metadata.managedFields");
-    let is_known = request.path.contains("/widgets") && is_split();
+    let is_known = request.path.contains("/widgets") && ["v1", "v2"].into_iter().any(is_moved);
     skip_if(
         is_known && answers.differences().iter().all(is_manager),
         answers,
@@ -391,7 +394,7 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
         "metadata.finalizers: value only upstream",
         "metadata.resourceVersion",
     ];
-    let is_known = |d: &Difference| known.iter().any(|k| d.signature.starts_with(k));
+    let is_known = |d: &Difference| known.iter().any(|k| signature_in_object(d).starts_with(k));
     let sent = request.to_string();
     let drops_finalizers = sent.contains("Background") || sent.contains("orphanDependents");
     let is_pod = request.method == "DELETE" && request.path.contains("/pods/");
@@ -399,7 +402,9 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
         && !request.is_write()
         && answers.upstream.is_success()
         && answers.upstream.body["kind"] != "Status"
-        && answers.kontiki.body["status"] == "Success";
+        && text(object_of(&answers.upstream.body), &["metadata", "name"]).is_empty()
+        && answers.kontiki.is_success()
+        && answers.upstream.body.get("items").is_none();
     skip_if(
         drops_finalizers && (is_dry_run || is_pod && answers.differences().iter().all(is_known)),
         answers,
@@ -552,8 +557,9 @@ fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
         let finalizers = list(body, &["metadata", "finalizers"]);
         finalizers.windows(2).any(|pair| pair[0] == pair[1])
     });
-    let is_known =
-        (has_empty_item || has_repeated_item) && answers.differences().iter().all(is_known);
+    let is_reset = sent.contains(r#""managedFields":[]"#);
+    let is_known = (has_empty_item && !is_reset || has_repeated_item)
+        && answers.differences().iter().all(is_known);
     // The next write in another version would lose the managers.
     let is_converted = ["/horizontalpodautoscalers", "/events", "/widgets"];
     answers.diverges |= has_repeated_item && is_converted.iter().any(|p| request.path.contains(p));

@@ -22,7 +22,6 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("rules_without_a_name", rules_without_a_name),
     ("causes_in_long_lists", causes_in_long_lists),
     ("inside_unsupported_keywords", inside_unsupported_keywords),
-    ("more_causes_in_kontiki", more_causes_in_kontiki),
     ("attribute_names", attribute_names),
     ("order_of_claim_templates", order_of_claim_templates),
     ("hidden_fields_of_alias", hidden_fields_of_alias),
@@ -44,6 +43,8 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("stored_errors", stored_errors),
     ("echoed_status", echoed_status),
     ("versions_of_one_name", versions_of_one_name),
+    // Last, because the others remove causes that only upstream has.
+    ("more_causes_in_kontiki", more_causes_in_kontiki),
 ];
 
 fn is_for(request: &Request, plural: &str) -> bool {
