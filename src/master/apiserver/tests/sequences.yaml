@@ -839,3 +839,13 @@ an-apply-keeps-what-is-owned-as-a-whole-in-another-version:
   - {send: "PATCH /apis/whole.example.com/v2/wholes/map?fieldManager=one", body: {apiVersion: whole.example.com/v2, kind: Whole, metadata: {name: map}, spec: {}}}
   - {send: "PATCH /apis/whole.example.com/v2/wholes/map?fieldManager=two", body: {apiVersion: whole.example.com/v2, kind: Whole, metadata: {name: map}, spec: {sizes: {a: b}}}}
   - {send: "PATCH /apis/whole.example.com/v1/wholes/map?fieldManager=one", body: {apiVersion: whole.example.com/v1, kind: Whole, metadata: {name: map}}, has: {/spec/sizes/a: b}}
+
+the-indexes-of-a-scaled-down-job-cannot-overlap:
+  - send: POST /apis/batch/v1/namespaces/default/jobs
+    body:
+      metadata: {name: elastic}
+      spec: {backoffLimitPerIndex: 1, completionMode: Indexed, completions: 3, template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}
+  - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic/status, body: {status: {failedIndexes: "0,2"}}}
+  - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic, body: {spec: {completions: 2, parallelism: 2}}}
+  - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic/status, body: {status: {completedIndexes: "0"}}, status: 422}
+  - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic/status, body: {status: {completedIndexes: "1"}}}

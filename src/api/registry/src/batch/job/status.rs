@@ -138,7 +138,10 @@ fn validate_indexes(errors: &mut Errors, job: Field<'_, Job>) {
     let sets = [(completed, "completedIndexes"), (failed, "failedIndexes")].map(|(field, name)| {
         parse_indexes(field.get(), completions).unwrap_or_else(|why| {
             errors.invalid(field, format!("error parsing {name}: {why}"));
-            Vec::new()
+            // That error is not reported for a stored value, as after a Job has been scaled down.
+            let intervals = field.get().split(',');
+            let valid = intervals.filter_map(|interval| parse_indexes(interval, completions).ok());
+            valid.flatten().collect()
         })
     });
     if let Some(index) = first_common_index(&sets[0], &sets[1]) {
