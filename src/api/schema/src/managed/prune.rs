@@ -1,7 +1,7 @@
 //! Removes the fields that a manager has applied before and no longer applies, as `prune` of
 //! structured-merge-diff does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_json::Value;
 
@@ -61,8 +61,13 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
             return Ok(merged);
         }
         if !self.others.may_rename_fields() {
-            let translated = owners.iter().filter_map(|o| self.translate(o, &merged));
-            translated.for_each(|fields| owned.entry(last).or_default().union_with(fields));
+            let versions = BTreeSet::from_iter(owners.iter().map(|o| &o.api_version));
+            for fields in versions
+                .iter()
+                .filter_map(|v| self.translate(v, owners, &merged))
+            {
+                owned.entry(last).or_default().union_with(fields);
+            }
         }
         let cursor = self.cursor(last);
         let given_up = previous.fields.clone().with_declared_ancestors(cursor);
@@ -94,13 +99,17 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
         self.convert(pruned, last, self.applied.0).await
     }
 
-    /// The fields that a manager of another version owns by other paths than the version of the
-    /// apply has for them, such as the items of a list that is atomic only in its version.
-    fn translate(&self, owner: &Manager, object: &Value) -> Option<FieldSet> {
-        let own = Some(SchemaCursor::root(self.others.schema(&owner.api_version)?));
+    /// The fields that the managers of another version own by other paths than the version of the
+    /// apply has for them, such as the items of a list that is atomic only in their version.
+    fn translate(&self, version: &str, owners: &[&Manager], object: &Value) -> Option<FieldSet> {
+        let own = Some(SchemaCursor::root(self.others.schema(version)?));
+        let mut owned = FieldSet::default();
+        for owner in owners.iter().filter(|o| o.api_version == version) {
+            owned.union_with(owner.fields.clone());
+        }
         let applied = Some(self.applied.1);
         let mut fields = applied_fields(applied, object);
-        let mut foreign = owner.fields.intersection(&applied_fields(own, object));
+        let mut foreign = owned.intersection(&applied_fields(own, object));
         foreign.subtract(&fields);
         let rest = without_fields(own, object, &foreign);
         fields.subtract(&applied_fields(applied, &rest));
