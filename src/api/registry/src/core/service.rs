@@ -132,7 +132,7 @@ impl Strategy for Service {
         let mut errors = allocation::allocate(cx, &mut new.clone(), Some(old));
         if errors.is_empty() {
             errors = validation::validate_update(new, old);
-            errors.extend(validation::validate(new));
+            errors.extend(validation::validate_except_cluster_ips(new));
         }
         errors
     }

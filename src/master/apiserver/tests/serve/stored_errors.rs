@@ -20,7 +20,11 @@ async fn store_pod(c: &TestApiServer, spec: Value, replacements: &[(&str, &str)]
     let pod = json!({"metadata": {"name": "a", "finalizers": ["example.com/a"], "labels": {"valid-key": "a"}}, "spec": spec});
     let created = send(c, &format!("POST {PODS}"), JSON, pod).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
-    let key = Bytes::from("/registry/core/pods/default/a");
+    replace_in_store(c, "/registry/core/pods/default/a", replacements).await;
+}
+
+async fn replace_in_store(c: &TestApiServer, key: &'static str, replacements: &[(&str, &str)]) {
+    let key = Bytes::from(key);
     let stored = c.store.get(&key, None).expect("readable").expect("stored");
     let mut text = String::from_utf8(stored.value.to_vec()).expect("a short header and JSON");
     for (valid, invalid) in replacements {
@@ -97,4 +101,47 @@ async fn an_invalid_object_can_be_updated_and_deleted_but_not_made_worse() {
         404
     );
     c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_pod_with_an_invalid_deadline_stays_immutable() {
+    let c = start_apiserver().await;
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "activeDeadlineSeconds": 12});
+    let deadline = (r#"DeadlineSeconds":12"#, r#"DeadlineSeconds":-2"#);
+    store_pod(&c, spec, &[deadline]).await;
+    for (change, status) in [
+        (json!({"metadata": {"labels": {"b": "b"}}}), 200),
+        (json!({"spec": {"hostPID": true}}), 422),
+    ] {
+        assert_eq!(patch(&c, "", change).await, status);
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_service_with_invalid_addressing_is_still_validated_and_gets_node_ports() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    // A cluster that has lost its second family, and a family that is not that of the address.
+    for replacement in [("SingleStack", "RequireDualStack"), ("IPv4", "IPv6")] {
+        let c = start_apiserver().await;
+        let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 80}]}});
+        send(&c, &format!("POST {SERVICES}"), JSON, service).await;
+        replace_in_store(&c, "/registry/core/services/default/a", &[replacement]).await;
+        let request = format!("PATCH {SERVICES}/a");
+        for invalid in [
+            json!({"ports": [{"port": 70000}]}),
+            json!({"externalIPs": ["127.0.0.1"]}),
+            json!({"clusterIP": "192.0.2.1", "clusterIPs": ["192.0.2.1"]}),
+        ] {
+            let response = send(&c, &request, MERGE, json!({"spec": invalid})).await;
+            assert_eq!(response.status, 422, "{replacement:?} {invalid}");
+        }
+        let exposed = send(&c, &request, MERGE, json!({"spec": {"type": "NodePort"}})).await;
+        let exposed = exposed.json();
+        assert!(
+            exposed["spec"]["ports"][0]["nodePort"].as_i64() > Some(0),
+            "{exposed}"
+        );
+        c.tasks.stop().await;
+    }
 }

@@ -42,6 +42,7 @@ fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fiel
     }
     let deadline = new.active_deadline_seconds();
     match (deadline.opt(), old.active_deadline_seconds().opt()) {
+        (seconds, previous) if seconds == previous => {}
         // `validate_pod` has refused the number.
         (Some(seconds), _) if !(0..=i32::MAX.into()).contains(&seconds) => return,
         (Some(seconds), Some(previous)) if seconds > previous => {

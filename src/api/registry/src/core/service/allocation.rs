@@ -36,13 +36,20 @@ struct AllocatedIpsAndPorts {
 pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>) -> Errors {
     let mut errors = Errors::new();
     validation::validate_cluster_ips(&mut errors, spec_of(object));
-    if !errors.is_empty() || !needs_cluster_ip(spec_of(object)) {
+    if !needs_cluster_ip(spec_of(object)) {
         return errors;
     }
     let old_spec = old.map_or(Field::unset(), spec_of);
+    let is_addressed_as_stored = old.is_some() && has_same_addressing(spec_of(object), old_spec);
     let ServiceRanges { families, ranges } = ServiceRanges::from_service_cidrs(cx);
     let mut service = Service::of_mut(object);
-    ip_families::set_policy_and_families(&mut errors, families, &mut service.spec(), old_spec);
+    if errors.is_empty() {
+        ip_families::set_policy_and_families(&mut errors, families, &mut service.spec(), old_spec);
+    }
+    // An error here ends allocation and validation, so it must be one that refuses the update.
+    if is_addressed_as_stored {
+        errors.clear();
+    }
     if !errors.is_empty() || (old.is_some() && needs_no_allocation(service.read().spec(), old_spec))
     {
         return errors;
@@ -91,6 +98,16 @@ pub(super) fn allocation_keys(service: &Value) -> Vec<String> {
     // stores stay valid.
     let ports = node_ports::all_node_ports(spec_of(service)).map(|n| format!("port/TCP/{n}"));
     ips.chain(ports).collect()
+}
+
+/// Whether the fields are equal on which the validity of cluster IPs and families depends.
+fn has_same_addressing(spec: Field<'_, ServiceSpec>, old: Field<'_, ServiceSpec>) -> bool {
+    needs_cluster_ip(old)
+        && spec.cluster_ip().equals(old.cluster_ip())
+        && spec.cluster_ips().equals(old.cluster_ips())
+        && spec.ip_families().equals(old.ip_families())
+        && spec.ip_family_policy().equals(old.ip_family_policy())
+        && (!is_headless(spec) || spec.selector().is_empty() == old.selector().is_empty())
 }
 
 /// Whether the old Service already has all addresses and ports that the new spec needs.

@@ -33,13 +33,18 @@ const ONLY_LOAD_BALANCERS: &str = "may only be used when `type` is 'LoadBalancer
 
 pub(super) fn validate(object: &Value) -> Errors {
     let mut errors = Errors::new();
-    let service = Service::of(object);
-    let spec = service.spec();
     // Upstream validates the cluster IPs before it allocates, and then reports nothing else.
-    validate_cluster_ips(&mut errors, spec);
+    validate_cluster_ips(&mut errors, Service::of(object).spec());
     if !errors.is_empty() {
         return errors;
     }
+    validate_except_cluster_ips(object)
+}
+
+pub(super) fn validate_except_cluster_ips(object: &Value) -> Errors {
+    let mut errors = Errors::new();
+    let service = Service::of(object);
+    let spec = service.spec();
     let hints = annotation(service.metadata(), TOPOLOGY_HINTS_ANNOTATION);
     let mode = annotation(service.metadata(), TOPOLOGY_MODE_ANNOTATION);
     if hints.is_set() && mode.is_set() && !mode.equals(hints) {

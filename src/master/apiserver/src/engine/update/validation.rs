@@ -1,5 +1,7 @@
 //! Validates updates so that stored objects stay writable: an error that the stored object already
 //! has, because an earlier release accepted it, does not refuse an update. No I/O.
+//!
+//! A strategy that stops at an error of an unchanged field thus switches its later rules off.
 
 use kontiki_api::field::{Error, subtract};
 use kontiki_json::Value;
