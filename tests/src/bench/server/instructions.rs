@@ -18,9 +18,9 @@ use crate::process;
 /// The objects of each list.
 const LISTED: usize = 50;
 /// A figure is that of the cheapest batch: the first fills caches, and any may include periodic
-/// work of the server.
-const BATCHES: usize = 3;
-const BATCH_REQUESTS: usize = 12;
+/// work of the server. Three batches can all be affected.
+const BATCHES: usize = 5;
+const BATCH_REQUESTS: usize = LISTED / BATCHES;
 /// The growth from which a path counts as dearer than in the baseline.
 const GROWTH_MAX: f64 = 1.05;
 const NODE: &str = "worker-1";
