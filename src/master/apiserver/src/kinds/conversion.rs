@@ -294,8 +294,9 @@ impl Converter {
                 .filter(|o| has_other_version(o))
                 .collect();
             let converted = webhook.convert(&self.client, &self.services, to_convert, &api_version);
+            // Boxed, because every read and write would carry and copy the state of this call.
+            let converted = Box::pin(converted).await;
             // Upstream's error has no reason.
-            let converted = converted.await;
             converted.map_err(|why| ApiError::new(Reason::Unknown, why))?;
         }
         run_cpu_bound(|| {

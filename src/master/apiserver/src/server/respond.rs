@@ -61,8 +61,11 @@ pub(crate) fn with_content_type(
     content_type: &'static str,
     body: impl Into<Body>,
 ) -> Response<Body> {
+    /// Room for those that flow control, the router and hyper add.
+    const HEADERS: usize = 8;
     let mut r = Response::new(body.into());
     *r.status_mut() = status;
+    r.headers_mut().reserve(HEADERS);
     set_header(&mut r, CONTENT_TYPE, content_type);
     r
 }

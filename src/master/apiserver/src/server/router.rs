@@ -317,10 +317,7 @@ impl Router {
                     Err(e) => respond::api_error(&e),
                 }
             }
-            None => {
-                self.authorize_and_serve_non_resource(user, query, req, guards)
-                    .await
-            }
+            None => Box::pin(self.authorize_and_serve_non_resource(user, query, req, guards)).await,
         };
         if !path.is_some_and(ResourcePath::is_streaming_subresource) {
             let wait_time = flow_request.wait_time();
@@ -467,7 +464,7 @@ impl Router {
     ) -> Response<Body> {
         let dispatched = |req| self.dispatch(user, path, query, req, guards);
         if path.is_streaming_subresource() {
-            return dispatched(req).await;
+            return Box::pin(dispatched(req)).await;
         }
         let is_mutating = !matches!(*req.method(), Method::GET | Method::HEAD | Method::OPTIONS);
         // Mutating requests wait for their seats (their share of concurrency in API Priority and
@@ -476,7 +473,7 @@ impl Router {
             return respond::api_error(&e);
         }
         if path.verb(req.method(), query) == "watch" {
-            return dispatched(req).await;
+            return Box::pin(dispatched(req)).await;
         }
         let _gauge = self.metrics.track_inflight(is_mutating);
         with_deadline(query, dispatched(req)).await
@@ -509,7 +506,7 @@ impl Router {
             warnings,
             accepted_media_type: accepted,
             webhook_time,
-        } = Box::pin(self.dispatcher.dispatch(request)).await;
+        } = self.dispatcher.dispatch(request).await;
         let format = ResponseFormat {
             accepted,
             gzip: header(ACCEPT_ENCODING).contains("gzip"),
@@ -536,7 +533,7 @@ impl Router {
             }
             Ok(Reply::Forward(upstream)) => {
                 let req = Request::from_parts(head, body);
-                self.dispatcher.streams.forward(upstream, path, req).await
+                Box::pin(self.dispatcher.streams.forward(upstream, path, req)).await
             }
             Ok(Reply::NoContent) => respond::empty(StatusCode::NO_CONTENT),
             Ok(Reply::Extension(service)) => {
@@ -581,12 +578,14 @@ fn forbidden(e: &ApiError, request: &HeaderMap) -> Response<Body> {
 }
 
 /// Returns the response, or a timeout error if it does not begin in the request's time.
-async fn with_deadline(
+///
+/// As an `async fn` it would keep room for the unboxed future.
+fn with_deadline(
     query: &RequestQuery,
     response: impl Future<Output = Response<Body>>,
-) -> Response<Body> {
+) -> impl Future<Output = Response<Body>> {
     let response = tokio::time::timeout(query.timeout(), Box::pin(response));
-    response.await.unwrap_or_else(|_| {
+    futures::TryFutureExt::unwrap_or_else(response, |_| {
         let message = "Timeout: request did not complete within requested timeout";
         terminated_response(&ApiError::new(Reason::Timeout, message))
     })
