@@ -196,7 +196,8 @@ fn broken_machines_are_found(lab: &TestLab) -> Result<()> {
         .filter(|check| check["result"] == "failed");
     let failed = Vec::from_iter(failed.filter_map(|check| check["name"].as_str()));
     ensure!(failed == ["ports", "firewall"], "{checks}");
-    // The cluster takes the node for ready for a while yet.
+    wait_for(lab, "why node/worker-2", 3, "FirewallBlocksPods=True")?;
+    // The node stays ready for a while yet, and keeps that condition.
     lab.run_subcommand("kill", &["worker-2"])?;
     for object in ["pod/far", "node/worker-2"] {
         let (_, text) = run(lab, &format!("why {object}"))?;

@@ -158,12 +158,14 @@ async fn explain(
         }
         "PersistentVolume" => storage::explain_volume(inquiry, &inquiry::view(object)?),
         "Node" => {
-            node::explain(inquiry, &inquiry::view(object)?, true)?;
-            node::confirm(inquiry, kontiki_api::object::name(object)).await
+            let node = inquiry::view(object)?;
+            let reported = node::explain(inquiry, &node, true);
+            node::confirm(inquiry, &node, reported).await
         }
         "Machine" => {
-            node::explain_machine(inquiry, &inquiry::view(object)?)?;
-            node::confirm(inquiry, kontiki_api::object::name(object)).await
+            let machine = inquiry::view(object)?;
+            let reported = node::explain_machine(inquiry, &machine);
+            node::confirm(inquiry, &machine, reported).await
         }
         "Namespace" => namespace::explain(inquiry, &inquiry::view(object)?).await,
         kind => {

@@ -74,22 +74,32 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
     match taints.is_empty() {
         true => Ok(()),
         false => Err(Finding::unknown(format!(
-            "the node works, but takes only pods that tolerate {}",
+            "the node takes only pods that tolerate {}",
             taints.join(", ")
         ))),
     }
 }
 
-/// A lost node looks ready for most of a minute.
-pub(crate) async fn confirm(inquiry: &Inquiry, name: &str) -> Outcome {
-    let health = inquiry.client.api().get_from_kubelet(name, "/healthz");
-    match inquiry::silence(&health.await) {
-        Some(error) => Err(Finding::unknown(format!(
-            "the node {name} looks ready, but does not answer the master and may be down: {error}"
-        ))
-        .with_remedy("Check its machine and its network, or ask again in a minute.")),
-        None => Ok(()),
+/// A lost node looks ready for most of a minute, and keeps its other conditions. If it does not
+/// answer, that is the finding, and the one `reported` by its object becomes a note.
+pub(crate) async fn confirm(inquiry: &mut Inquiry, node: &Node, reported: Outcome) -> Outcome {
+    if reported.is_err() && !is_ready(node) {
+        return reported;
     }
+    let name = &node.metadata.name;
+    let health = inquiry
+        .client
+        .api()
+        .get_from_kubelet(name, "/healthz")
+        .await;
+    let Some(error) = inquiry::silence(&health) else {
+        return reported;
+    };
+    inquiry.notes.extend(reported.err().map(|f| f.message));
+    Err(Finding::unknown(format!(
+        "the node {name} looks ready, but does not answer the master and may be down: {error}"
+    ))
+    .with_remedy("Check its machine and its network, or ask again in a minute."))
 }
 
 /// The leader has written what is wrong into the conditions.
