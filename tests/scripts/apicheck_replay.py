@@ -82,6 +82,8 @@ def order_of_managers(step):
         elif isinstance(entries, list) and step.case.startswith(("kind.apiregistration/", "kind.apiextensions/")):
             # The server writes the status of an APIService or a CRD while the case writes the rest.
             entries.sort(key=lambda entry: at(entry, "subresource") or "")
+        elif isinstance(entries, list) and step.case == "patch/managers":
+            entries.sort(key=lambda entry: at(entry, "manager"))
 
 
 def order_of_rules(step):
