@@ -43,6 +43,7 @@ const CAUSES: &[(&str, Remove)] = &[
     ("status_in_another_version", status_in_another_version),
     ("scale_in_another_version", scale_in_another_version),
     ("atomic_in_another_version", atomic_in_another_version),
+    ("unowned_finalizers", unowned_finalizers),
     ("exact_list_of_one_name", exact_list_of_one_name),
     ("dry_run_of_the_past", dry_run_of_the_past),
     ("empty_last_page", empty_last_page),
@@ -322,6 +323,24 @@ fn atomic_in_another_version(request: &Request, answers: &mut Answers) -> bool {
         is_applied && is_pruned && answers.differences().iter().all(is_known),
         answers,
     )
+}
+
+fn unowned_finalizers(request: &Request, answers: &mut Answers) -> bool {
+    let managers = list(
+        object_of(&answers.kontiki.body),
+        &["metadata", "managedFields"],
+    );
+    let owns_only_the_list = |m: &Value| m["fieldsV1"]["f:metadata"]["f:finalizers"] == json!({});
+    let differences = answers.differences();
+    let mut signatures = Vec::from_iter(differences.iter().map(signature_in_object));
+    // The removal is a write, or for a deleted object the end.
+    signatures.retain(|s| {
+        !s.starts_with("metadata.resourceVersion") && !s.starts_with("metadata.managedFields")
+    });
+    let is_known = request.content_type == APPLY
+        && managers.iter().any(owns_only_the_list)
+        && signatures == ["metadata.finalizers: value only in Kontiki"];
+    skip_if(is_known, answers)
 }
 
 fn exact_list_of_one_name(request: &Request, answers: &mut Answers) -> bool {

@@ -152,6 +152,8 @@ struct Client {
     node_uid: String,
     /// The paths of the objects of the case.
     created: BTreeSet<String>,
+    /// Whether one of them has a generation that a deletion would overflow.
+    has_highest_generation: bool,
 }
 
 impl Client {
@@ -162,6 +164,7 @@ impl Client {
             values: ServerValues::default(),
             node_uid: String::new(),
             created: BTreeSet::new(),
+            has_highest_generation: false,
         }
     }
 
@@ -228,12 +231,15 @@ impl Client {
                 _ => request.path.clone(),
             });
         }
+        self.has_highest_generation |=
+            answer.body["metadata"]["generation"].as_i64() == Some(i64::MAX);
         self.values.normalize(&mut answer.body);
     }
 
     async fn reset(&mut self) -> Result<()> {
         self.values = ServerValues::default();
         let created = std::mem::take(&mut self.created);
+        let has_highest_generation = std::mem::take(&mut self.has_highest_generation);
         for path in &created {
             if path.contains("/customresourcedefinitions/") {
                 // With a stored version that the spec lacks, the finalizer could not be removed.
@@ -245,13 +251,17 @@ impl Client {
                 )
                 .await?;
             }
+            // A write to `status` can set an invalid `generateName`, which blocks updates.
+            let patch = json!({"metadata": {"finalizers": null, "generateName": null}});
+            let remove_finalizers = Request::new("PATCH", path).with_body(MERGE_PATCH, patch);
+            if has_highest_generation {
+                // `highest_generation`: upstream would refuse this after the deletion.
+                self.send(&remove_finalizers).await?;
+            }
             let delete = Request::new("DELETE", path).with_option("gracePeriodSeconds=0");
             let mut object = self.send(&delete).await?.body;
             if !object::list(&object, &["metadata", "finalizers"]).is_empty() {
-                // A write to `status` can set an invalid `generateName`, which blocks updates.
-                let patch = json!({"metadata": {"finalizers": null, "generateName": null}});
-                let patch = Request::new("PATCH", path).with_body(MERGE_PATCH, patch);
-                object = self.send(&patch).await?.body;
+                object = self.send(&remove_finalizers).await?.body;
             }
             if object["code"] == 422 && path.contains("/controllerrevisions/") {
                 // `spaces_in_revisions`: a patch encodes `data` again, which can count as a change.

@@ -196,6 +196,11 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
         sent.contains(&format!(r#"{name}":"""#)) || sent.contains(&format!(r#"{name}","value":"""#))
     });
     let has_empty_list = sent.contains(":[]");
+    let may_empty_a_slice = has_empty_list
+        || ["devices", "sharedCounters"].iter().any(|name| {
+            let is_removed = sent.contains(&format!(r#""remove","path":"/spec/{name}/0""#));
+            is_removed && list(&answers.kontiki.body, &["spec", name]).is_empty()
+        });
     let is_sent_empty = |field: &str| {
         let name = field.rsplit('.').next().unwrap_or(field);
         sent.contains(&format!(r#""{name}":[]"#))
@@ -206,7 +211,7 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
         field.starts_with("spec.behavior") && message.contains("at least one Policy")
             || message.starts_with("Forbidden") && is_sent_empty(field)
             || sent.contains(r#""claims":[]"#) && message.contains("for an Ephemeral Container")
-            || has_empty_list && message.contains("only one of `sharedCounters` or `devices`")
+            || may_empty_a_slice && message.contains("only one of `sharedCounters` or `devices`")
             || sent.contains(r#"/spec/affinity","value":{}"#)
                 && message.contains("pod updates may not change")
     }) || (has_empty_bundle || has_empty_list) && counts_generation(answers)
