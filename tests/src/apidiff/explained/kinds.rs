@@ -38,6 +38,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("warnings_of_the_old_template", warnings_of_the_old_template),
     ("dropped_device_fields", dropped_device_fields),
     ("empty_values", empty_values),
+    ("empty_conversion_webhook", empty_conversion_webhook),
     ("order_in_annotations", order_in_annotations),
     ("unused_generate_name", unused_generate_name),
     ("stored_errors", stored_errors),
@@ -215,6 +216,16 @@ fn empty_values(request: &Request, answers: &mut Answers) -> bool {
             || sent.contains(r#"/spec/affinity","value":{}"#)
                 && message.contains("pod updates may not change")
     }) || (has_empty_bundle || has_empty_list) && counts_generation(answers)
+}
+
+fn empty_conversion_webhook(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = is_for(request, "customresourcedefinitions")
+        && answers.upstream.body["spec"]["conversion"]["webhook"].is_null()
+        && answers.differences().iter().all(|d| {
+            d.signature
+                .ends_with(".f:conversion.f:webhook: value only upstream")
+        });
+    skip_if(is_known, answers)
 }
 
 /// Gives Kontiki's answer upstream's generation, if that is ahead.
