@@ -307,7 +307,10 @@ fn atomic_in_another_version(request: &Request, answers: &mut Answers) -> bool {
         request.content_type == APPLY && request.path.starts_with("/apis/example.com/v1/");
     let [upstream, kontiki] = [&answers.upstream, &answers.kontiki].map(|a| object_of(&a.body));
     let [kept, pruned] = [upstream, kontiki].map(|object| list(object, &["spec", "hosts"]));
-    let is_in_v2 = |m: &Value| m["apiVersion"] == "example.com/v2";
+    // The manager in v2 may have been the applier, beside one that owns the list without items.
+    let keeps_the_list = |m: &Value| {
+        m["apiVersion"] == "example.com/v2" || m["fieldsV1"]["f:spec"]["f:hosts"] == json!({})
+    };
     let known = [
         "spec.hosts",
         "metadata.generation",
@@ -318,7 +321,7 @@ fn atomic_in_another_version(request: &Request, answers: &mut Answers) -> bool {
         && pruned.iter().all(|host| kept.contains(host))
         && list(upstream, &["metadata", "managedFields"])
             .iter()
-            .any(is_in_v2);
+            .any(keeps_the_list);
     skip_if(
         is_applied && is_pruned && answers.differences().iter().all(is_known),
         answers,
