@@ -37,6 +37,7 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("established_later", established_later),
     ("warnings_of_the_old_template", warnings_of_the_old_template),
     ("dropped_device_fields", dropped_device_fields),
+    ("time_of_a_device_taint", time_of_a_device_taint),
     ("empty_values", empty_values),
     ("empty_conversion_webhook", empty_conversion_webhook),
     ("order_in_annotations", order_in_annotations),
@@ -164,12 +165,19 @@ fn node_port_errors(request: &Request, answers: &mut Answers) -> bool {
     )
 }
 
-fn family_of_a_headless_service(_: &Request, answers: &mut Answers) -> bool {
+fn family_of_a_headless_service(request: &Request, answers: &mut Answers) -> bool {
     let spec = &answers.kontiki.body["spec"];
+    let sent = request.body.to_string();
+    let is_policy_restored = spec["ipFamilyPolicy"] == "PreferDualStack"
+        && sent.contains("ipFamilyPolicy")
+        && !sent.contains("PreferDualStack");
     spec["clusterIP"] == "None"
         && spec["selector"].is_object()
-        && remove_causes(answers, Side::Upstream, |_, message| {
+        && remove_causes(answers, Side::Upstream, |field, message| {
             message.contains("to release the secondary IP family")
+                || is_policy_restored
+                    && field.starts_with("spec.ipFamilies[")
+                    && message.contains("not configured")
         })
 }
 
@@ -189,6 +197,16 @@ fn warnings_of_the_old_template(request: &Request, answers: &mut Answers) -> boo
 fn dropped_device_fields(request: &Request, answers: &mut Answers) -> bool {
     (is_for(request, "resourceslices") || is_for(request, "endpointslices"))
         && counts_generation(answers)
+}
+
+fn time_of_a_device_taint(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = is_for(request, "resourceslices")
+        && request.method != "POST"
+        && answers.differences().iter().all(|d| {
+            d.signature.ends_with("timeAdded: value differs")
+                && d.detail.contains(r#"upstream "VARIES""#)
+        });
+    skip_if(is_known, answers)
 }
 
 fn empty_values(request: &Request, answers: &mut Answers) -> bool {
