@@ -119,6 +119,7 @@ mod tests {
     use kontiki_reconcile::fake::FakeApi;
 
     use super::*;
+    use crate::kubeadm;
 
     const NAMESPACE: &str = "kube-system";
     const MARKER: &str = "kubeadm-config";
@@ -158,5 +159,33 @@ mod tests {
         assert_eq!(value("role"), None);
         assert_eq!(value("dns"), Some("1".into()));
         assert_eq!(value(MARKER), Some("2".into()));
+    }
+
+    #[tokio::test]
+    async fn cluster_info_becomes_readable_after_the_tokens_exist() {
+        let api = FakeApi::default();
+        let client = Client::new(api.api(), "test");
+        let mut objects = kubeadm::objects(&kubeadm::tests::configuration(), "v1.36.2");
+        objects.push(BootstrapObject {
+            resource: known::secrets(),
+            ..configmap("bootstrap-token-abcdef", ApplyMode::CreateOnce)
+        });
+        let bindings = kontiki_api::catalogue::by_name(crate::rbac::GROUP, "v1", "rolebindings");
+        let bindings = bindings.expect("it is in the catalogue");
+        let name = "kubeadm:bootstrap-signer-clusterinfo";
+        let is_readable = || api.object(bindings, "kube-public", name).is_some();
+        api.fail_when(|request| {
+            (request.resource.plural == "secrets").then(|| CallError::Malformed("lost".into()))
+        });
+        apply_all(&client, &objects, MARKER)
+            .await
+            .expect_err("no token");
+        assert!(!is_readable());
+        api.fail_when(|_| None);
+        apply_all(&client, &objects, MARKER).await.expect("created");
+        assert!(is_readable());
+        api.remove(bindings, "kube-public", name);
+        apply_all(&client, &objects, MARKER).await.expect("applied");
+        assert!(!is_readable());
     }
 }

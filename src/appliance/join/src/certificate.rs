@@ -205,6 +205,7 @@ impl CsrView {
 #[cfg(test)]
 mod tests {
     use jiff::{SignedDuration, Timestamp};
+    use kontiki_api::{ApiError, Reason};
     use kontiki_pki::Ca;
     use kontiki_pki::sign::SigningPolicy;
     use kontiki_reconcile::fake::FakeApi;
@@ -287,5 +288,24 @@ mod tests {
         let pending = request(&client, Purpose::Client, &profile, timeout).await;
         let e = pending.expect_err("it is not approved").to_string();
         assert!(e.contains("kubectl certificate approve csr-"), "{e}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_outlasts_an_unavailable_api() {
+        let api = FakeApi::default();
+        let client = Client::new(api.api(), "test");
+        // Every other call fails, beginning with the creation.
+        let has_failed = std::cell::Cell::new(false);
+        api.fail_when(move |_| {
+            has_failed.set(!has_failed.get());
+            let error = ApiError::new(Reason::ServiceUnavailable, "no leader");
+            has_failed.get().then_some(CallError::Refused(error))
+        });
+        let timeout = Some(Duration::from_secs(60));
+        let profile = node().client_profile();
+        let pending = request(&client, Purpose::Client, &profile, timeout).await;
+        let e = pending.expect_err("it is not approved");
+        assert!(matches!(e, CertificateError::Pending { .. }), "{e:?}");
+        assert_eq!(api.objects(known::certificatesigningrequests()).len(), 1);
     }
 }

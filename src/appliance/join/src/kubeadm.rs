@@ -279,10 +279,10 @@ fn parse<T: for<'de> Deserialize<'de>>(map: &Value, name: &str, key: &str) -> Re
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn configuration() -> ClusterConfiguration {
+    pub(crate) fn configuration() -> ClusterConfiguration {
         ClusterConfiguration {
             service_subnet: "10.96.0.0/12".parse().expect("a range"),
             pod_subnet: "10.244.0.0/16".parse().expect("a range"),

@@ -55,13 +55,32 @@ pub async fn run(
     client: &Client,
     own_version: &str,
 ) -> Result<ClusterConfiguration, PreflightError> {
+    let get_version = move || async move {
+        // The request has no body, so its content type is empty.
+        let request = rest_client.request_raw(http::Method::GET, "/version", "", Bytes::new());
+        request.await.map(|response| response.body)
+    };
+    run_with(get_version, client, own_version).await
+}
+
+async fn run_with<F: Future<Output = Result<Bytes, CallError>>>(
+    get_version: impl Fn() -> F,
+    client: &Client,
+    own_version: &str,
+) -> Result<ClusterConfiguration, PreflightError> {
+    check(get_version(), client, own_version).await
+}
+
+async fn check(
+    version: impl Future<Output = Result<Bytes, CallError>>,
+    client: &Client,
+    own_version: &str,
+) -> Result<ClusterConfiguration, PreflightError> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Version {
         git_version: String,
     }
-    // The request has no body, so its content type is empty.
-    let version = rest_client.request_raw(http::Method::GET, "/version", "", Bytes::new());
     let config_map = |name| client.get::<Value>(known::configmaps(), kubeadm::NAMESPACE, name);
     // Concurrent requests: the round trip to a remote cluster can be long.
     let (version, cluster, kubelet) = tokio::join!(
@@ -70,7 +89,7 @@ pub async fn run(
         config_map(kubeadm::KUBELET_CONFIG)
     );
     let version: Version =
-        serde_json::from_slice(&version?.body).map_err(|e| CallError::Malformed(e.to_string()))?;
+        serde_json::from_slice(&version?).map_err(|e| CallError::Malformed(e.to_string()))?;
     check_version(own_version, &version.git_version)?;
     let refused = |e: CallError| match e.api_error().map(ApiError::reason) {
         Some(Reason::Forbidden) => PreflightError::Forbidden,
@@ -105,7 +124,13 @@ fn parse_version(text: &str) -> Option<(u32, u32)> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use kontiki_reconcile::fake::FakeApi;
+    use tokio::time::{Instant, sleep};
+
     use super::*;
+    use crate::kubeadm::tests::configuration;
 
     #[test]
     fn workers_are_not_newer_than_their_masters() {
@@ -125,5 +150,40 @@ mod tests {
             e.to_string().contains("install the cluster's version"),
             "{e}"
         );
+    }
+
+    async fn run_against(api: &FakeApi) -> Result<ClusterConfiguration, PreflightError> {
+        let get_version = || std::future::ready(Ok(Bytes::from(r#"{"gitVersion":"v1.36.2"}"#)));
+        run_with(get_version, &Client::new(api.api(), "test"), "v1.36.2").await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_checks_wait_for_a_new_cluster() {
+        let api = FakeApi::default();
+        let initialize = async {
+            for o in kubeadm::objects(&configuration(), "v1.36.2") {
+                sleep(Duration::from_secs(40)).await;
+                api.put(o.resource, o.object);
+            }
+        };
+        let (found, ()) = tokio::join!(run_against(&api), initialize);
+        assert_eq!(found.expect("initialized"), configuration());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_is_bounded_and_wrong_credentials_fail_at_once() {
+        for (reason, minutes) in [
+            (Reason::Unauthorized, 0),
+            (Reason::Forbidden, 0),
+            (Reason::NotFound, 5),
+            (Reason::ServiceUnavailable, 5),
+        ] {
+            let api = FakeApi::default();
+            api.fail_when(move |_| Some(CallError::Refused(ApiError::new(reason, "refused"))));
+            let start = Instant::now();
+            run_against(&api).await.expect_err("refused");
+            assert_eq!(start.elapsed().as_secs() / 60, minutes, "{reason:?}");
+            assert_eq!(start.elapsed().is_zero(), minutes == 0, "{reason:?}");
+        }
     }
 }

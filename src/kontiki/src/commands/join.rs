@@ -265,4 +265,15 @@ mod tests {
             assert_eq!(master_url(text).ok().as_deref(), want, "{text}");
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn discovery_waits_for_a_master_that_does_not_listen_yet() {
+        let skip = "--discovery-token-unsafe-skip-ca-verification";
+        let target = read(&["127.0.0.1:1", "--token", TOKEN, skip]).expect("valid");
+        let start = tokio::time::Instant::now();
+        let e = target.discover_ca().await.expect_err("nothing listens");
+        assert!(matches!(e, DiscoveryError::Call(_)), "{e}");
+        let seconds = start.elapsed().as_secs();
+        assert!((30..60).contains(&seconds), "{seconds} s");
+    }
 }
