@@ -5,7 +5,6 @@
 //! must match a pin, or the ConfigMap must be signed with the token. No secret is sent.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -23,9 +22,6 @@ use serde::Deserialize;
 
 use crate::{RawResponse, RestClient, RestClientConfig, SetupError};
 
-/// How long to wait for the bootstrap signer to sign `cluster-info` with a new token.
-const SIGNATURE_TIME_MAX: Duration = Duration::from_secs(10);
-const SIGNATURE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The largest accepted difference between the clocks. Certificates are backdated by the same time.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 
@@ -78,7 +74,16 @@ pub enum DiscoveryError {
         /// `behind` or `ahead of`.
         direction: &'static str,
     },
-    /// `cluster-info` is not signed with the token.
+    /// `cluster-info` has no signature for the token's id. The bootstrap signer may still add it.
+    #[error(
+        "the cluster's information is not signed with token {id} yet: if the token is mistyped, expired or of another cluster, make a \
+         new one with `kontiki token create`"
+    )]
+    Unsigned {
+        /// The token's id.
+        id: String,
+    },
+    /// The signature of `cluster-info` does not match the token.
     #[error(
         "the cluster's information is not signed with token {id}: the token is wrong, expired or of another cluster; give a pin with \
          --discovery-token-ca-cert-hash, or make a new token with `kontiki token create`"
@@ -96,35 +101,27 @@ pub enum DiscoveryError {
 /// No master responded, or the cluster could not be verified.
 pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, DiscoveryError> {
     let client = RestClient::without_server_verification(masters)?;
-    let deadline = tokio::time::Instant::now() + SIGNATURE_TIME_MAX;
-    loop {
-        let response = get_cluster_info(&client).await?;
-        check_clock(Timestamp::now(), response.server_time)?;
-        return match verify_cluster_info(&response.body, trust) {
-            Ok(ca_pem) => Ok(ca_pem),
-            Err(VerifyError::PartlyPinned(ca_pem)) => {
-                let config = RestClientConfig {
-                    masters: masters.to_vec(),
-                    ca_pem,
-                    ..RestClientConfig::default()
-                };
-                Ok(published_cas(&RestClient::new(&config)?).await?)
-            }
-            Err(VerifyError::Unsigned(_)) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(SIGNATURE_RETRY_DELAY).await;
-                continue;
-            }
-            Err(VerifyError::Malformed(why)) => Err(DiscoveryError::Malformed {
-                masters: masters.join(", "),
-                why,
-            }),
-            Err(VerifyError::PinMismatch { found, wanted }) => {
-                Err(DiscoveryError::PinMismatch { found, wanted })
-            }
-            Err(VerifyError::Unsigned(id) | VerifyError::SignatureMismatch(id)) => {
-                Err(DiscoveryError::InvalidSignature { id })
-            }
-        };
+    let response = get_cluster_info(&client).await?;
+    check_clock(Timestamp::now(), response.server_time)?;
+    match verify_cluster_info(&response.body, trust) {
+        Ok(ca_pem) => Ok(ca_pem),
+        Err(VerifyError::PartlyPinned(ca_pem)) => {
+            let config = RestClientConfig {
+                masters: masters.to_vec(),
+                ca_pem,
+                ..RestClientConfig::default()
+            };
+            Ok(published_cas(&RestClient::new(&config)?).await?)
+        }
+        Err(VerifyError::Unsigned(id)) => Err(DiscoveryError::Unsigned { id }),
+        Err(VerifyError::Malformed(why)) => Err(DiscoveryError::Malformed {
+            masters: masters.join(", "),
+            why,
+        }),
+        Err(VerifyError::PinMismatch { found, wanted }) => {
+            Err(DiscoveryError::PinMismatch { found, wanted })
+        }
+        Err(VerifyError::SignatureMismatch(id)) => Err(DiscoveryError::InvalidSignature { id }),
     }
 }
 

@@ -18,6 +18,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 pub enum ApplyMode {
     /// Once, before the cluster is marked as initialized. A deleted object is not created again.
     CreateOnce,
+    /// Like [`ApplyMode::CreateOnce`], after all objects of that mode.
+    CreateOnceLast,
     /// Whenever it is missing.
     EnsureExists,
     /// Whenever it is missing; this top-level field is also reset to the value of the running
@@ -71,9 +73,13 @@ async fn apply_all(
 ) -> Result<(), CallError> {
     let (once, always): (Vec<_>, Vec<_>) = objects
         .iter()
-        .partition(|o| o.mode == ApplyMode::CreateOnce);
+        .partition(|o| matches!(o.mode, ApplyMode::CreateOnce | ApplyMode::CreateOnceLast));
     if !is_initialized(client, objects, marker).await? {
-        try_join_all(once.into_iter().map(|o| apply_one(client, o))).await?;
+        let (first, last): (Vec<&BootstrapObject>, Vec<_>) = once
+            .into_iter()
+            .partition(|o| o.mode == ApplyMode::CreateOnce);
+        try_join_all(first.into_iter().map(|o| apply_one(client, o))).await?;
+        try_join_all(last.into_iter().map(|o| apply_one(client, o))).await?;
     }
     try_join_all(always.into_iter().map(|o| apply_one(client, o)))
         .await

@@ -14,6 +14,8 @@ use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize;
 
+use crate::retry;
+
 /// Automatic approval takes milliseconds, approval by an administrator hours: the poll interval is
 /// a fifth of the time waited so far, within these limits.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -82,7 +84,8 @@ pub enum CertificateError {
 }
 
 /// Generates a key, requests a certificate for it and waits until it is issued; without a
-/// `timeout`, forever. `profile` has the subject and the names to request.
+/// `timeout`, forever. `profile` has the subject and the names to request. Failed calls are
+/// retried only with a `timeout`, because rotation has its own backoff.
 ///
 /// # Errors
 /// [`CertificateError`]; the key is discarded then.
@@ -93,13 +96,10 @@ pub async fn request(
     timeout: Option<Duration>,
 ) -> Result<Identity, CertificateError> {
     let pending = rotation::generate_request(profile)?;
-    let created = client
-        .create(
-            known::certificatesigningrequests(),
-            "",
-            &csr_object(purpose, &pending),
-        )
-        .await?;
+    let object = csr_object(purpose, &pending);
+    let timeout_for = |e: &CallError| timeout.and(retry::call_timeout(e));
+    let create = || client.create(known::certificatesigningrequests(), "", &object);
+    let created = retry::wait_for("the API server", timeout_for, create).await?;
     wait_until_issued(client, &created, pending, timeout).await
 }
 
@@ -139,7 +139,9 @@ async fn wait_until_issued(
     loop {
         let interval = start.elapsed() / POLL_INTERVAL_DIVISOR;
         tokio::time::sleep(interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
-        let csr: CsrView = client.get(resource, "", &name).await?;
+        let timeout_for = |e: &CallError| timeout.and(retry::call_timeout(e));
+        let get = || client.get::<CsrView>(resource, "", &name);
+        let csr = retry::wait_for("the API server", timeout_for, get).await?;
         if let Some(pem) = csr.certificate()? {
             return Ok(pending.complete(&pem)?);
         }

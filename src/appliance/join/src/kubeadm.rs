@@ -185,7 +185,12 @@ fn roles() -> Vec<BootstrapObject> {
         ),
     ] {
         objects.push(role(namespace, name, &get_config_map(map)));
-        objects.push(binding(namespace, name, name, &subjects));
+        let mut role_binding = binding(namespace, name, name, &subjects);
+        // Joins wait for `cluster-info`, and then rely on the tokens and the other permissions.
+        if map == kontiki_pki::bootstrap::CLUSTER_INFO_NAME {
+            role_binding.mode = ApplyMode::CreateOnceLast;
+        }
+        objects.push(role_binding);
     }
     objects
 }

@@ -6,7 +6,7 @@
 //! the cluster), [`certificate::request`] (a CertificateSigningRequest), [`rotation::start`]
 //! (certificates are renewed while the worker runs), [`drain::drain`] (pods are evicted before the
 //! node leaves). [`bootstrap_object::apply`] writes what workers need in the cluster: the objects
-//! of [`kubeadm`] and [`node_agent_rbac`].
+//! of [`kubeadm`] and [`node_agent_rbac`]. Until they exist, a join waits in [`retry::wait_for`].
 //!
 //! Invariants: the only files that this crate writes are those of certificates. A private key never
 //! leaves the machine. Callers have verified the cluster's CA (`kontiki_client::discovery`). This
@@ -20,6 +20,7 @@ pub mod node_agent_rbac;
 pub mod preflight;
 // Builders of roles and bindings.
 mod rbac;
+pub mod retry;
 pub mod rotation;
 
 use std::net::IpAddr;

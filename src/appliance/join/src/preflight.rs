@@ -10,6 +10,7 @@ use kontiki_reconcile::{CallError, Client};
 use serde::Deserialize;
 
 use crate::kubeadm::{self, ClusterConfiguration};
+use crate::retry;
 
 /// Upstream's version skew policy: a kubelet may be this many minor versions older than the API
 /// server, and never newer.
@@ -46,7 +47,7 @@ pub enum PreflightError {
 }
 
 /// Checks whether a machine with `own_version` may join, and reads the cluster's configuration.
-/// Changes nothing.
+/// Waits for a cluster that has not published it yet. Changes nothing.
 ///
 /// # Errors
 /// [`PreflightError`]
@@ -68,7 +69,12 @@ async fn run_with<F: Future<Output = Result<Bytes, CallError>>>(
     client: &Client,
     own_version: &str,
 ) -> Result<ClusterConfiguration, PreflightError> {
-    check(get_version(), client, own_version).await
+    let timeout_for = |error: &PreflightError| match error {
+        PreflightError::Call(e) => retry::bootstrap_object_timeout(e),
+        _ => None,
+    };
+    let attempt = || check(get_version(), client, own_version);
+    retry::wait_for("the cluster's configuration", timeout_for, attempt).await
 }
 
 async fn check(

@@ -9,6 +9,7 @@ pub(crate) mod worker;
 use anyhow::{Context, Result, bail};
 use kontiki_client::Kubeconfig;
 use kontiki_client::discovery::{self, DiscoveryError, Trust};
+use kontiki_join::retry;
 use kontiki_machine::options::Cloud;
 use kontiki_membership::ClusterSettings;
 use kontiki_pki::{BootstrapToken, Identity};
@@ -81,8 +82,17 @@ impl JoinTarget {
         })
     }
 
-    /// Gets the cluster's CA from a master, as PEM, and verifies it.
+    /// Waits until the cluster accepts joins, and returns its verified CA as PEM.
     async fn discover_ca(&self) -> Result<String, DiscoveryError> {
+        let subject = "the cluster to publish cluster-info";
+        retry::wait_for(subject, retry::discovery_timeout, || {
+            self.discover_ca_once()
+        })
+        .await
+    }
+
+    /// Gets the cluster's CA from a master, as PEM, and verifies it.
+    async fn discover_ca_once(&self) -> Result<String, DiscoveryError> {
         let ca_pem = discovery::cluster_ca(&self.masters, &self.trust).await?;
         if matches!(self.trust, Trust::Signature(_)) {
             tracing::warn!(

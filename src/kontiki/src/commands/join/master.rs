@@ -6,12 +6,12 @@
 //! is continued by the next start.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_api::Reason;
 use kontiki_client::{RestClient, RestClientConfig};
+use kontiki_join::retry;
 use kontiki_membership::join_request::{Feature, JoinRequest, JoinResponse};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::{BootstrapToken, ClusterKeys, PeerKey};
@@ -21,10 +21,6 @@ use super::{JoinTarget, waiting, with_cluster_settings};
 use crate::config::{KontikiConfig, Options};
 use crate::host_check::check_port_is_free;
 use crate::version::VERSION;
-
-/// How long a join is retried. A machine can replace a stopped master that had the same name and
-/// address, but the cluster refuses it until it has detected that the old master is unhealthy.
-const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Joins the cluster, and returns the configuration with the cluster's settings. A master that has
 /// already joined is not changed.
@@ -156,34 +152,24 @@ async fn request_keys(
         ..RestClientConfig::default()
     })?;
     let body = Bytes::from(serde_json::to_vec(request)?);
-    let deadline = tokio::time::Instant::now() + REPLACE_TIMEOUT;
-    loop {
-        let path = kontiki_apiserver::server::custom_endpoints::JOIN_MASTER_PATH;
-        let answer = remote
-            .request_raw(http::Method::POST, path, "application/json", body.clone())
-            .await;
-        match answer {
-            Ok(a) => {
-                return serde_json::from_slice(&a.body)
-                    .context("cannot parse the master's response; it may run a different version");
-            }
-            Err(CallError::Refused(e))
-                if e.0.retry_after_seconds > 0 && tokio::time::Instant::now() < deadline =>
-            {
-                tracing::info!(reason = %e, "the cluster does not accept this master yet, trying again");
-                let wait = u64::from(e.0.retry_after_seconds);
-                tokio::time::sleep(Duration::from_secs(wait)).await;
-            }
-            // A 401 without a specific message means that the cluster does not know the token.
-            Err(CallError::Refused(e))
-                if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
-            {
-                // The argument is added to the command that the message suggests for creating a
-                // token.
-                bail!(target.unknown_token_message(" --role server"))
-            }
-            Err(e) => return Err(e).context("the cluster rejected this master"),
+    let path = kontiki_apiserver::server::custom_endpoints::JOIN_MASTER_PATH;
+    let post = || remote.request_raw(http::Method::POST, path, "application/json", body.clone());
+    // A machine that replaces a stopped master of the same name and address also waits here, until
+    // the cluster has detected that the old master is unhealthy.
+    let subject = "the cluster to accept this master";
+    let answer = retry::wait_for(subject, retry::call_timeout, post).await;
+    match answer {
+        Ok(a) => serde_json::from_slice(&a.body)
+            .context("cannot parse the master's response; it may run a different version"),
+        // A 401 without a specific message means that the cluster does not know the token.
+        Err(CallError::Refused(e))
+            if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
+        {
+            // The argument is added to the command that the message suggests for creating a
+            // token.
+            bail!(target.unknown_token_message(" --role server"))
         }
+        Err(e) => Err(e).context("the cluster rejected this master"),
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_base::Backoff;
 use kontiki_client::discovery::DiscoveryError;
+use kontiki_join::retry;
 use kontiki_os::api;
 use kontiki_reconcile::CallError;
 use tokio::io::copy;
@@ -48,8 +49,9 @@ async fn discover_with_retries(target: &JoinTarget) -> Result<String, DiscoveryE
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let mut is_logged = false;
     loop {
-        match target.discover_ca().await {
+        match target.discover_ca_once().await {
             Err(DiscoveryError::Call(CallError::Unavailable { .. })) => {}
+            Err(e) if retry::discovery_timeout(&e).is_some() => return target.discover_ca().await,
             other => return other,
         }
         if !is_logged {

@@ -12,6 +12,7 @@ use kontiki_client::discovery::{self, Trust};
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_join::certificate::{self, Purpose};
 use kontiki_join::preflight::{self, PreflightError};
+use kontiki_join::retry;
 use kontiki_machine::options::Cloud;
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::files::ReadableBy;
@@ -68,7 +69,10 @@ pub(crate) async fn join(
         ..RestClientConfig::default()
     })?;
     let client = kontiki_cli::api_client(&remote);
-    let settings = match preflight::run(&remote, &client, *VERSION).await {
+    let timeout_for = |e: &PreflightError| target.cloud.and(retry::cloud_identity_timeout(e));
+    let check = || preflight::run(&remote, &client, *VERSION);
+    let subject = "the cluster to accept the identity of this instance";
+    let settings = match retry::wait_for(subject, timeout_for, check).await {
         Ok(configuration) => ClusterSettings::from(configuration),
         Err(PreflightError::Call(CallError::Refused(e)))
             if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
