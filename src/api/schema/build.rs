@@ -1,8 +1,6 @@
 //! Build script: generates the tables of built-in schemas and protobuf messages in `OUT_DIR`.
 //!
-//! Types, required fields, formats and descriptions come from `k8s-openapi`. The data that it lacks
-//! (list and patch behaviour, defaults, enums, fields that are always encoded) comes from the TSV
-//! files under `facts/`.
+//! Its only input is the TSV files under `facts/`, which `cargo xtask upstream` writes.
 
 #[path = "build/definitions.rs"]
 mod definitions;
@@ -10,10 +8,6 @@ mod definitions;
 mod facts;
 #[path = "build/protobuf.rs"]
 mod protobuf;
-// The root types from which schemas are generated: the built-in kinds and the types of the API
-// machinery.
-#[path = "build/roots.rs"]
-mod roots;
 #[path = "build/table.rs"]
 mod table;
 
@@ -23,10 +17,9 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=build");
     println!("cargo::rerun-if-changed=facts");
-    println!("cargo::rerun-if-changed=../api/resources.tsv");
     let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");
     let facts = facts::Facts::load();
-    let definitions = definitions::collect(&facts);
+    let definitions = definitions::load();
     let table = table::write(&definitions, &facts);
     for (name, text) in [
         ("index.tsv", &table.index),

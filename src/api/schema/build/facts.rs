@@ -1,5 +1,5 @@
 //! Parses the TSV files under `facts/` at build time. A *fact* is one row: a detail of the upstream
-//! API that `k8s-openapi` lacks. `cargo xtask upstream` writes them.
+//! API. `cargo xtask upstream` writes them.
 
 use std::collections::HashMap;
 
@@ -25,27 +25,18 @@ pub(crate) struct GoFact {
     pub(crate) enum_values: String,
 }
 
-/// A resource of the catalogue (the list of built-in API resources).
-pub(crate) struct BuiltinKind {
-    pub(crate) group: String,
-    pub(crate) version: String,
-    pub(crate) kind: String,
-    /// Whether the resource has the verb `list`.
-    pub(crate) has_list_verb: bool,
-}
-
 pub(crate) struct Facts {
     pub(crate) lists: HashMap<(String, String), ListFact>,
     pub(crate) go_field_facts: HashMap<(String, String), GoFact>,
     /// The union of each definition that has one (fields of which only one may be set), as
     /// `DISCRIMINATOR;FIELDS`.
     pub(crate) unions: HashMap<String, String>,
-    pub(crate) kinds: Vec<BuiltinKind>,
     /// The index of a field in its Go struct, by message and lower-case field name.
     pub(crate) field_order: HashMap<(String, String), usize>,
 }
 
-fn rows(path: &str) -> Vec<Vec<String>> {
+/// The columns of each row below the header.
+pub(crate) fn rows(path: &str) -> Vec<Vec<String>> {
     let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("cannot read {path}: {e}"));
     text.lines()
         .skip(1)
@@ -77,17 +68,6 @@ impl Facts {
         let unions = rows("facts/unions.tsv")
             .into_iter()
             .map(|r| (r[0].clone(), format!("{};{}", r[1], r[2])));
-        // The columns are group, version, resource, subresource, kind, namespaced and verbs.
-        // Subresources are skipped.
-        let kinds = rows("../api/resources.tsv")
-            .into_iter()
-            .filter(|r| r[3].is_empty())
-            .map(|r| BuiltinKind {
-                group: r[0].clone(),
-                version: r[1].clone(),
-                kind: r[4].clone(),
-                has_list_verb: r[6].split(',').any(|v| v == "list"),
-            });
         let order = rows("facts/protobuf-fields.tsv")
             .into_iter()
             .enumerate()
@@ -96,7 +76,6 @@ impl Facts {
             lists: lists.collect(),
             go_field_facts: go.collect(),
             unions: unions.collect(),
-            kinds: kinds.collect(),
             field_order: order.collect(),
         }
     }
@@ -104,11 +83,9 @@ impl Facts {
     /// The `go-fields.tsv` row of a property.
     pub(crate) fn go_field_facts(&self, definition: &str, property: &str) -> &GoFact {
         let key = (definition.to_owned(), property.to_owned());
-        self.go_field_facts.get(&key).unwrap_or_else(|| {
-            panic!(
-                "no facts for {key:?}: k8s-openapi and `cargo xtask upstream` need the same version"
-            )
-        })
+        self.go_field_facts
+            .get(&key)
+            .unwrap_or_else(|| panic!("go-fields.tsv lacks {key:?}; run `cargo xtask upstream`"))
     }
 
     /// The `list-facts.tsv` row of a property.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use crate::definitions::SchemaFact;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 
@@ -38,7 +38,7 @@ struct Row {
 
 /// Generates the table for all messages that the OpenAPI definitions (the schemas of types, by
 /// name) refer to.
-pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
+pub(crate) fn table(definitions: &BTreeMap<String, SchemaFact>) -> String {
     let messages = messages();
     let mut pending: Vec<String> = definitions.keys().map(|d| message_of(d)).collect();
     pending.extend(
@@ -72,7 +72,8 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
         text += &definition_of(message);
         let properties = definitions
             .get(&definition_of(message))
-            .and_then(|d| d["properties"].as_object());
+            .map(|d| &d.properties)
+            .filter(|p| !p.is_empty());
         for row in messages.get(message).map(Vec::as_slice).unwrap_or_default() {
             let property = properties.and_then(|p| {
                 p.keys()

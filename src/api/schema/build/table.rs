@@ -4,17 +4,15 @@
 //! The index has `name, start, end` of each block. A block's first line is
 //! `type, map type, union, description`; a property's line is
 //! `name, type, flags, default, empty, values, map type, patch strategy, merge key,
-//! description`. `Facts` holds the details of the upstream API that `k8s-openapi` lacks, from the
-//! TSV files under `facts/`. A description is `start:length` in the text of descriptions. A type is
-//! `s` (string), `i` (int32), `l` (int64), `d` (double), `b` (boolean), `y` (bytes; `ya` if
-//! annotated as an atomic list), `?` (any), `o` (struct), `Rn` (definition n), `{}T` (map) or
+//! description`. A description is `start:length` in the text of descriptions. A type is `s`
+//! (string), `i` (int32), `l` (int64), `d` (double), `b` (boolean), `y` (bytes; `ya` if annotated
+//! as an atomic list), `?` (any), `o` (struct), `Rn` (definition n), `{}T` (map) or
 //! `[list type=keys]T`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use serde_json::Value;
-
+use crate::definitions::SchemaFact;
 use crate::facts::{Facts, ListFact};
 
 /// The files that are compiled into the crate.
@@ -33,7 +31,7 @@ struct SchemaTableWriter<'a> {
 }
 
 /// Generates the table.
-pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> SchemaTableFiles {
+pub(crate) fn write(all: &BTreeMap<String, SchemaFact>, facts: &Facts) -> SchemaTableFiles {
     let numbers = all
         .keys()
         .enumerate()
@@ -57,7 +55,7 @@ pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> SchemaTable
 }
 
 impl SchemaTableWriter<'_> {
-    fn definition(&mut self, name: &str, definition: &Value, out: &mut String) {
+    fn definition(&mut self, name: &str, definition: &SchemaFact, out: &mut String) {
         // The empty property name selects the row of the definition itself.
         let list = self.facts.list_fact(name, "");
         let map_type = map_type(&list);
@@ -66,24 +64,16 @@ impl SchemaTableWriter<'_> {
         let ty = match custom_json_type(name) {
             Some(ty) => ty.to_owned(),
             // A struct without fields still drops unknown fields.
-            None if definition["type"] == "object" => "o".to_owned(),
-            None => self.type_code(definition, &ListFact::default()),
+            None if definition.ty == "object" => "o".to_owned(),
+            None => self.type_code(&definition.ty, &ListFact::default()),
         };
         writeln!(out, "{ty}\t{map_type}\t{union}\t{description}")
             .expect("writing to a string succeeds");
-        let required: Vec<&str> = definition["required"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        let Some(properties) = definition.get("properties").and_then(Value::as_object) else {
-            return;
-        };
-        let mut sorted: Vec<(&String, &Value)> = properties.iter().collect();
-        sorted.sort_by_key(|(p, _)| p.as_str());
-        for (p, schema) in sorted {
-            let required_index = required.iter().position(|r| r == p);
+        let mut required = Vec::from_iter(definition.properties.keys());
+        required.retain(|p| self.facts.go_field_facts(name, p).is_required);
+        required.sort_by_key(|p| self.facts.field_order(name, p));
+        for (p, schema) in &definition.properties {
+            let required_index = required.iter().position(|r| *r == p);
             self.property(name, p, schema, required_index, out);
         }
     }
@@ -92,7 +82,7 @@ impl SchemaTableWriter<'_> {
         &mut self,
         name: &str,
         property_name: &str,
-        schema: &Value,
+        schema: &SchemaFact,
         required_index: Option<usize>,
         out: &mut String,
     ) {
@@ -105,7 +95,7 @@ impl SchemaTableWriter<'_> {
         if let Some(n) = required_index {
             write!(flags, "r{n}").expect("writing to a string succeeds");
         }
-        let ty = self.type_code(schema, &list);
+        let ty = self.type_code(&schema.ty, &list);
         let description = self.intern_description(schema);
         let (values, map, patch, key) = (
             &go.enum_values,
@@ -120,55 +110,47 @@ impl SchemaTableWriter<'_> {
         .expect("writing to a string succeeds");
     }
 
-    fn type_code(&self, schema: &Value, list: &ListFact) -> String {
-        if let Some(r) = reference(schema) {
-            return format!("R{}", self.definition_indices[r]);
+    fn type_code(&self, ty: &str, list: &ListFact) -> String {
+        if let Some(items) = ty.strip_prefix("[]") {
+            let items = self.type_code(items, &ListFact::default());
+            return format!("[{}={}]{items}", list.list_type, list.map_keys);
         }
-        match (schema["type"].as_str(), schema["format"].as_str()) {
-            (Some("string"), Some("byte")) if list.list_type == "atomic" => "ya".into(),
-            (Some("string"), Some("byte")) => "y".into(),
-            (Some("string"), _) => "s".into(),
-            (Some("boolean"), _) => "b".into(),
-            (Some("integer"), Some("int64")) => "l".into(),
-            (Some("integer"), _) => "i".into(),
-            (Some("number"), _) => "d".into(),
-            (Some("array"), _) => {
-                let ty = self.type_code(&schema["items"], &ListFact::default());
-                format!("[{}={}]{ty}", list.list_type, list.map_keys)
-            }
-            (Some("object"), _) if schema["additionalProperties"].is_object() => {
-                format!(
-                    "{{}}{}",
-                    self.type_code(&schema["additionalProperties"], &ListFact::default())
-                )
-            }
-            (Some("object"), _) if schema.get("properties").is_some() => "o".into(),
-            _ => "?".into(),
+        if let Some(values) = ty.strip_prefix("map[string]") {
+            return format!("{{}}{}", self.type_code(values, &ListFact::default()));
+        }
+        match ty {
+            "byte" if list.list_type == "atomic" => "ya".into(),
+            "byte" => "y".into(),
+            "string" => "s".into(),
+            "boolean" => "b".into(),
+            "int32" => "i".into(),
+            "int64" => "l".into(),
+            "double" => "d".into(),
+            "any" | "object" => "?".into(),
+            _ => match self.definition_indices.get(ty) {
+                Some(index) => format!("R{index}"),
+                None => panic!("definitions.tsv has the unknown type {ty}"),
+            },
         }
     }
 
     /// Adds the description to the text of descriptions, without duplicates.
-    fn intern_description(&mut self, schema: &Value) -> String {
-        let Some(text) = schema["description"].as_str().filter(|t| !t.is_empty()) else {
+    fn intern_description(&mut self, schema: &SchemaFact) -> String {
+        let text = &schema.description;
+        if text.is_empty() {
             return String::new();
-        };
+        }
         let at = match self.description_offsets.get(text) {
             Some(at) => *at,
             None => {
                 let at = self.descriptions.len();
                 self.descriptions.push_str(text);
-                self.description_offsets.insert(text.to_owned(), at);
+                self.description_offsets.insert(text.clone(), at);
                 at
             }
         };
         format!("{at}:{}", text.len())
     }
-}
-
-fn reference(schema: &Value) -> Option<&str> {
-    schema["$ref"]
-        .as_str()
-        .map(|r| r.rsplit('/').next().unwrap_or(r))
 }
 
 /// The `x-kubernetes-map-type`, which `list-facts.tsv` has in the column of the list type, as in

@@ -2,6 +2,7 @@
 //! and prints what is new, changed and gone.
 
 mod columns;
+mod definitions;
 mod feature_gates;
 mod go;
 mod model;
@@ -19,6 +20,7 @@ use source::Source;
 pub(crate) fn run(tree: &str) -> Result<()> {
     let source = Source::read(Path::new(tree))?;
     let [fields, enums] = model::tables(&source)?;
+    let definitions = definitions::table(&source)?;
     let schema = schema::tables(&source)?;
     let protobuf = protobuf::table(&source)?;
     let columns = columns::table(&source)?;
@@ -36,6 +38,12 @@ pub(crate) fn run(tree: &str) -> Result<()> {
         &fields,
     )?;
     write_table("src/api/model/facts/enums.tsv", "enum value", 2, &enums)?;
+    write_table(
+        "src/api/schema/facts/definitions.tsv",
+        "definition property type description",
+        2,
+        &definitions,
+    )?;
     write_table(
         "src/api/schema/facts/go-fields.tsv",
         "definition property omit empty required default enum",

@@ -1,4 +1,4 @@
-//! The tables from which `kontiki-schema` gets what `k8s-openapi` lacks. The rules are those of
+//! The tables of `kontiki-schema` that follow from Go types and markers. The rules are those of
 //! Go's `encoding/json`, and of upstream's generator of OpenAPI definitions.
 
 use anyhow::{Context, Result};
