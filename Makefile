@@ -2,15 +2,17 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
+# Checks come before builds, and cargo uses all cores by itself.
+.NOTPARALLEL:
 .PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 
 # Build products live outside the clone: a fresh clone builds warm, and RocksDB is compiled once.
 KONTIKI_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/kontiki
 export KONTIKI_CACHE
 export CARGO_TARGET_DIR ?= $(KONTIKI_CACHE)/target
-ROCKSDB_VERSION := $(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock 2>/dev/null)
-ROCKSDB_OPT := 0
-export ROCKSDB_LIB_DIR = $(KONTIKI_CACHE)/rocksdb-$(ROCKSDB_VERSION)-O$(ROCKSDB_OPT)
+export ROCKSDB_VERSION := $(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock 2>/dev/null)
+ROCKSDB_BUILD := dev
+export ROCKSDB_LIB_DIR = $(KONTIKI_CACHE)/rocksdb-$(ROCKSDB_VERSION)-$(ROCKSDB_BUILD)
 export ROCKSDB_STATIC := 1
 DEBUG_DIR := $(CARGO_TARGET_DIR)/debug
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
@@ -19,7 +21,7 @@ RELEASE_BIN := $(RELEASE_DIR)/kontiki
 UI := src/master/dashboard/ui
 
 # What is measured or released links an optimised RocksDB.
-release install image dist build-bench bench bench-ha sim apicheck: ROCKSDB_OPT := 2
+release install image dist build-image-tool build-bench bench bench-ha sim apicheck: ROCKSDB_BUILD := release
 
 # $(call option,--name,VALUE) is empty without a value.
 option = $(if $(2),$(1) '$(2)')
@@ -27,15 +29,14 @@ option = $(if $(2),$(1) '$(2)')
 help: ## Prints the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
 
-up: build ## Builds, starts a node on this machine, deploys the sample and prints its answer
+up: preflight-up build ## Builds, starts a node on this machine, deploys the sample and prints its answer
 	tests/scripts/up $(BIN) $(DEBUG_DIR)/xtask
 
 down: ## Stops the node and removes every process, mount, link, rule and namespace that it made
 	tests/scripts/down $(BIN)
 
-# With the features of the whole workspace, so that tests and this xtask link the same libraries.
 build: setup-build ## Builds the program for a first look and for tests, in a third of a release's time
-	cargo build --locked --workspace --bin kontiki --bin xtask
+	cargo build --locked -p kontiki -p xtask
 
 release: setup-build ## Builds the program as it is released, fully optimised
 	cargo build --release --locked -p kontiki
@@ -55,23 +56,24 @@ build-image-tool: release
 	@tests/scripts/setup image
 	cargo build --release --locked -p kontiki-image
 
-test: build-programs ## Installs what is needed and runs the tests; says which long ones it leaves out
+test: preflight-test build-programs ## Runs the tests that need neither a virtual machine nor a release build, and boots the node image once
 	@cargo xtask test
 
-test-all: build-programs ## Runs all tests, also those that take long: before a release
-	@cargo xtask test-all
+test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,host,kernel,lifecycle,image,package,terraform] [RESUME=1]
+	@cargo xtask test-all '$(ONLY)' $(if $(filter-out 0,$(RESUME)),--resume)
 
 # Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.
-build-programs: setup-test
-	cargo build --locked --workspace --bins
+build-programs: setup-build
+	cargo build --locked -p kontiki -p kontiki-image
 
-unit: setup-build ## Runs the tests that need neither a cluster, a virtual machine nor the node image: make unit [CRATE=kontiki-dns]
-	@cargo xtask unit $(CRATE)
+unit: setup-build ## Runs the tests that need neither a cluster, a virtual machine nor the node image: make unit [CRATE=kontiki-dns] [ONLY=PART_OF_A_NAME]
+	@tests/scripts/setup unit
+	@cargo xtask unit '$(ONLY)' $(CRATE)
 
 coverage: setup-build ## Measures which lines the tests of `make unit` run, into target/coverage: make coverage [CRATE=kontiki-dns]
 	@cargo xtask coverage $(CRATE)
 
-lint: setup-build ## Format, tiers, import cycles, sizes, string paths, links, clippy, and the licences of dependencies: make lint [ADVISORIES=1]
+lint: setup-build ## Format, tiers, import cycles, features, sizes, string paths, links, clippy, and the licences of dependencies: make lint [ADVISORIES=1]
 	@cargo clippy --version >/dev/null 2>&1 && cargo fmt --version >/dev/null 2>&1 || rustup component add clippy rustfmt
 	cargo fmt --all --check
 	cargo xtask lint
@@ -82,11 +84,8 @@ lint: setup-build ## Format, tiers, import cycles, sizes, string paths, links, c
 docs: setup-cargo ## Checks the links and builds the book, into target/book
 	@cargo xtask docs
 
-# One build for all that is measured, as each other selection of packages would compile the
-# dependencies again. Its program has the features that tests add to libraries (unused fakes,
-# tokio's test clock), but neither fail points nor the simulation. `make release` links it anew.
 build-bench: setup-build
-	cargo build --release --locked -p kontiki -p kontiki-image -p kontiki-tests -p kontiki-apiserver -p kontiki-scheduler -p kontiki-gateway \
+	cargo build --release --locked -p kontiki -p kontiki-image -p kontiki-bench -p kontiki-apiserver -p kontiki-scheduler -p kontiki-gateway \
 	  --bin kontiki --bin kontiki-stage1 --bin bench --example step_costs --example scheduling_throughput --example gateway_bench
 	@tests/scripts/setup bench
 
@@ -96,22 +95,21 @@ bench: build-bench setup-test ## Measures speed, memory and start-up: make bench
 bench-ha: build-bench ## Measures three masters beside etcd: writes, reads, catching up, restart, joining, failover (DIR=, ONLY=store,catch-up,restart,join,failover)
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(or $(call option,--only,$(ONLY)),--ha) $(call option,--dir,$(DIR))
 
-# The clients are a debug build: optimised, they would compile most crates again with other features.
 faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]; with LIFECYCLE=1, kills during upgrades and a CA rotation
 	$(MAKE) release
-	cargo build --locked --workspace --bin faults
+	cargo build --locked -p kontiki-tests --bin faults
 	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults $(if $(LIFECYCLE),--lifecycle) --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
 	  $(call option,--seed,$(SEED)) $(call option,--only,$(ONLY))
 
 conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
-	cargo build --locked --workspace --bin conformance
+	cargo build --locked -p kontiki-tests --bin conformance
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/conformance --e2e "$(E2E)" --document docs/conformance.md $(call option,--images,$(IMAGES)) \
 	  $(call option,--masters,$(MASTERS)) $(call option,--only,$(ONLY)) $(call option,--set,$(SET)) $(call option,--skip,$(SKIP)) $(call option,--jobs,$(JOBS)) \
 	  $(call option,--resume,$(RESUME)) $(call option,--manifests,$(MANIFESTS))
 
 sim: setup-build ## The store's engine on simulated machines, seed by seed: make sim SEEDS=10000 (or SEEDS=5..9, or SEED=7 TRACE=1)
-	cargo build --profile sim --locked -p kontiki-sim
-	$(CARGO_TARGET_DIR)/sim/sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000)) $(if $(TRACE),--trace)
+	cargo build --release --locked -p kontiki-sim
+	$(RELEASE_DIR)/sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000)) $(if $(TRACE),--trace)
 
 fuzz: setup-build ## Feeds generated input to the parsers, each for so long: make fuzz MINUTES=10 [ONLY=json,cel]
 	@cargo xtask fuzz $(or $(MINUTES),1) $(ONLY)
@@ -121,7 +119,7 @@ apicheck: release ## Replays upstream's recorded answers: make apicheck RECORDIN
 
 apidiff: build ## Compares the answers to generated requests with upstream's: make apidiff REFERENCE=PATH/TO/kube-apiserver [SEED=N] [OBJECTS=N] [REQUESTS=N] [SCHEMAS=N] [EXPRESSIONS=N] [CASES=FILE] [ONLY=pod,apps]
 	@tests/scripts/setup bench
-	cargo build --locked --workspace --bin apidiff
+	cargo build --locked -p kontiki-apidiff
 	$(DEBUG_DIR)/apidiff --kontiki $(BIN) $(call option,--reference,$(REFERENCE)) $(call option,--seed,$(SEED)) \
 	  $(call option,--objects,$(OBJECTS)) $(call option,--requests,$(REQUESTS)) $(call option,--only,$(ONLY)) \
 	  $(call option,--schemas,$(SCHEMAS)) $(call option,--expressions,$(EXPRESSIONS)) $(call option,--cases,$(CASES))
@@ -135,12 +133,15 @@ go-operator: build setup-test ## An operator on client-go through the loss of le
 csi-sidecars: build setup-test ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIR (docs/storage/csi.md lists its files)
 	cargo xtask csi-sidecars $(BIN) "$(SIDECARS)"
 
+preflight-%:
+	@tests/scripts/preflight $*
+
 setup-cargo:
 	@tests/scripts/setup build
 	@tests/scripts/switch-clone
 
 setup-build: setup-cargo
-	@tests/scripts/rocksdb $(ROCKSDB_OPT)
+	@tests/scripts/rocksdb $(ROCKSDB_BUILD)
 	@[ $(UI)/node_modules/.package-lock.json -nt $(UI)/package-lock.json ] || npm --prefix $(UI) ci --prefer-offline --silent
 
 setup-test: setup-build

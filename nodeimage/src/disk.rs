@@ -217,8 +217,9 @@ fn fat_volume(
 /// Writes only chunks that contain data, so that the file stays sparse.
 fn write_sparse(file: &File, offset: u64, bytes: &[u8]) -> Result<()> {
     const CHUNK_BYTES: usize = 64 << 10;
+    static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
     for (chunk, i) in bytes.chunks(CHUNK_BYTES).zip(0u64..) {
-        if chunk.iter().any(|b| *b != 0) {
+        if !ZEROS.starts_with(chunk) {
             file.write_all_at(chunk, offset + i * CHUNK_BYTES as u64)?;
         }
     }

@@ -102,10 +102,10 @@ fn crate_packages() -> Result<Vec<Value>> {
         "--package=kontiki",
         "--edges=normal",
         "--prefix=none",
-        "--no-dedupe",
         "--format={p}|{l}",
     ]);
-    let text = run(&mut cargo)?;
+    // cargo marks the packages that it has printed before.
+    let text = run(&mut cargo)?.replace(" (*)", "");
     let mut lines: Vec<&str> = text.lines().filter(|l| !l.is_empty()).collect();
     lines.sort_unstable();
     lines.dedup();

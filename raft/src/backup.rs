@@ -160,13 +160,5 @@ fn write_error(source: io::Error) -> BackupError {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a String does not fail");
-        text
-    })
-}
-
 #[cfg(test)]
 mod tests;

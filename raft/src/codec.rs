@@ -78,17 +78,13 @@ mod tests {
     use crate::storage::state::{AppliedState, ChangeRow, StoreProgress};
     use crate::{Member, Op, Precondition, Revision, Txn};
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     /// Asserts that a value encodes to the expected bytes, and that these decode to the value.
     fn assert_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(
         value: &T,
         expected: &str,
     ) {
         let bytes = encode(value);
-        assert_eq!(hex(&bytes), expected, "the encoding of {value:?}");
+        assert_eq!(hex::encode(&bytes), expected, "the encoding of {value:?}");
         assert_eq!(&decode::<T>(&bytes).unwrap(), value);
     }
 

@@ -39,6 +39,7 @@ pub(crate) mod store_core;
 pub(crate) mod timing;
 pub(crate) mod transport;
 mod upkeep;
+pub(crate) mod wire;
 // The types with which openraft is configured.
 pub(crate) mod type_config;
 

@@ -287,13 +287,13 @@ fn read_active_database(path: &Path) -> Result<String, OpenError> {
 /// Makes another database the active one, atomically and durably.
 pub(crate) fn set_active_database(path: &Path, name: &str) -> io::Result<()> {
     let crc = crc32fast::hash(name.as_bytes());
-    fail::fail_point!("active-before-rename");
+    fail_point!("active-before-rename");
     files::replace(
         &path.join(ACTIVE_FILE),
         format!("{name} crc32: {crc:08x}\n"),
         0o600,
     )?;
-    fail::fail_point!("active-after-rename");
+    fail_point!("active-after-rename");
     Ok(())
 }
 
@@ -437,9 +437,9 @@ impl Marker {
         file.set_len(0).map_err(io)?;
         file.write_all(self.text().as_bytes()).map_err(io)?;
         file.sync_all().map_err(io)?;
-        fail::fail_point!("marker-before-rename");
+        fail_point!("marker-before-rename");
         fs::rename(&new, directory.join(MARKER_FILE)).map_err(io)?;
-        fail::fail_point!("marker-after-rename");
+        fail_point!("marker-after-rename");
         files::sync_parent(&new).map_err(io)?;
         Ok(file)
     }

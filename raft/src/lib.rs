@@ -26,6 +26,14 @@
 //! **Boundaries.** This crate knows nothing of Kubernetes: keys and values are bytes. Callers must
 //! not depend on openraft or RocksDB.
 
+/// A place where this crate's tests can kill the process or inject an error. No other build has it.
+macro_rules! fail_point {
+    ($($arguments:tt)*) => {
+        #[cfg(test)]
+        fail::fail_point!($($arguments)*);
+    };
+}
+
 pub mod backup;
 mod codec;
 // The payload of Raft entries.
@@ -44,7 +52,7 @@ mod observers;
 mod platform;
 mod raft_store;
 pub mod recover;
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 pub mod simulation;
 mod snapshot;
 mod storage;
@@ -53,6 +61,7 @@ mod transaction;
 mod types;
 
 pub use config::{Bootstrap, PEER_SERVER_NAME, PeerConfig, StoreConfig};
+pub use consensus::wire::{DecodedMessage, MessageType};
 pub use datadir::{DirectoryOwner, directory_owner};
 pub use error::{OpenError, StoreError, StoreFailure, WriteCertainty};
 pub use members::{
@@ -67,3 +76,19 @@ pub use types::{
     ChangePage, KeyValue, Op, Precondition, Range, RangePage, Revision, StoreChange, Txn,
     TxnOutcome,
 };
+
+#[cfg(test)]
+mod tests {
+    mod backup;
+    mod cluster;
+    mod conformance;
+    mod crash;
+    mod datadir;
+    mod fail_point;
+    mod failure;
+    mod histogram;
+    mod maintenance;
+    mod model;
+    mod snapshot;
+    mod support;
+}

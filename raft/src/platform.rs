@@ -3,7 +3,7 @@
 //! In the simulation a [`SimulatedHost`] provides them deterministically from a seed. So no other
 //! module of this crate may get them from the operating system.
 
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 // A watch channel that wakes its waiters in FIFO order; tokio's order is random.
 mod ordered_watch;
 mod runtime;
@@ -52,9 +52,8 @@ tokio::task_local! {
 
 /// The simulated machine that the current task runs on, if any.
 fn simulated_host() -> Option<Arc<dyn SimulatedHost>> {
-    // Without the feature `simulation` this is a constant, and the compiler removes the dependent
-    // code.
-    if cfg!(feature = "simulation") {
+    // Outside the simulator this is a constant, and the compiler removes the dependent code.
+    if cfg!(simulation) {
         HOST.try_with(Arc::clone).ok()
     } else {
         None

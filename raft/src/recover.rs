@@ -236,10 +236,10 @@ impl Recovery {
             self.db
                 .checkpoint(&database)
                 .map_err(|error| corrupt_database_error(&database, &error))?;
-            fail::fail_point!("recover-after-copy");
+            fail_point!("recover-after-copy");
             self.append_recovery_entries(&database, owner.node_id, member)?;
         }
-        fail::fail_point!("recover-before-ready");
+        fail_point!("recover-before-ready");
         dir.mark_database_complete()?;
         let recovered = Recovered {
             previous_cluster: self.cluster().to_owned(),
@@ -255,9 +255,9 @@ impl Recovery {
         if Arc::into_inner(self.db).is_none() {
             return Err(OpenError::InUse { path });
         }
-        fail::fail_point!("recover-before-exchange");
+        fail_point!("recover-before-exchange");
         staging::exchange(&staged, &path)?;
-        fail::fail_point!("recover-after-exchange");
+        fail_point!("recover-after-exchange");
         staging::rename(&staged, &recovered.old_data_dir)?;
         if let Err(error) = release_reserve(&recovered.old_data_dir) {
             tracing::warn!(%error, "the old data directory keeps its reserve of disk space");
@@ -340,7 +340,7 @@ impl Recovery {
             batch.put(ColumnFamily::Log, keys::log(index), codec::encode(&entry));
         }
         batch.put(ColumnFamily::Meta, keys::META_VOTE, codec::encode(&vote));
-        fail::fail_point!("recover-before-write");
+        fail_point!("recover-before-write");
         write_batch(&db, batch, database)?;
         db.sync_blocking()
             .map_err(|error| corrupt_database_error(database, &error))

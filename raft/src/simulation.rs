@@ -18,7 +18,6 @@ mod damage;
 mod disk;
 mod event;
 mod network;
-mod wire;
 
 use std::future::Future;
 use std::ops::RangeInclusive;
@@ -30,7 +29,7 @@ use std::time::Duration;
 use kontiki_base::files::ignore_not_found;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
@@ -42,7 +41,6 @@ pub use damage::{DiskCopy, DiskDamage};
 pub use disk::{DiskBehavior, SimulatedDisk};
 pub use event::{AppliedPosition, LogPosition, LoggedEntry, StorageEvent};
 pub use network::{NetworkBehavior, SimulatedNetwork};
-pub use wire::{DecodedMessage, MessageType};
 
 /// The wall clock at the start of a simulation, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_700_000_000_000;

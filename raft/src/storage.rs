@@ -17,12 +17,12 @@ pub(crate) mod keys;
 pub(crate) mod record;
 mod rocksdb;
 pub(crate) mod scrub;
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 mod simulated;
 pub(crate) mod state;
 pub(crate) mod summary;
 // Column families in memory, for simulated disks.
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 mod tables;
 
 use std::io;
@@ -32,16 +32,16 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 
-#[cfg(not(feature = "simulation"))]
+#[cfg(not(simulation))]
 use self::rocksdb::RocksDb as ActiveEngine;
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 use self::simulated::AnyEngine as ActiveEngine;
 use crate::codec;
 
 pub(crate) use engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 pub(crate) use simulated::SimulatedDatabase;
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 pub(crate) use tables::{ColumnFamilies, TableContents, TableWrite};
 
 /// An iterator over rows of the database.

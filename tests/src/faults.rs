@@ -13,7 +13,7 @@ use kontiki_lab::{DiskDamage, PowerState, TrafficDirection};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::history::{Call, History, Outcome, Violation};
 use crate::lab::{READY_DEADLINE, TestLab};

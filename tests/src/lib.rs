@@ -3,17 +3,18 @@
 //!
 //! Entry points: [`host::TestHost`] (a namespace without a default route), [`node::TestNode`] (a
 //! `kontiki up` in it), [`lab::TestLab`] (a multi-node cluster), [`faults::run`] (clients during
-//! faults, and the checks of their history), [`conformance::run`] (upstream's specs),
-//! [`apidiff::run`] (generated requests to Kontiki and to upstream's API server), [`bench`].
+//! faults, and the checks of their history), [`conformance::run`] (upstream's specs).
 //!
 //! Invariants: no packet leaves the namespaces that this crate creates, and every process that it
 //! starts is stopped, by process id.
 
-pub mod apidiff;
-pub mod bench;
 pub mod browser;
 pub mod conformance;
+pub mod dns;
+pub mod etcd;
 pub mod faults;
+pub mod http;
+pub mod sample;
 // The calls, responses and watch events that clients record during faults, and their consistency
 // checks.
 pub mod history;

@@ -17,7 +17,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UdpSocket as Datagrams};
 
-use crate::bench::dns::a_record_query;
+use crate::dns::a_record_query;
 
 /// The timeout for a response. It is longer than one second, after which the kernel retransmits a
 /// lost SYN.

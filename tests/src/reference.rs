@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 use kontiki_machine::options::DEFAULT_SERVICE_RANGES;
 use kontiki_pki::{Ca, CertificateProfile};
 
-use crate::bench::etcd::Member;
-use crate::bench::http::ApiClientConfig;
+use crate::etcd::Member;
+use crate::http::ApiClientConfig;
 use crate::{host, process};
 
 /// No other server on the test host uses this port.
@@ -34,12 +34,12 @@ pub struct UpstreamServer {
 impl UpstreamServer {
     /// Starts etcd and the API server, with the same authorization and admission as Kontiki, and
     /// returns an administrator's access. The server is not ready yet.
-    pub(crate) fn start(program: &Path) -> Result<(UpstreamServer, ApiClientConfig)> {
+    pub fn start(program: &Path) -> Result<(UpstreamServer, ApiClientConfig)> {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-reference-")
             .tempdir()?;
         // The API server waits for etcd.
-        let etcd = Member::start_alone(dir.path())?;
+        let etcd = Member::start_cluster(dir.path(), 1)?.remove(0);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
         let (ca, tokens) = (Ca::create("reference")?, Ca::create("tokens")?);
         let serving = ca.issue(&CertificateProfile::server(
@@ -106,22 +106,23 @@ impl UpstreamServer {
         ))
     }
 
-    pub(crate) fn url() -> String {
+    /// The URL of the API server.
+    pub fn url() -> String {
         format!("https://{}:{PORT}", Ipv4Addr::LOCALHOST)
     }
 
     /// The kubeconfig of an administrator.
-    pub(crate) fn kubeconfig(&self) -> PathBuf {
+    pub fn kubeconfig(&self) -> PathBuf {
         self.dir.path().join("kubeconfig")
     }
 
     /// The file with the certificate and the key of the CA.
-    pub(crate) fn ca_file(&self) -> PathBuf {
+    pub fn ca_file(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }
 
     /// Whether the rest of the control plane is in the directory of this `kube-apiserver`.
-    pub(crate) fn has_controllers(program: &Path) -> bool {
+    pub fn has_controllers(program: &Path) -> bool {
         [CONTROLLER_MANAGER, SCHEDULER]
             .iter()
             .all(|name| program.with_file_name(name).exists())
@@ -129,7 +130,7 @@ impl UpstreamServer {
 
     /// Starts the controller manager and the scheduler, without the rate limits of their clients.
     /// The API server has to be ready.
-    pub(crate) fn start_controllers(&mut self) -> Result<()> {
+    pub fn start_controllers(&mut self) -> Result<()> {
         let root_ca = format!(
             "--root-ca-file={}",
             self.dir.path().join("client-ca-file").display()
@@ -160,35 +161,38 @@ impl UpstreamServer {
     }
 
     /// Creates a file for the log of a process, beside that of the API server.
-    pub(crate) fn create_log(&self, name: &str) -> Result<File> {
+    pub fn create_log(&self, name: &str) -> Result<File> {
         Ok(File::create(self.dir.path().join(name))?)
     }
 
-    pub(crate) fn versions(&self) -> Result<String> {
+    /// The versions of the API server and of etcd.
+    pub fn versions(&self) -> Result<String> {
         let server = process::run(&self.program.to_string_lossy(), &["--version"])?;
         let etcd = process::run("etcd", &["--version"])?;
         let etcd = etcd.lines().next().unwrap_or_default();
         Ok(format!("{}, {etcd}", server.trim()))
     }
 
-    pub(crate) fn log_tail(&self) -> String {
+    /// The last lines of the API server's log.
+    pub fn log_tail(&self) -> String {
         process::log_tail(&self.dir.path().join("log"))
     }
 
-    pub(crate) fn pids(&self) -> Vec<u32> {
+    /// The ids of all its processes.
+    pub fn pids(&self) -> Vec<u32> {
         let all = [&self.etcd.process, &self.server].into_iter();
         all.chain(&self.controllers).map(Child::id).collect()
     }
 
     /// Ends the API server with SIGKILL.
-    pub(crate) fn kill(&mut self) -> Result<()> {
+    pub fn kill(&mut self) -> Result<()> {
         self.server.kill()?;
         self.server.wait()?;
         Ok(())
     }
 
     /// Starts the API server again after [`UpstreamServer::kill`].
-    pub(crate) fn restart(&mut self) -> Result<()> {
+    pub fn restart(&mut self) -> Result<()> {
         self.server = self.command.spawn()?;
         Ok(())
     }

@@ -23,9 +23,9 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kontiki_json::json;
+use kontiki_machine::release::FileDigest;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -162,11 +162,8 @@ fn section_reader(mut file: &File, section: Section) -> Result<impl Read> {
     Ok(file.take(section.bytes))
 }
 
-fn digest(mut content: impl Read) -> Result<String> {
-    let mut hash = Sha256::new();
-    std::io::copy(&mut content, &mut hash)?;
-    let hex: String = hash.finalize().iter().map(|b| format!("{b:02x}")).collect();
-    Ok(format!("sha256:{hex}"))
+fn digest(content: impl Read) -> Result<String> {
+    Ok(format!("sha256:{}", FileDigest::read(content)?.sha256))
 }
 
 fn without_registry(reference: &str) -> &str {

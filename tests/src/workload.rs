@@ -20,7 +20,7 @@ use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfi
 use kontiki_reconcile::{Api, CallError, ListParams, WatchEvent, WatchParams};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -2,14 +2,10 @@
 //! `docs/security/access.md`, and a worker's certificate gives access only to that worker's
 //! objects.
 
-#[path = "access/boundaries.rs"]
 mod boundaries;
-#[path = "access/largest_objects.rs"]
-mod long;
-#[path = "access/rights.rs"]
+mod largest_objects;
 mod rights;
 // Tests RBAC, quotas and Pod Security with two teams that have a namespace each.
-#[path = "access/teams.rs"]
 mod teams;
 
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! Cluster tests of snapshots, restores and recoveries, with the documented `kontiki` commands and
 //! real master processes.
 
-#[path = "backup/earlier_version.rs"]
 mod earlier_version;
 
 use anyhow::{Context, Result, ensure};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_pki::{Ca, CertificateProfile, tls};
-use kontiki_tests::bench::http::ApiClientConfig;
 use kontiki_tests::host::{self, TestHost};
+use kontiki_tests::http::ApiClientConfig;
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
 

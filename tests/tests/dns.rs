@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_tests::bench::dns::a_record_query;
+use kontiki_tests::dns::a_record_query;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::worker::TestWorker;

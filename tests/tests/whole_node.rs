@@ -2,7 +2,6 @@
 //! through its Services, and everyday commands work. The sample is `tests/manifests/nginx.yaml`,
 //! with the NodePort 31045.
 
-#[path = "whole_node/metrics.rs"]
 mod metrics;
 
 use std::io::{BufRead, BufReader};
@@ -11,9 +10,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_tests::bench::node::{SAMPLE_MANIFEST, deploy_sample, http_get, import_image};
 use kontiki_tests::host::{self, TestHost};
 use kontiki_tests::node::{Role, TestNode};
+use kontiki_tests::sample::{SAMPLE_MANIFEST, deploy_sample, http_get, import_image};
 use kontiki_tests::{process, wait};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -425,10 +424,10 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
             "a process is left: {command}"
         );
     }
-    for hierarchy in std::fs::read_dir("/sys/fs/cgroup")? {
-        let group = hierarchy?
-            .path()
-            .join(node.cgroup_root().trim_start_matches('/'));
+    // cgroup v1 has a hierarchy in each subdirectory, and v2 has one in the directory itself.
+    let below = std::fs::read_dir("/sys/fs/cgroup")?.map(|entry| entry.map(|e| e.path()));
+    for hierarchy in below.chain([Ok("/sys/fs/cgroup".into())]) {
+        let group = hierarchy?.join(node.cgroup_root().trim_start_matches('/'));
         ensure!(!group.exists(), "{} is left", group.display());
     }
     for name in ["data", "config", "run", "pods", "containers"] {

@@ -15,7 +15,7 @@ use std::io::{self, Read, Write};
 
 use sha2::{Digest, Sha256};
 
-use super::{BackupError, hex, read_error, write_error};
+use super::{BackupError, read_error, write_error};
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// The first bytes of every backup.
@@ -348,8 +348,8 @@ pub(super) fn checksum_mismatch_error(expected: &[u8; 32], found: &[u8; 32]) -> 
     BackupError::Inconsistent {
         problem: format!(
             "its SHA-256 is {}, and its trailer says {}",
-            hex(found),
-            hex(expected)
+            hex::encode(found),
+            hex::encode(expected)
         ),
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::frame::{BackupFrame, FrameKind, FrameReader, checksum_mismatch_error};
-use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
+use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer};
 use crate::Revision;
 use crate::codec;
 
@@ -202,7 +202,7 @@ impl<R: Read> BackupReader<R> {
             data_bytes: self.data_bytes,
             file_bytes: self.frames.finish()?,
             has_section: self.section.is_some(),
-            sha256: hex(&trailer.sha256),
+            sha256: hex::encode(trailer.sha256),
         })
     }
 }

@@ -104,9 +104,9 @@ pub fn restore<R: Read>(
     let restored = build_data_dir(backup, &staged, member);
     match restored {
         Ok(restored) => {
-            fail::fail_point!("restore-before-rename");
+            fail_point!("restore-before-rename");
             staging::rename(&staged, data_dir)?;
-            fail::fail_point!("restore-after-rename");
+            fail_point!("restore-after-rename");
             Ok(restored)
         }
         Err(error) => {
@@ -163,13 +163,13 @@ fn build_data_dir<R: Read>(
         revision,
         summary.header.time_ms,
     );
-    fail::fail_point!("restore-before-write");
+    fail_point!("restore-before-write");
     write_batch(&db, batch, &path)?;
-    fail::fail_point!("restore-before-sync");
+    fail_point!("restore-before-sync");
     db.sync_blocking()
         .map_err(|error| corrupt_database_error(&path, &error))?;
     drop(db);
-    fail::fail_point!("restore-before-ready");
+    fail_point!("restore-before-ready");
     dir.mark_database_complete()?;
     Ok(Restored {
         summary,

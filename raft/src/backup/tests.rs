@@ -60,7 +60,7 @@ fn rows_of(bytes: &[u8]) -> Vec<BackupRecord> {
 fn the_encoding_of_a_backup_matches_the_golden_bytes() {
     let (bytes, summary) = write_backup(&[row("a", "1"), row("b", "22")], Some(b"keys"));
     let expected = GOLDEN.replace([' ', '\n'], "");
-    assert_eq!(hex(&bytes), expected);
+    assert_eq!(hex::encode(&bytes), expected);
     assert_eq!(summary.file_bytes, bytes.len() as u64);
     assert_eq!(verify(&bytes).unwrap(), summary);
 }

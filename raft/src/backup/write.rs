@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use super::frame::{FRAME_BYTES_TARGET, FrameKind, FrameWriter};
-use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
+use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer};
 use crate::codec;
 
 /// A backup that is being written. It holds one frame in memory.
@@ -89,7 +89,7 @@ impl<W: Write> BackupWriter<W> {
             data_bytes: self.data_bytes,
             file_bytes: self.frames.finish()?,
             has_section: self.has_section,
-            sha256: hex(&sha256),
+            sha256: hex::encode(sha256),
         })
     }
 }

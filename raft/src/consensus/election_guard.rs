@@ -16,14 +16,14 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::raft::VoteResponse;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::leader_client::LeaderClient;
 use super::leadership::has_lease;
 use super::timing::DelaySource;
-use super::transport::{PeerRequest, PeerResponse, PeerTarget};
+use super::transport::{PeerRequest, PeerResponse, PeerTarget, RequestVote};
 use crate::consensus::type_config::{LogId, TypeConfig, Vote};
 use crate::limits::{CONNECT_TIMEOUT, PEER_RETRY_INTERVAL};
 
@@ -77,7 +77,7 @@ impl ElectionGuard {
     pub(super) fn answer_pre_vote(
         &self,
         member: &LeaderClient,
-        request: &VoteRequest<TypeConfig>,
+        request: &RequestVote,
     ) -> VoteResponse<TypeConfig> {
         let own = member.log.end();
         let is_granted = !self.has_leader(member)
@@ -188,9 +188,13 @@ async fn pre_vote(member: &LeaderClient, last: &PreVoteRound) -> PreVoteRound {
         is_unanswered: true,
         term: own.term.max(last.term),
     };
-    let request = VoteRequest::new(Vote::new(round.term + 1, own_id), own.last);
+    let request = RequestVote {
+        vote: Vote::new(round.term + 1, own_id),
+        last_log_id: own.last,
+        is_transfer: false,
+    };
     let mut answers = FuturesUnordered::from_iter(other_voters(member).into_iter().map(|voter| {
-        let request = PeerRequest::PreVote(request.clone());
+        let request = PeerRequest::PreVote(request);
         async move {
             (
                 voter.id,

@@ -562,7 +562,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        fail::fail_point!("purge-before-write");
+        fail_point!("purge-before-write");
         self.0.index.lock().set_purged(upto);
         // If a crash loses this write, the entries are purged again later.
         self.write(LogSync::NotRequired, move |batch| {

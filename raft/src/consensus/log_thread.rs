@@ -251,8 +251,8 @@ impl LogWriter {
         let bytes = batch.bytes() as u64;
         let written = &self.core.counters.log_bytes;
         written.fetch_add(bytes, Ordering::Relaxed);
-        fail::fail_point!("log-before-write");
-        fail::fail_point!("log-write-fails", |_| Err(io::Error::other("a test")));
+        fail_point!("log-before-write");
+        fail_point!("log-write-fails", |_| Err(io::Error::other("a test")));
         self.core.state.db.write(batch).map_err(io::Error::other)
     }
 
@@ -275,14 +275,14 @@ impl LogWriter {
     }
 
     async fn sync(&self) -> io::Result<()> {
-        fail::fail_point!("log-before-sync");
+        fail_point!("log-before-sync");
         if self.fsync {
             let started = Instant::now();
             self.core.state.db.sync().await.map_err(io::Error::other)?;
             let seconds = started.elapsed().as_secs_f64();
             self.core.counters.fsync_seconds.observe(seconds);
         }
-        fail::fail_point!("log-after-sync");
+        fail_point!("log-after-sync");
         Ok(())
     }
 }

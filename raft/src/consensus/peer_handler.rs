@@ -7,14 +7,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{StreamAppendError, VoteRequest};
 use openraft::storage::Snapshot;
 
 use super::election_guard::ElectionGuard;
 use super::leader_client::LeaderClient;
 use super::membership::{self, MembershipController};
 use super::store_core::StoreCore;
-use super::transport::{PeerRequest, PeerResponse};
+use super::transport::{AppendResponse, PeerRequest, PeerResponse};
 use super::{Raft, address_change, leadership, replica_check};
 use crate::command::RaftCommand;
 use crate::consensus::type_config::{TypeConfig, Vote};
@@ -124,8 +124,15 @@ impl PeerHandler {
                 if rpc.vote.leader_id.term >= self.leader.log.end().term {
                     self.election_guard.record_leader_contact();
                 }
-                let response = only_fatal_error(self.raft.append_entries(rpc).await)?;
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                let last = rpc.last_log_id();
+                let result = only_fatal_error(self.raft.append_entries(rpc).await)?;
+                let response = match result.map_err(StreamAppendError::from) {
+                    Ok(matched) if matched == last => AppendResponse::Success,
+                    Ok(matched) => AppendResponse::PartialSuccess(matched),
+                    Err(StreamAppendError::Conflict(_)) => AppendResponse::Conflict,
+                    Err(StreamAppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+                };
+                if !matches!(response, AppendResponse::HigherVote(_)) {
                     self.election_guard.record_leader_contact();
                 }
                 PeerResponse::Append(response)
@@ -138,10 +145,14 @@ impl PeerHandler {
             PeerRequest::PreVote(rpc) => {
                 PeerResponse::Vote(self.election_guard.answer_pre_vote(&self.leader, &rpc))
             }
-            PeerRequest::Vote(mut rpc) => {
+            PeerRequest::Vote(rpc) => {
+                let mut request = VoteRequest::new(rpc.vote, rpc.last_log_id);
                 // For a transfer, openraft disregards its own lease, which is the longest possible.
-                rpc.leadership_transfer |= !self.election_guard.has_leader(&self.leader);
-                PeerResponse::Vote(only_fatal_error(self.raft.vote(rpc).await)?)
+                if rpc.is_transfer || !self.election_guard.has_leader(&self.leader) {
+                    let followed = self.raft.with_raft_state(|state| *state.vote_ref());
+                    request.leadership_transfer_from = Some(followed.await?);
+                }
+                PeerResponse::Vote(only_fatal_error(self.raft.vote(request).await)?)
             }
             PeerRequest::TransferLeader(rpc) => {
                 PeerResponse::TransferLeader(self.raft.handle_transfer_leader(rpc).await?)

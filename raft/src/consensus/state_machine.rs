@@ -187,10 +187,10 @@ impl Applier {
             batch.bytes() > APPLY_INLINE_BYTES_MAX || self.core.timing.is_disk_slow();
         let (core, changes) = (Arc::clone(&self.core), std::mem::take(&mut self.changes));
         let write_and_publish = move || {
-            fail::fail_point!("state-before-write");
+            fail_point!("state-before-write");
             let written = core.state.db.write(batch);
             written.map_err(|error| StoreError::storage("writing the state", error))?;
-            fail::fail_point!("state-after-write");
+            fail_point!("state-after-write");
             core.state.set_compacted_revision(compacted);
             core.observers.publish(&changes, revision);
             Ok::<(), StoreError>(())

@@ -17,7 +17,7 @@ use openraft::errors::{
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{Backoff, RPCOption, RPCTypes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
@@ -40,9 +40,9 @@ pub(crate) enum PeerRequest {
     /// Raft's replication and heartbeat.
     Append(AppendEntriesRequest<TypeConfig>),
     /// Raft's pre-vote: whether a vote would be granted.
-    PreVote(VoteRequest<TypeConfig>),
+    PreVote(RequestVote),
     /// Raft's vote.
-    Vote(VoteRequest<TypeConfig>),
+    Vote(RequestVote),
     /// Take over the leadership.
     TransferLeader(TransferLeaderRequest<TypeConfig>),
     /// To the leader: propose a command, and respond when it is applied.
@@ -68,6 +68,15 @@ pub(crate) enum PeerRequest {
     Leader,
 }
 
+/// A candidate's request. It is not openraft's type, whose encoding differs between versions.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct RequestVote {
+    pub(super) vote: Vote,
+    pub(super) last_log_id: Option<LogId>,
+    /// Whether the leader has told the candidate to take over.
+    pub(super) is_transfer: bool,
+}
+
 impl PeerRequest {
     /// Whether the request may be large, and so uses a different connection than heartbeats.
     pub(crate) fn is_bulk(&self) -> bool {
@@ -79,11 +88,24 @@ impl PeerRequest {
     }
 }
 
+/// A follower's response to entries or a heartbeat. Like [`RequestVote`], it keeps its encoding.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    /// The follower has all entries of the request.
+    Success,
+    /// It has the entries up to this one.
+    PartialSuccess(Option<LogId>),
+    /// It lacks the entry before those of the request.
+    Conflict,
+    /// It has seen a later term.
+    HigherVote(Vote),
+}
+
 /// The response of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum PeerResponse {
     /// The response to an append.
-    Append(AppendEntriesResponse<TypeConfig>),
+    Append(AppendResponse),
     /// The response to a vote or pre-vote.
     Vote(VoteResponse<TypeConfig>),
     /// The response to a leadership transfer.
@@ -286,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         // A late heartbeat is useless. Entries get a longer timeout: they wait for the other
         // member's disk, and resending would not speed that up.
         let timeout = if rpc.entries.is_empty() {
@@ -294,12 +316,22 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         } else {
             APPEND_TIMEOUT
         };
+        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
         self.call(
             PeerRequest::Append(rpc),
             timeout,
             RPCTypes::AppendEntries,
             |response| match response {
-                PeerResponse::Append(append) => Ok(append),
+                PeerResponse::Append(append) => Ok(match append {
+                    AppendResponse::Success => Ok(last),
+                    AppendResponse::PartialSuccess(matched) => Ok(matched),
+                    AppendResponse::Conflict => {
+                        Err(StreamAppendError::Conflict(previous.ok_or(response)?).into())
+                    }
+                    AppendResponse::HigherVote(vote) => {
+                        Err(StreamAppendError::HigherVote(vote).into())
+                    }
+                }),
                 other => Err(other),
             },
         )
@@ -313,7 +345,12 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // A vote waits for the voter's disk, which may be slower than this member knows yet.
         let timeout = option.hard_ttl() + self.core.timing.extension_max;
-        let (request, started) = (PeerRequest::Vote(rpc), Instant::now());
+        let request = PeerRequest::Vote(RequestVote {
+            vote: rpc.vote,
+            last_log_id: rpc.last_log_id,
+            is_transfer: rpc.leadership_transfer_from.is_some(),
+        });
+        let started = Instant::now();
         let response = self
             .call(request, timeout, RPCTypes::Vote, into_vote_response)
             .await?;
@@ -417,6 +454,18 @@ impl PeerTransport for NoPeers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn votes_and_appends_are_encoded_as_earlier_versions_expect() {
+        let request = PeerRequest::Vote(RequestVote {
+            vote: Vote::new(7, 9),
+            last_log_id: None,
+            is_transfer: true,
+        });
+        assert_eq!(crate::codec::encode(&request), [1, 2, 7, 1, 9, 0, 0, 1]);
+        let response = PeerResponse::Append(AppendResponse::HigherVote(Vote::new(7, 9)));
+        assert_eq!(crate::codec::encode(&response), [1, 0, 3, 7, 1, 9, 0]);
+    }
 
     #[tokio::test]
     async fn an_unreachable_member_grants_no_vote() {

@@ -116,7 +116,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.value.read_recursive()
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
@@ -149,11 +149,11 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.channel.value.read_recursive()
+        self.channel.value.read()
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = self.channel.value.read_recursive();
+        let value = self.channel.value.read();
         self.seen_version = self.channel.state.lock().version;
         value
     }

@@ -10,7 +10,7 @@ use openraft::impls::TokioRuntime;
 use openraft::rt::AsyncRuntime;
 use openraft::rt::deterministic_rng::DeterministicRng;
 
-#[cfg(feature = "simulation")]
+#[cfg(simulation)]
 use super::ordered_watch::OrderedWatch;
 use super::{simulated_host, spawn_on_host};
 use crate::limits::ELECTION_TIMEOUT_LIMIT;
@@ -35,9 +35,9 @@ impl<const GRACE_SECONDS: u64> AsyncRuntime for Runtime<GRACE_SECONDS> {
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
     // Wakes waiters in FIFO order; tokio's watch channel wakes them in random order.
-    #[cfg(feature = "simulation")]
+    #[cfg(simulation)]
     type Watch = OrderedWatch;
-    #[cfg(not(feature = "simulation"))]
+    #[cfg(not(simulation))]
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;

@@ -38,7 +38,7 @@ impl IncomingSnapshot {
         let transfers = transfers.clone();
         spawn_blocking(move || {
             fs::create_dir(&directory.path)?;
-            fail::fail_point!("snapshot-begun");
+            fail_point!("snapshot-begun");
             Ok(IncomingSnapshot {
                 transfers,
                 directory,
@@ -83,7 +83,7 @@ impl IncomingSnapshot {
                     .as_mut()
                     .ok_or_else(|| invalid("received bytes that belong to no file"))?;
                 file.write_all(&bytes)?;
-                fail::fail_point!("snapshot-received-part");
+                fail_point!("snapshot-received-part");
                 self.unsynced_bytes += length;
                 // Frequent syncs keep each sync short, because log writes wait for the same disk.
                 if self.unsynced_bytes >= SNAPSHOT_SYNC_BYTES {
@@ -136,7 +136,7 @@ impl IncomingSnapshot {
             }
             File::open(&self.directory.path)?.sync_all()?;
             File::open(&self.transfers.data_dir)?.sync_all()?;
-            fail::fail_point!("snapshot-received");
+            fail_point!("snapshot-received");
             let received = ReceivedSnapshot::open(&self.transfers, self.directory)?;
             received.check_term(&vote)?;
             Ok((received.meta(), SnapshotData::Received(Box::new(received))))

@@ -109,12 +109,12 @@ impl ReceivedSnapshot {
 
     /// Makes the snapshot the active database. Only the log thread may call this.
     pub(crate) fn install(self, state: &StoredState) -> io::Result<AppliedState> {
-        fail::fail_point!("install-begun");
+        fail_point!("install-begun");
         self.copy_vote_and_log(&state.db)?;
         self.db.sync_blocking().map_err(io::Error::other)?;
-        fail::fail_point!("install-before-switch");
+        fail_point!("install-before-switch");
         datadir::set_active_database(&self.data_dir, &self.name)?;
-        fail::fail_point!("install-after-switch");
+        fail_point!("install-after-switch");
         let db = Arc::into_inner(self.db)
             .ok_or_else(|| io::Error::other("a received database is in use"))?;
         state.replace(

@@ -49,7 +49,10 @@ fn vote(term: u64) -> Vote {
     Vote::from_leader_id(leader, true)
 }
 
-fn entry(index: u64, payload: EntryPayload<Arc<RaftCommand>, u64, crate::Member>) -> Entry {
+fn entry(
+    index: u64,
+    payload: EntryPayload<Arc<RaftCommand>, openraft::Membership<u64, crate::Member>>,
+) -> Entry {
     <Entry as openraft::entry::RaftEntry>::new(log_id(index), payload)
 }
 

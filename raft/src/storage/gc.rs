@@ -55,11 +55,11 @@ impl StoredState {
             keys::META_GARBAGE_COLLECTED_REVISION,
             codec::encode(&upto),
         );
-        fail::fail_point!("collect-before-write");
+        fail_point!("collect-before-write");
         self.db
             .write(batch)
             .map_err(|error| StoreError::storage("removing history", error))?;
-        fail::fail_point!("collect-after-write");
+        fail_point!("collect-after-write");
         self.set_garbage_collected_revision(upto);
         Ok(())
     }

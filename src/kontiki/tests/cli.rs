@@ -57,6 +57,36 @@ fn the_version_names_kubernetes_and_kontiki() {
     }
 }
 
+/// containerd and the pods inherit the setting.
+#[test]
+fn the_allocator_leaves_transparent_huge_pages_on() {
+    let setting = |pid: u32| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+        let line = status.lines().find(|line| line.starts_with("THP_enabled"));
+        line.expect("it runs").to_owned()
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let fifo = dir.path().join("kubeconfig");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&fifo)
+            .status()
+            .expect("it starts")
+            .success()
+    );
+    let mut child = Command::new(env!("CARGO_BIN_EXE_kontiki"))
+        .args(["get", "--raw", "/", "--kubeconfig"])
+        .arg(&fifo)
+        .spawn()
+        .expect("the program starts");
+    // This returns once the program reads the file.
+    let _writer = std::fs::File::create(&fifo).expect("opened");
+    let found = setting(child.id());
+    child.kill().expect("it runs");
+    child.wait().expect("it ends");
+    assert_eq!(found, setting(std::process::id()));
+}
+
 #[test]
 fn a_closed_pipe_ends_the_command_silently() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_kontiki"))

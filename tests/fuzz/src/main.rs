@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use kontiki_fuzz::{TARGETS, Target, mutate};
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The stack of tokio's threads, on which the parsers run in the product.

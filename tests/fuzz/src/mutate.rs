@@ -5,7 +5,7 @@ use kontiki_api::catalogue;
 use kontiki_api::object::text;
 use kontiki_json::{Map, Value, json};
 use kontiki_schema::{Property, Schema, SchemaType, Schemas};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_raft::{
-    KeyValue, Op, Precondition, Range, Revision, Store, StoreError, Txn, TxnOutcome, WriteCertainty,
-};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
+use simulated_raft::{
+    KeyValue, Op, Precondition, Range, Revision, Store, StoreError, Txn, TxnOutcome, WriteCertainty,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{RunningMaster, SimulatedCluster, increment};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kontiki_raft::simulation::{Crash, SimulatedMachine, Simulation};
-use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, Store, StoreConfig};
 use parking_lot::Mutex;
+use simulated_raft::simulation::{Crash, SimulatedMachine, Simulation};
+use simulated_raft::{Bootstrap, Member, OpenError, RaftStore, Store, StoreConfig};
 use tokio_util::sync::CancellationToken;
 
 use crate::invariants::InvariantChecker;

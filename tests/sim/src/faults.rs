@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kontiki_raft::simulation::{Crash, DiskBehavior, DiskDamage, NetworkBehavior};
-use kontiki_raft::{ClusterError, MemberRole, Revision, Store};
+use simulated_raft::simulation::{Crash, DiskBehavior, DiskDamage, NetworkBehavior};
+use simulated_raft::{ClusterError, MemberRole, Revision, Store};
 use tokio::task::JoinSet;
 
 use crate::clients::response_unless_stopped_or_timed_out;

@@ -11,8 +11,8 @@ pub(crate) mod watches_have_no_gaps;
 
 use std::collections::BTreeMap;
 
-use kontiki_raft::simulation::{LogPosition, LoggedEntry, StorageEvent};
 use parking_lot::Mutex;
+use simulated_raft::simulation::{LogPosition, LoggedEntry, StorageEvent};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 

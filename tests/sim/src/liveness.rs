@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_raft::{MemberRole, Op, Range, Store};
 use parking_lot::Mutex;
+use simulated_raft::{MemberRole, Op, Range, Store};
 
 use crate::clients::{Client, ClientHistory, response_unless_stopped_or_timed_out};
 use crate::cluster::{RunningMaster, SimulatedCluster};
@@ -137,7 +137,7 @@ async fn check_members(
         !member.healthy
             || !matches!(
                 member.problem,
-                None | Some(kontiki_raft::MemberProblem::ClockSkew)
+                None | Some(simulated_raft::MemberProblem::ClockSkew)
             )
     }) {
         return Err(format!("{unhealthy:?} is not healthy"));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kontiki_raft::simulation::{Crash, DiskBehavior, NetworkBehavior, Simulation};
+use simulated_raft::simulation::{Crash, DiskBehavior, NetworkBehavior, Simulation};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use kontiki_raft::simulation::DiskDamage;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
+use simulated_raft::simulation::DiskDamage;
 
 /// How long faults are injected.
 const FAULTS_SECONDS: std::ops::RangeInclusive<u64> = 6..=16;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_raft::{Observer, Range, Revision, StatePart, Store, StoreChange, StoreError};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
+use simulated_raft::{Observer, Range, Revision, StatePart, Store, StoreChange, StoreError};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_tests::bench::node::{deploy_sample, http_get, import_image};
 use kontiki_tests::host::{TEST_HOST_IP, TestHost};
 use kontiki_tests::node::{Role, TestNode};
+use kontiki_tests::sample::{deploy_sample, http_get, import_image};
 use kontiki_tests::{process, wait};
 
 const TEMPLATES: &str = include_str!("largest_objects.txt");

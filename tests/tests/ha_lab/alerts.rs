@@ -52,125 +52,120 @@ fn each_rule_fires_and_has_a_section() -> Result<()> {
     .map(drop)
 }
 
-mod long {
-    use super::*;
+struct Prometheus(std::process::Child);
 
-    struct Prometheus(std::process::Child);
-
-    impl Drop for Prometheus {
-        fn drop(&mut self) {
-            let _has_ended = (self.0.kill(), self.0.wait());
-        }
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _has_ended = (self.0.kill(), self.0.wait());
     }
+}
 
-    #[test]
-    fn a_healthy_lab_has_all_metrics_and_no_alert_and_a_dead_master_fires() -> Result<()> {
-        let program = xtask::artefacts::prometheus()?.join("prometheus");
-        let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
-        lab.kubectl(&["create", "serviceaccount", "scraper"])?;
-        lab.kubectl(&[
-            "create",
-            "clusterrolebinding",
-            "scraper",
-            "--clusterrole=cluster-admin",
-            "--serviceaccount=default:scraper",
-        ])?;
-        let token = lab.kubectl(&["create", "token", "scraper"])?;
-        let job = |name: &str, targets: &[&str]| {
-            json!({
-                "job_name": name, "scheme": "https", "tls_config": {"insecure_skip_verify": true},
-                "authorization": {"credentials": token.trim()}, "static_configs": [{"targets": targets}],
-            })
-        };
-        let jobs = [
-            job(
-                "apiserver",
-                &["192.0.2.11:6443", "192.0.2.12:6443", "192.0.2.13:6443"],
-            ),
-            job("kubelet", &["192.0.2.51:10250"]),
-        ];
-        let dir = tempfile::tempdir()?;
-        let config = json!({"global": {"scrape_interval": "15s", "evaluation_interval": "15s"}, "rule_files": [RULES], "scrape_configs": jobs});
-        std::fs::write(dir.path().join("config.yaml"), config.to_string())?;
-        let pid = lab.lab().init_pid_on_host("worker-1")?.to_string();
-        let mut command = Command::new("nsenter");
-        command
-            .args(["-t", &pid, "-n"])
-            .arg(program)
-            .env_clear()
-            .current_dir(&dir)
-            .stderr(Stdio::null());
-        let _prometheus = Prometheus(
-            command
-                .args(["--config.file=config.yaml", "--storage.tsdb.path=data"])
-                .spawn()?,
-        );
-        let query = |query: &str| {
-            let curl = [
-                "-t",
-                &pid,
-                "-n",
-                "curl",
-                "-sf",
-                "--noproxy",
-                "*",
-                "http://127.0.0.1:9090/api/v1/query",
-                "--data-urlencode",
-                &format!("query={query}"),
-            ];
-            let answer: Value = serde_json::from_str(&process::run("nsenter", &curl)?)?;
-            answer["data"]["result"]
-                .as_array()
-                .cloned()
-                .context("there is no result")
-        };
-
-        let panels: Value =
-            serde_json::from_str(include_str!("../../../docs/operate/grafana.json"))?;
-        let targets = panels["panels"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|panel| panel["targets"][0].clone());
-        let metric = regex::Regex::new(r"\b(kontiki|kubeproxy|coredns|leader)_\w+")?;
-        lab.run_subcommand(
-            "exec",
-            &[
-                "worker-1",
-                "--",
-                "busybox",
-                "nslookup",
-                "-type=a",
-                "kubernetes.default.svc.cluster.local",
-                "10.96.0.10",
-            ],
-        )?;
-        for expression in rules()?
-            .into_iter()
-            .chain(targets)
-            .filter_map(|rule| rule["expr"].as_str().map(str::to_owned))
-        {
-            for name in metric.find_iter(&expression) {
-                wait::until(name.as_str(), Duration::from_mins(1), || {
-                    query(name.as_str())?.pop().context("there is no series")
-                })?;
-            }
-            query(&expression)?;
-        }
-        wait::until("no alert is pending", Duration::from_mins(1), || {
-            let alerts = query("ALERTS")?;
-            ensure!(alerts.is_empty(), "{alerts:?}");
-            Ok(())
-        })?;
-
-        let leader = lab.leader()?;
-        lab.run_subcommand("kill", &[&leader])?;
-        let firing = format!(
-            r#"ALERTS{{alertname="KontikiMasterUnhealthy", alertstate="firing", member="{leader}"}}"#
-        );
-        wait::until("the alert fires", Duration::from_mins(2), || {
-            query(&firing)?.pop().context("it does not")
+#[test]
+fn a_healthy_lab_has_all_metrics_and_no_alert_and_a_dead_master_fires() -> Result<()> {
+    let program = xtask::artefacts::prometheus()?.join("prometheus");
+    let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
+    lab.kubectl(&["create", "serviceaccount", "scraper"])?;
+    lab.kubectl(&[
+        "create",
+        "clusterrolebinding",
+        "scraper",
+        "--clusterrole=cluster-admin",
+        "--serviceaccount=default:scraper",
+    ])?;
+    let token = lab.kubectl(&["create", "token", "scraper"])?;
+    let job = |name: &str, targets: &[&str]| {
+        json!({
+            "job_name": name, "scheme": "https", "tls_config": {"insecure_skip_verify": true},
+            "authorization": {"credentials": token.trim()}, "static_configs": [{"targets": targets}],
         })
-        .map(drop)
+    };
+    let jobs = [
+        job(
+            "apiserver",
+            &["192.0.2.11:6443", "192.0.2.12:6443", "192.0.2.13:6443"],
+        ),
+        job("kubelet", &["192.0.2.51:10250"]),
+    ];
+    let dir = tempfile::tempdir()?;
+    let config = json!({"global": {"scrape_interval": "15s", "evaluation_interval": "15s"}, "rule_files": [RULES], "scrape_configs": jobs});
+    std::fs::write(dir.path().join("config.yaml"), config.to_string())?;
+    let pid = lab.lab().init_pid_on_host("worker-1")?.to_string();
+    let mut command = Command::new("nsenter");
+    command
+        .args(["-t", &pid, "-n"])
+        .arg(program)
+        .env_clear()
+        .current_dir(&dir)
+        .stderr(Stdio::null());
+    let _prometheus = Prometheus(
+        command
+            .args(["--config.file=config.yaml", "--storage.tsdb.path=data"])
+            .spawn()?,
+    );
+    let query = |query: &str| {
+        let curl = [
+            "-t",
+            &pid,
+            "-n",
+            "curl",
+            "-sf",
+            "--noproxy",
+            "*",
+            "http://127.0.0.1:9090/api/v1/query",
+            "--data-urlencode",
+            &format!("query={query}"),
+        ];
+        let answer: Value = serde_json::from_str(&process::run("nsenter", &curl)?)?;
+        answer["data"]["result"]
+            .as_array()
+            .cloned()
+            .context("there is no result")
+    };
+
+    let panels: Value = serde_json::from_str(include_str!("../../../docs/operate/grafana.json"))?;
+    let targets = panels["panels"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|panel| panel["targets"][0].clone());
+    let metric = regex::Regex::new(r"\b(kontiki|kubeproxy|coredns|leader)_\w+")?;
+    lab.run_subcommand(
+        "exec",
+        &[
+            "worker-1",
+            "--",
+            "busybox",
+            "nslookup",
+            "-type=a",
+            "kubernetes.default.svc.cluster.local",
+            "10.96.0.10",
+        ],
+    )?;
+    for expression in rules()?
+        .into_iter()
+        .chain(targets)
+        .filter_map(|rule| rule["expr"].as_str().map(str::to_owned))
+    {
+        for name in metric.find_iter(&expression) {
+            wait::until(name.as_str(), Duration::from_mins(1), || {
+                query(name.as_str())?.pop().context("there is no series")
+            })?;
+        }
+        query(&expression)?;
     }
+    wait::until("no alert is pending", Duration::from_mins(1), || {
+        let alerts = query("ALERTS")?;
+        ensure!(alerts.is_empty(), "{alerts:?}");
+        Ok(())
+    })?;
+
+    let leader = lab.leader()?;
+    lab.run_subcommand("kill", &[&leader])?;
+    let firing = format!(
+        r#"ALERTS{{alertname="KontikiMasterUnhealthy", alertstate="firing", member="{leader}"}}"#
+    );
+    wait::until("the alert fires", Duration::from_mins(2), || {
+        query(&firing)?.pop().context("it does not")
+    })
+    .map(drop)
 }

@@ -15,9 +15,7 @@ fn the_dashboard_works_in_a_browser() -> Result<()> {
     run_in_browser("dashboard.mjs", 3)
 }
 
-mod long {
-    #[test]
-    fn ten_thousand_pods_scroll_and_a_user_logs_in_at_an_issuer() -> anyhow::Result<()> {
-        super::run_in_browser("long.mjs", 1)
-    }
+#[test]
+fn ten_thousand_pods_scroll_and_a_user_logs_in_at_an_issuer() -> Result<()> {
+    run_in_browser("long.mjs", 1)
 }

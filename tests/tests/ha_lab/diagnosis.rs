@@ -210,32 +210,28 @@ fn broken_machines_are_found(lab: &TestLab) -> Result<()> {
     wait_for(lab, "status", 4, "no master answers")
 }
 
-mod long {
-    use super::*;
-
-    #[test]
-    fn no_request_fails_in_the_demo() -> Result<()> {
-        let (program, dir) = (process::kontiki_path()?, tempfile::tempdir()?);
-        let lab = |command| {
-            process::run(
-                &program.to_string_lossy(),
-                &[
-                    "lab",
-                    command,
-                    "--dir",
-                    &dir.path().join("lab").to_string_lossy(),
-                ],
-            )
-        };
-        let output = lab("demo");
-        lab("down")?;
-        let output = output?;
-        ensure!(
-            output.contains("has lost its power")
-                && output.contains("\n0 of ")
-                && output.contains("/dashboard/#"),
-            "{output}"
-        );
-        Ok(())
-    }
+#[test]
+fn no_request_fails_in_the_demo() -> Result<()> {
+    let (program, dir) = (process::kontiki_path()?, tempfile::tempdir()?);
+    let lab = |command| {
+        process::run(
+            &program.to_string_lossy(),
+            &[
+                "lab",
+                command,
+                "--dir",
+                &dir.path().join("lab").to_string_lossy(),
+            ],
+        )
+    };
+    let output = lab("demo");
+    lab("down")?;
+    let output = output?;
+    ensure!(
+        output.contains("has lost its power")
+            && output.contains("\n0 of ")
+            && output.contains("/dashboard/#"),
+        "{output}"
+    );
+    Ok(())
 }

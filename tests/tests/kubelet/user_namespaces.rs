@@ -1,5 +1,5 @@
 //! Kubelet test: a pod with `hostUsers: false` gets a user namespace with containerd 2, and does
-//! not start with an older containerd.
+//! not start with an older containerd. `tests/vm` has the first case on every host.
 
 use std::os::unix::fs::MetadataExt;
 

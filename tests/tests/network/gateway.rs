@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use kontiki_json::{Value, json};
 use kontiki_pki::ca::{Ca, CertificateProfile};
-use kontiki_tests::bench::node::SAMPLE_MANIFEST;
 use kontiki_tests::lab::TestLab;
+use kontiki_tests::sample::SAMPLE_MANIFEST;
 use kontiki_tests::wait;
 
 const DEADLINE: Duration = Duration::from_secs(60);

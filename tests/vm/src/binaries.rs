@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 
 /// The newest test binary with this root source file, for instance
-/// `src/network/proxy/tests/netns/main.rs`. `cargo nextest run --workspace` builds all test
+/// `src/network/proxy/src/lib.rs`. `cargo nextest run --workspace` builds all test
 /// binaries before it runs any.
 ///
 /// # Errors
@@ -49,12 +49,15 @@ pub fn find_test_binary(source: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// A program of this workspace in the target directory.
+/// A program of this workspace: beside `KONTIKI_BIN` if that is set, or in the target directory.
 ///
 /// # Errors
 /// The program does not exist, or is older than its sources.
 pub fn find_workspace_program(name: &str) -> Result<PathBuf> {
-    let hint = "build it with `cargo build --workspace --bins`";
+    if let Some(kontiki) = std::env::var_os("KONTIKI_BIN") {
+        return Ok(Path::new(&kontiki).with_file_name(name));
+    }
+    let hint = "build it with `make build-programs`";
     let current = std::env::current_exe()?;
     // Test binaries are one directory below programs.
     let profile = current.ancestors().nth(2);

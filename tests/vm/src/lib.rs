@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use xtask::process::{Run, command};
 
 pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
@@ -112,11 +113,22 @@ impl Vm {
     }
 
     /// Runs the tests of several test binaries sequentially, and prints their output. A binary runs
-    /// only the tests whose names contain one of its strings, or all without any.
+    /// only the tests whose names contain one of its strings.
     ///
     /// # Errors
-    /// A test failed, or the virtual machine did not start or exceeded its timeout.
+    /// A string matches no test, a test failed, or the virtual machine did not start or exceeded
+    /// its timeout.
     pub fn run_suites(&self, suites: &[(PathBuf, &[&str])]) -> Result<()> {
+        for (binary, names) in suites {
+            for name in *names {
+                let list = command(binary, "--list --format terse").arg(name).read()?;
+                ensure!(
+                    !list.is_empty(),
+                    "no test of {} has `{name}` in its name",
+                    binary.display()
+                );
+            }
+        }
         let flags = ["--test-threads=1", "--color=never", "--show-output"];
         let programs: Vec<(&Path, Vec<&str>)> = suites
             .iter()
@@ -246,4 +258,19 @@ fn only_entry(directory: &Path) -> Result<PathBuf> {
 #[allow(clippy::print_stdout, reason = "a test's own output")]
 pub fn print_line(line: &str) {
     println!("{line}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_that_matches_no_test_is_an_error() {
+        let suite = (
+            std::env::current_exe().unwrap(),
+            &["tests::", "renamed::"][..],
+        );
+        let error = Vm::new(Duration::ZERO).run_suites(&[suite]).unwrap_err();
+        assert!(error.to_string().contains("`renamed::`"), "{error}");
+    }
 }

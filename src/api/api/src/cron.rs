@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
+use jiff::{SignedDuration, Timestamp, ToSpan, ZonedDateTime};
 
 use crate::go_duration::{self, GO_UNITS};
 
@@ -141,7 +141,7 @@ impl Schedule {
             ScheduleForm::Fields(fields) => fields,
         };
         let [minutes, hours, days, months, weekdays] = *fields;
-        let matches_day = |time: &Zoned| {
+        let matches_day = |time: &ZonedDateTime| {
             let weekday = time.weekday().to_sunday_zero_offset();
             let (day, weekday) = (days.contains(time.day()), weekdays.contains(weekday));
             if days.is_star || weekdays.is_star {
@@ -153,7 +153,7 @@ impl Schedule {
         let minute = after.as_second().div_euclid(60) + 1;
         let mut time = Timestamp::from_second(minute * 60)
             .ok()?
-            .to_zoned(zone.clone());
+            .to_zoned_datetime(zone.clone());
         let last_year = time.year().saturating_add(YEARS_AHEAD_MAX);
         while time.year() <= last_year {
             time = if !months.contains(time.month()) {

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use rand::Rng;
+use rand::RngExt;
 use regex::Regex;
 
 /// The maximum length of a DNS-1123 label.

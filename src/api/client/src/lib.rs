@@ -18,6 +18,8 @@ mod response;
 mod rest_client;
 // Connections from a node to each master, through which a master without a route can reach the
 // node.
+#[cfg(test)]
+mod tests;
 mod tunnels;
 
 pub use connect::ConnectionTimeouts;

@@ -2,11 +2,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_api::{ApiError, Reason, Status, view};
-use kontiki_json::Value;
+use kontiki_json::{RawJson, Value};
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, ListPage, WatchEvent};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 /// The longest event of a watch in bytes; objects have at most 1.5 MB.
 pub(crate) const EVENT_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -57,7 +56,7 @@ struct ListView<'a> {
     #[serde(default)]
     metadata: ListMetaView,
     #[serde(borrow, default)]
-    items: Option<Vec<&'a RawValue>>,
+    items: Option<Vec<RawJson<'a>>>,
 }
 
 #[view]
@@ -74,7 +73,7 @@ pub(crate) fn parse_list_page(body: &Bytes) -> Result<ListPage, CallError> {
         .items
         .unwrap_or_default()
         .iter()
-        .map(|i| body.slice_ref(i.get().as_bytes()))
+        .map(|i| body.slice_ref(i.0.as_bytes()))
         .collect();
     Ok(ListPage {
         items,
@@ -95,7 +94,7 @@ pub(crate) struct WatchDecoder {
 struct EventView<'a> {
     r#type: &'a str,
     #[serde(borrow)]
-    object: &'a RawValue,
+    object: RawJson<'a>,
 }
 
 impl WatchDecoder {
@@ -132,7 +131,7 @@ impl WatchDecoder {
 fn parse_event(line: &Bytes) -> Result<WatchEvent, CallError> {
     let malformed = |e: serde_json::Error| CallError::Malformed(e.to_string());
     let view: EventView<'_> = serde_json::from_slice(line).map_err(malformed)?;
-    let bytes = line.slice_ref(view.object.get().as_bytes());
+    let bytes = line.slice_ref(view.object.0.as_bytes());
     Ok(match view.r#type {
         "ADDED" => WatchEvent::Added(bytes),
         "MODIFIED" => WatchEvent::Modified(bytes),
@@ -214,5 +213,12 @@ mod tests {
         let mut decoder = WatchDecoder::default();
         decoder.push(&vec![b'x'; EVENT_BYTES_MAX + 1]);
         assert!(matches!(decoder.next(), Some(Err(CallError::Malformed(_)))));
+    }
+
+    #[test]
+    fn an_item_with_the_reserved_key_does_not_spoil_its_list() {
+        let item = format!(r#"{{"{}":1}}"#, kontiki_schema::RESERVED_KEY);
+        let page = parse_list_page(&format!(r#"{{"items":[{item}]}}"#).into());
+        assert_eq!(page.expect("a list").items, [item]);
     }
 }

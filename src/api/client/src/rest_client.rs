@@ -580,7 +580,7 @@ impl ClientState {
 }
 
 fn header(value: &str, what: &'static str) -> Result<HeaderValue, SetupError> {
-    HeaderValue::from_str(value).map_err(|e| {
+    HeaderValue::from_bytes(value.as_bytes()).map_err(|e| {
         let why = e.to_string();
         SetupError::Credentials(kontiki_pki::Error::Parse { what, why })
     })

@@ -154,7 +154,7 @@ impl RestClient {
         let mut request = Request::new(Empty::new());
         *request.uri_mut() = Uri::from_static(PATH);
         let headers = request.headers_mut();
-        if let Some(host) = authority.and_then(|a| HeaderValue::from_str(&a).ok()) {
+        if let Some(host) = authority.and_then(|a| HeaderValue::from_bytes(a.as_bytes()).ok()) {
             headers.insert(HOST, host);
         }
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));

@@ -21,7 +21,6 @@ pub mod controller;
 mod decode;
 pub mod devices;
 pub mod events;
-#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 pub mod informer;
 mod node_components;

@@ -171,7 +171,7 @@ mod tests {
     use kontiki_api::catalogue;
     use kontiki_json::{Map, Value, json};
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::strategy;
 

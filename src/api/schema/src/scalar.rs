@@ -156,7 +156,7 @@ pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, String> {
     WITH_TRAILING_BITS.decode(&text).map_err(|e| {
         let at = match e {
             base64::DecodeError::InvalidByte(at, _)
-            | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+            | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => at,
             // Go reports the offset of the missing byte.
             base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => {
                 text.len() / 4 * 4

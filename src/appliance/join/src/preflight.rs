@@ -46,6 +46,13 @@ pub enum PreflightError {
     },
 }
 
+/// How long a refused cloud identity is retried: a master that has just started may not have
+/// fetched the cloud's public keys yet.
+pub fn cloud_identity_timeout(error: &PreflightError) -> Option<std::time::Duration> {
+    matches!(error, PreflightError::Call(CallError::Refused(e)) if e.code() == 401)
+        .then_some(retry::AMBIGUOUS_ERROR_TIMEOUT)
+}
+
 /// Checks whether a machine with `own_version` may join, and reads the cluster's configuration.
 /// Waits for a cluster that has not published it yet. Changes nothing.
 ///

@@ -11,12 +11,10 @@ use kontiki_client::discovery::DiscoveryError;
 use kontiki_reconcile::CallError;
 use tokio::time::Instant;
 
-use crate::preflight::PreflightError;
-
 /// The timeout for errors that show a cluster which is still starting.
 const INITIALIZATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// The timeout for errors that a mistake causes as well, such as a mistyped address.
-const AMBIGUOUS_ERROR_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const AMBIGUOUS_ERROR_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Shorter waits are not logged.
@@ -96,13 +94,6 @@ pub fn discovery_timeout(error: &DiscoveryError) -> Option<Duration> {
         | DiscoveryError::ClockSkew { .. }
         | DiscoveryError::InvalidSignature { .. } => None,
     }
-}
-
-/// How long a refused cloud identity is retried: a master that has just started may not have
-/// fetched the cloud's public keys yet.
-pub fn cloud_identity_timeout(error: &PreflightError) -> Option<Duration> {
-    matches!(error, PreflightError::Call(CallError::Refused(e)) if e.code() == 401)
-        .then_some(AMBIGUOUS_ERROR_TIMEOUT)
 }
 
 #[cfg(test)]

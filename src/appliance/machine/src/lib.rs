@@ -26,6 +26,8 @@ mod reference_docs_test;
 pub mod release;
 pub mod secret;
 pub mod sources;
+#[cfg(test)]
+mod tests;
 mod validation;
 pub mod versions;
 

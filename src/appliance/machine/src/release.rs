@@ -254,7 +254,7 @@ impl FileHasher {
     pub fn finish(self) -> FileDigest {
         FileDigest {
             bytes: self.bytes,
-            sha256: format!("{:x}", self.sha256.finalize()),
+            sha256: hex::encode(self.sha256.finalize()),
         }
     }
 }

@@ -60,7 +60,7 @@ pub(crate) async fn sync(
             }
         };
         let present = client.get_opt::<Addon>(addons(), "", name).await?;
-        let hash = format!("{:x}", Sha256::digest(text));
+        let hash = hex::encode(Sha256::digest(text));
         let is_new = synced
             .get(name)
             .map_or(present.is_none(), |earlier| *earlier != hash);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 /// Doubles a delay from `initial` to `max`. Jitter shortens each delay by up to a fifth, so that
 /// peers do not retry at the same moment.

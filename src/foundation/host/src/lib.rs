@@ -37,7 +37,6 @@ pub mod reflink;
 mod remove_tree;
 pub mod selinux;
 pub mod sysctl;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 use std::sync::Arc;

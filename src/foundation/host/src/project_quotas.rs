@@ -240,44 +240,38 @@ mod tests {
         Ok(())
     }
 
-    /// Whether a test is skipped because the kernel has no quotas. `kontiki-vm` runs the tests on a
-    /// kernel that has them.
-    fn is_skipped(disk: Option<&LoopDisk>) -> bool {
-        assert!(disk.is_some() || std::env::var_os("KONTIKI_TEST_HAS_QUOTAS").is_none());
-        disk.is_none()
-    }
+    /// `tests/vm` runs these on a kernel with quotas.
+    mod in_vm {
+        use super::*;
 
-    #[test]
-    fn a_project_cannot_exceed_its_limit_if_the_kernel_has_quotas() {
-        let ext4 = ["-O", "quota,project", "-E", "quotatype=prjquota"];
-        for disk in [LoopDisk::ext4(&ext4, "prjquota"), LoopDisk::xfs("prjquota")] {
-            if let (false, Some(disk)) = (is_skipped(disk.as_ref()), disk) {
+        #[test]
+        fn a_project_cannot_exceed_its_limit() {
+            let ext4 = ["-O", "quota,project", "-E", "quotatype=prjquota"];
+            for disk in [LoopDisk::ext4(&ext4, "prjquota"), LoopDisk::xfs("prjquota")] {
+                let disk = disk.expect("the kernel has quotas");
                 let volume = disk.path().join("volume");
                 std::fs::create_dir(&volume).expect("created");
                 check_limit_is_enforced(&volume).expect("limited");
             }
         }
-    }
 
-    #[test]
-    fn a_copy_counts_for_its_own_project_if_the_kernel_has_quotas() {
-        let disk = LoopDisk::xfs("prjquota");
-        let (false, Some(disk)) = (is_skipped(disk.as_ref()), disk) else {
-            return;
-        };
-        let (source, copy) = (disk.path().join("source"), disk.path().join("copy"));
-        for (dir, project) in [(&source, 7), (&copy, 8)] {
-            std::fs::create_dir(dir).expect("created");
-            KernelProjectQuotas.set_project(dir, project).expect("set");
+        #[test]
+        fn a_copy_counts_for_its_own_project() {
+            let disk = LoopDisk::xfs("prjquota").expect("the kernel has quotas");
+            let (source, copy) = (disk.path().join("source"), disk.path().join("copy"));
+            for (dir, project) in [(&source, 7), (&copy, 8)] {
+                std::fs::create_dir(dir).expect("created");
+                KernelProjectQuotas.set_project(dir, project).expect("set");
+            }
+            assert!(try_write_unprivileged(&source.join("old"), "3000000").expect("started"));
+            // `None`: no deadline.
+            reflink_tree(&source, &copy, None).expect("copied");
+            KernelProjectQuotas
+                .set_limit(&copy, 8, 4 << 20)
+                .expect("set");
+            assert!(try_write_unprivileged(&copy.join("small"), "500000").expect("started"));
+            assert!(!try_write_unprivileged(&copy.join("large"), "2000000").expect("started"));
         }
-        assert!(try_write_unprivileged(&source.join("old"), "3000000").expect("started"));
-        // `None`: no deadline.
-        reflink_tree(&source, &copy, None).expect("copied");
-        KernelProjectQuotas
-            .set_limit(&copy, 8, 4 << 20)
-            .expect("set");
-        assert!(try_write_unprivileged(&copy.join("small"), "500000").expect("started"));
-        assert!(!try_write_unprivileged(&copy.join("large"), "2000000").expect("started"));
     }
 
     #[test]

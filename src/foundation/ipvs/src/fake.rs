@@ -4,12 +4,12 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use ipvs_rs::{Command, Protocol, Scheduler, Service, fake};
+//! use ipvs_rs::{IpvsCommand, Protocol, Scheduler, VirtualService, fake};
 //!
 //! let kernel = fake::Kernel::default();
 //! let ipvs = kernel.connect().await?;
-//! let dns = Service::new((Protocol::Udp, "10.96.0.10:53".parse()?), Scheduler::RR);
-//! ipvs.run(&Command::CreateService(dns.clone())).await?;
+//! let dns = VirtualService::new((Protocol::Udp, "10.96.0.10:53".parse()?), Scheduler::RR);
+//! ipvs.run(&IpvsCommand::CreateService(dns.clone())).await?;
 //! assert_eq!(ipvs.services().await?[0].service, dns);
 //! assert_eq!(kernel.change_count(), 1);
 //! # Ok(())

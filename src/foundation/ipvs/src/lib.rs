@@ -5,15 +5,15 @@
 //! a time or thousands at once. [`generic`] sends requests to other generic netlink families.
 //!
 //! ```no_run
-//! use ipvs_rs::{Command, Destination, Ipvs, Protocol, Scheduler, Service};
+//! use ipvs_rs::{IpvsCommand, IpvsDestination, Ipvs, Protocol, Scheduler, VirtualService};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let ipvs = Ipvs::connect().await?;
-//! let web = Service::new((Protocol::Tcp, "10.96.0.20:80".parse()?), Scheduler::RR);
+//! let web = VirtualService::new((Protocol::Tcp, "10.96.0.20:80".parse()?), Scheduler::RR);
 //! ipvs.run_all(&[
-//!     Command::SetService(web.clone()),
-//!     Command::SetDestination(web.key, Destination::new("10.244.1.5:8080".parse()?)),
-//!     Command::SetDestination(web.key, Destination::new("10.244.2.7:8080".parse()?)),
+//!     IpvsCommand::SetService(web.clone()),
+//!     IpvsCommand::SetDestination(web.key, IpvsDestination::new("10.244.1.5:8080".parse()?)),
+//!     IpvsCommand::SetDestination(web.key, IpvsDestination::new("10.244.2.7:8080".parse()?)),
 //! ])
 //! .await?;
 //! for entry in ipvs.services().await? {
@@ -49,6 +49,8 @@ pub mod generic;
 mod observed;
 mod service;
 mod socket;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 pub use client::Ipvs;

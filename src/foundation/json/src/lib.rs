@@ -18,12 +18,14 @@ mod encoded;
 // The fields of a decoded object.
 mod fields;
 mod macros;
+mod raw;
 // Builds a tree from Rust values.
 mod serializer;
 mod value;
 
 pub use deserializer::from_value;
 pub use encoded::Malformed;
+pub use raw::RawJson;
 pub use serde_json::Number;
 pub use serializer::to_value;
 pub use value::Value;

@@ -14,6 +14,8 @@ mod header_deadline;
 mod request_body;
 mod serve;
 mod socket;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 use std::io;

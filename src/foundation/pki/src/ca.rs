@@ -221,7 +221,7 @@ impl Ca {
     /// # Errors
     /// The key cannot be generated, or the name is not valid.
     pub fn create(common_name: &str) -> Result<Ca, Error> {
-        let key = KeyPair::generate().map_err(|_| Error::Random)?;
+        let key = generate_key().map_err(|_| Error::Random)?;
         Ca::self_signed(common_name, &key, validity(CA_NOT_BEFORE, CA_DAYS))
     }
 
@@ -331,7 +331,7 @@ impl Ca {
     /// # Errors
     /// A name is not valid, or signing failed.
     pub fn issue(&self, profile: &CertificateProfile) -> Result<Identity, Error> {
-        self.issue_for_key(profile, &KeyPair::generate().map_err(|_| Error::Random)?)
+        self.issue_for_key(profile, &generate_key().map_err(|_| Error::Random)?)
     }
 
     pub(crate) fn issue_for_key(
@@ -423,7 +423,7 @@ pub fn public_key_pin_of_der(certificate: &[u8]) -> Option<String> {
 
 pub(crate) fn pin_of_public_key(public_key_info: &[u8]) -> String {
     let hash = Sha256::digest(public_key_info);
-    let hex: String = hash.iter().map(|b| format!("{b:02x}")).collect();
+    let hex = hex::encode(hash);
     format!("sha256:{hex}")
 }
 
@@ -486,6 +486,11 @@ pub(crate) fn has_wrong_signature(cert_pem: &str, issuer_pem: &str) -> Result<bo
         with_certificate(cert_pem, |c| c.verify_signature(Some(issuer.public_key())))
     })??;
     Ok(verified == Err(x509_parser::error::X509Error::SignatureVerificationError))
+}
+
+/// Generates an ECDSA key on P-256. rcgen's default is P-384, which is many times slower in ring.
+pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// The time for issuing certificates, in seconds since the epoch.

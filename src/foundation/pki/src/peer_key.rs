@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rcgen::{KeyPair, PublicKeyData};
 
-use crate::ca::{Ca, CertificateProfile, Identity, pin_of_public_key};
+use crate::ca::{Ca, CertificateProfile, Identity, generate_key, pin_of_public_key};
 use crate::files::ReadableBy;
 use crate::{Error, files};
 
@@ -30,7 +30,7 @@ impl PeerKey {
                 return Ok(PeerKey(key));
             }
         }
-        KeyPair::generate().map(PeerKey).map_err(|_| Error::Random)
+        generate_key().map(PeerKey).map_err(|_| Error::Random)
     }
 
     /// Writes the files that do not have this key. One file is enough, so that a master starts with

@@ -2,9 +2,7 @@
 //! its replacement. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
-use rcgen::{
-    CertificateParams, DistinguishedName, DnType, KeyPair, PublicKeyData, SanType, SigningKey,
-};
+use rcgen::{CertificateParams, DistinguishedName, DnType, PublicKeyData, SanType, SigningKey};
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
@@ -125,7 +123,7 @@ impl PendingIdentity {
 /// A name is not valid, or the key cannot be generated.
 pub fn generate_request(profile: &CertificateProfile) -> Result<PendingIdentity, Error> {
     let create = || {
-        let key = KeyPair::generate()?;
+        let key = ca::generate_key()?;
         let mut name = DistinguishedName::new();
         if let Some(o) = &profile.organization {
             name.push(DnType::OrganizationName, o.as_str());
@@ -159,7 +157,7 @@ pub fn generate_user_request(user: &str, groups: &[String]) -> Result<PendingIde
     const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
     const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
     const ECDSA_WITH_SHA256: [u64; 7] = [1, 2, 840, 10045, 4, 3, 2];
-    let key = KeyPair::generate().map_err(|_| Error::Random)?;
+    let key = ca::generate_key().map_err(|_| Error::Random)?;
     let groups = groups.iter().map(|group| (ORGANIZATION, group.as_str()));
     // RFC 2986, section 4. rcgen supports only one organization.
     let info = yasna::construct_der(|w| {
@@ -201,6 +199,13 @@ pub fn generate_user_request(user: &str, groups: &[String]) -> Result<PendingIde
 mod tests {
     use super::*;
     use crate::{Ca, csr};
+
+    #[test]
+    fn the_request_of_a_user_has_a_p256_key() {
+        let pending = generate_user_request("user", &[]).expect("a request");
+        let key = rcgen::KeyPair::from_pem(&pending.key_pem).expect("a key");
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 
     #[test]
     fn renewal_is_between_70_and_90_percent_of_the_validity() {

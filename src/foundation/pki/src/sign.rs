@@ -117,8 +117,11 @@ impl Ca {
     ) -> Result<CertificateParams, Error> {
         let mut params = CertificateParams::default();
         params.serial_number = Some(new_serial_number()?);
-        params.not_before = std::time::SystemTime::from(policy.not_before).into();
-        params.not_after = std::time::SystemTime::from(policy.not_after.min(ca_not_after)).into();
+        let system_time = |time: Timestamp| {
+            std::time::SystemTime::try_from(time).expect("Linux counts seconds in 64 bits")
+        };
+        params.not_before = system_time(policy.not_before).into();
+        params.not_after = system_time(policy.not_after.min(ca_not_after)).into();
         params.use_authority_key_identifier_extension = true;
         for usage in &policy.usages {
             match usage {

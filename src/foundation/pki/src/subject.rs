@@ -72,7 +72,7 @@ impl CertificateSummary {
         Some(CertificateSummary {
             user,
             groups,
-            fingerprint: format!("{:x}", Sha256::digest(der)),
+            fingerprint: hex::encode(Sha256::digest(der)),
             ca_generation: ca::generation_of(certificate.issuer()),
             issued_at: ca::issue_time(certificate.raw_serial()),
             not_after: Validity::from_der(der).ok()?.not_after,

@@ -37,7 +37,12 @@ fn roots(ca_pem: &str) -> Result<RootCertStore, Error> {
     Ok(roots)
 }
 
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+/// The algorithms of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; it is the one provider"
+)]
+pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

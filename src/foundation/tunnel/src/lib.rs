@@ -16,6 +16,8 @@ use kontiki_base::Tasks;
 
 mod dialer;
 mod server;
+#[cfg(test)]
+mod tests;
 
 pub use dialer::{DialError, Dialer, TunnelStream};
 pub use server::{AddressFilter, serve};

@@ -55,7 +55,7 @@ async fn watch(access: &ClusterAccess, checks: StatusChecks) -> Result<()> {
         terminal.clear_screen()?;
         terminal.write_line(&format!(
             "{}  Ctrl-C ends this",
-            jiff::Zoned::now().strftime("%T")
+            jiff::ZonedDateTime::now().strftime("%T")
         ))?;
         for line in page
             .lines()

@@ -26,6 +26,8 @@ mod metrics;
 pub mod server;
 mod start;
 pub mod storage;
+#[cfg(test)]
+mod tests;
 mod tls;
 mod uid;
 mod version;

@@ -16,7 +16,7 @@ pub(crate) fn server(
     serving: &ReloadableCertificate,
     verifier: &ClientCertificateVerifier,
 ) -> Result<ServerConfig, kontiki_pki::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = kontiki_pki::tls::provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(kontiki_pki::Error::Tls)?

@@ -197,7 +197,10 @@ mod tests {
         let mut h = HeaderMap::new();
         for (k, v) in all {
             let name = HeaderName::from_bytes(k.as_bytes()).expect("a header");
-            h.append(name, HeaderValue::from_str(v).expect("a value"));
+            h.append(
+                name,
+                HeaderValue::from_bytes(v.as_bytes()).expect("a value"),
+            );
         }
         h
     }

@@ -23,6 +23,8 @@ mod pipe;
 pub mod retention;
 pub mod schedule;
 // The HTTP client for buckets.
+#[cfg(test)]
+mod tests;
 mod transport;
 
 pub use bucket::BucketOptions;

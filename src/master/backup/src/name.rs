@@ -36,7 +36,10 @@ impl SnapshotName {
 
 impl fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = self.time.to_zoned(TimeZone::UTC).strftime(TIME_FORMAT);
+        let time = self
+            .time
+            .to_zoned_datetime(TimeZone::UTC)
+            .strftime(TIME_FORMAT);
         write!(
             f,
             "{PREFIX}{}-{time}-r{}{SUFFIX}",
@@ -61,7 +64,7 @@ impl FromStr for SnapshotName {
             let time = jiff::civil::DateTime::strptime(TIME_FORMAT, time).ok()?;
             let name = SnapshotName {
                 cluster: cluster.to_owned(),
-                time: time.to_zoned(TimeZone::UTC).ok()?.timestamp(),
+                time: time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp(),
                 revision: revision.parse().ok()?,
             };
             // A name that is formatted in another way was not written by this program.

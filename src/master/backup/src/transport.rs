@@ -29,7 +29,7 @@ struct HyperClient(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
 
 impl HttpConnector for HyperConnector {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = kontiki_pki::tls::provider();
         let tls = hyper_rustls::HttpsConnectorBuilder::new()
             .with_provider_and_native_roots(provider)
             .map_err(|e| object_store::Error::Generic {

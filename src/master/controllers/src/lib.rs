@@ -23,6 +23,8 @@ mod documentation;
 mod monitored_resources;
 pub mod views;
 // Helpers that build patches and classify the errors of writes.
+#[cfg(test)]
+mod tests;
 mod writes;
 
 /// The controllers of `admissionregistration.k8s.io`.
@@ -416,32 +418,5 @@ impl Controllers {
             }
         });
         Ok(Controllers)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn controllers_are_enabled_as_upstream_does_it() {
-        let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(enabled_controllers(&list("*")), Ok(controller_names()));
-        assert_eq!(enabled_controllers(&list("")), Ok(vec![]));
-        assert_eq!(
-            enabled_controllers(&list("replicaset-controller")),
-            Ok(vec!["replicaset-controller"])
-        );
-        assert!(
-            !enabled_controllers(&list("*,-replicaset-controller"))
-                .expect("valid")
-                .contains(&"replicaset-controller")
-        );
-        assert!(
-            enabled_controllers(&list("*,-nothing"))
-                .expect_err("unknown")
-                .to_string()
-                .contains("unknown controller \"nothing\"")
-        );
     }
 }

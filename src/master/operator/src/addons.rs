@@ -210,7 +210,7 @@ impl AddonController {
                 (None, None) => {
                     let mut content = Vec::new();
                     download(&manifest.url, DOWNLOAD_BYTES_MAX, &mut content).await?;
-                    let hash = format!("{:x}", Sha256::digest(&content));
+                    let hash = hex::encode(Sha256::digest(&content));
                     if hash != manifest.sha256 {
                         return Err(format!(
                             "{} has the sha256 {hash}, and not {}",

@@ -70,7 +70,7 @@ impl ClusterState {
         // With the key in the hash, an ID does not help to guess a password.
         let id = |is_master| {
             let content = json!([state.keys.peer_ca_key_pem, state.profile(is_master)]);
-            format!("{:x}", Sha256::digest(content.to_string()))[..16].to_owned()
+            hex::encode(Sha256::digest(content.to_string()))[..16].to_owned()
         };
         (state.master_profile, state.worker_profile) = (id(true), id(false));
         state

@@ -23,6 +23,8 @@ pub mod select_node;
 pub mod size;
 // The cache of PersistentVolumeClaims, PersistentVolumes, StorageClasses and CSI objects.
 pub mod storage;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

@@ -59,7 +59,7 @@ impl KeysAndSettingsSection {
         let encrypted = EncryptedSection {
             version: VERSION_ENCRYPTED,
             encryption_key: key.id().to_string(),
-            content: content.iter().map(|b| format!("{b:02x}")).collect(),
+            content: hex::encode(content),
         };
         Ok(serde_json::to_vec(&encrypted).expect("plain data").into())
     }

@@ -371,7 +371,9 @@ mod tests {
     fn a_huge_record_is_not_cached() {
         let cache = AnswerCache::default();
         for (name, strings, is_cached) in [("short.", 2, true), ("huge.", 200, false)] {
-            let text = hickory_proto::rr::rdata::TXT::new(vec!["x".repeat(255); strings]);
+            let text =
+                hickory_proto::rr::rdata::TXT::try_new(std::iter::repeat_n([b'x'; 255], strings))
+                    .expect("short strings");
             let mut message = Message::response(1, OpCode::Query);
             message.add_answer(Record::from_rdata(
                 question(name).name,

@@ -151,7 +151,8 @@ impl DnsZone {
         match &labels[..] {
             [] => self.apex(),
             ["dns-version"] => {
-                ZoneLookup::Data(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))])
+                let text = TXT::try_new([SCHEMA_VERSION.as_bytes()].into_iter());
+                ZoneLookup::Data(vec![RData::TXT(text.expect("the version is short"))])
             }
             ["svc" | "pod" | "dns"] => ZoneLookup::Data(Vec::new()),
             ["ns", "dns"] => {

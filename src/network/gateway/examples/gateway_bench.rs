@@ -77,7 +77,7 @@ async fn measure() -> Result<(), Error> {
     };
     let mut roots = RootCertStore::empty();
     roots.add(self_signed.cert.der().clone())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = kontiki_pki::tls::provider();
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let tls = TlsConnector::from(Arc::new(

@@ -48,7 +48,7 @@ fn check_key(chain_pem: &str, key_pem: &str) -> Result<(), String> {
         .map_err(|_| "has no PEM certificate in tls.crt")?;
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|_| "has no PEM private key in tls.key")?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = kontiki_pki::tls::provider();
     match CertifiedKey::from_der(vec![certificate], key, &provider) {
         Ok(_) => Ok(()),
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {

@@ -37,6 +37,8 @@ pub mod proxy;
 mod referenced_objects;
 mod regular_expression;
 pub mod supervisor;
+#[cfg(test)]
+mod tests;
 pub mod views;
 
 pub use config::GatewayConfig;

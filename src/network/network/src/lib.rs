@@ -30,6 +30,8 @@ mod preflight;
 mod routing_state;
 mod source_filter;
 // Finds the link that carries traffic between nodes, and the MTU that it allows for pods.
+#[cfg(test)]
+mod tests;
 mod underlay;
 mod wireguard_key;
 

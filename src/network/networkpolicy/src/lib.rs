@@ -29,6 +29,8 @@ mod policy;
 // Sets of IP addresses or ports, as sorted ranges of numbers.
 mod ranges;
 pub mod size;
+#[cfg(test)]
+mod tests;
 pub mod verdict;
 pub mod views;
 

@@ -48,6 +48,8 @@ mod service_name;
 // Finds the UDP conntrack entries that changes of Services have made stale; `conntrack_cleaner`
 // deletes them.
 mod stale_flows;
+#[cfg(test)]
+mod tests;
 pub mod views;
 
 pub use backend::{BackendError, ProxyBackend};

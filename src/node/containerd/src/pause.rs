@@ -49,10 +49,10 @@ pub fn single_program_image(name: &str, file: &str, program: &[u8]) -> Vec<u8> {
         "os": "linux",
         "created": "1970-01-01T00:00:00Z",
         "config": {"Entrypoint": [format!("/{file}")], "User": "65535:65535"},
-        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{:x}", Sha256::digest(&layer))]},
+        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", hex::encode(Sha256::digest(&layer)))]},
     })
     .to_string();
-    let config_name = format!("{:x}.json", Sha256::digest(&config));
+    let config_name = format!("{}.json", hex::encode(Sha256::digest(&config)));
     let manifest =
         json!([{"Config": config_name, "RepoTags": [name], "Layers": ["layer.tar"]}]).to_string();
     tar_archive(&[
@@ -117,7 +117,7 @@ mod tests {
         let config = &files[manifest[0]["Config"].as_str().expect("a name")];
         let config: kontiki_json::Value = serde_json::from_slice(config).expect("JSON");
         let layer = &files[manifest[0]["Layers"][0].as_str().expect("a name")];
-        let digest = format!("sha256:{:x}", Sha256::digest(layer));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(layer)));
         assert_eq!(config["rootfs"]["diff_ids"][0], digest.as_str());
         let mut layer = tar::Archive::new(&layer[..]);
         let mut entries = layer.entries().expect("a tar");

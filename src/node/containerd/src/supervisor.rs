@@ -215,8 +215,8 @@ fn config_text(config: &ContainerdConfig) -> String {
     if proxies.is_empty() {
         return text;
     }
-    let hash = Sha256::digest(format!("{proxies:?}"));
-    format!("{text}# For the proxies {hash:x}.\n")
+    let hash = hex::encode(Sha256::digest(format!("{proxies:?}")));
+    format!("{text}# For the proxies {hash}.\n")
 }
 
 fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {

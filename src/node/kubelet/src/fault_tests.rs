@@ -12,7 +12,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::name;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 mod invariants;
 mod node;
@@ -155,12 +155,9 @@ fn the_node_converges_after_faults_and_leaks_nothing() {
     run_seeds(0..3);
 }
 
-// Tests in a module `long` take minutes; `make test-all` runs them.
-mod long {
-    #[test]
-    fn the_node_converges_with_many_seeds() {
-        for first in [100, 116, 132] {
-            super::run_seeds(first..first + 16);
-        }
+#[test]
+fn the_node_converges_with_many_seeds() {
+    for first in [100, 116, 132] {
+        run_seeds(first..first + 16);
     }
 }

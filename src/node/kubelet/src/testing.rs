@@ -29,7 +29,7 @@ impl rustls::server::ResolvesServerCert for NoCertificate {
 
 /// A configuration with the defaults, for a node `node1`.
 pub(crate) fn config() -> KubeletConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = kontiki_pki::tls::provider();
     let tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider has TLS 1.3")

@@ -41,7 +41,7 @@ impl Digest {
     }
 
     fn of_hasher(hasher: Sha256) -> Digest {
-        Digest(format!("{ALGORITHM}{:x}", hasher.finalize()))
+        Digest(format!("{ALGORITHM}{}", hex::encode(hasher.finalize())))
     }
 
     /// The hex digits, which are the name of the blob in a [`BlobDir`].
@@ -80,9 +80,9 @@ pub struct Blob {
 impl Blob {
     /// Reads the content to its end.
     fn read(mut content: impl Read) -> io::Result<Blob> {
-        let mut hasher = Sha256::new();
+        let mut hasher = digest_io::IoWrapper(Sha256::new());
         let size = io::copy(&mut content, &mut hasher)?;
-        let digest = Digest::of_hasher(hasher);
+        let digest = Digest::of_hasher(hasher.0);
         Ok(Blob { digest, size })
     }
 }

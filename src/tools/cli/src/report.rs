@@ -101,7 +101,7 @@ pub fn render_table<const N: usize>(
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(titles);
+    table.load_style(presets::NOTHING).set_header(titles);
     table.add_rows(rows.into_iter().map(|row| row.map(|cell| printable(&cell))));
     if let Some((_, columns)) = Term::stdout().size_checked() {
         table

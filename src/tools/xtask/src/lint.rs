@@ -24,6 +24,7 @@ pub(crate) fn check_all() -> Result<()> {
         all_modules.extend(modules);
     }
     findings.extend(string_paths::check(&all_modules));
+    findings.extend(crate::features::check()?);
     findings.extend(sizes::check(&files));
     findings.extend(links::check(&files));
     report(&findings)

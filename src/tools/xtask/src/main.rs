@@ -4,7 +4,9 @@
 
 mod coverage;
 mod deny;
+mod features;
 mod fuzz;
+mod gates;
 mod lint;
 mod nextest;
 mod scenarios;
@@ -20,12 +22,15 @@ use xtask::process::Run;
 use scenarios::{apicheck, crdcheck, csi_sidecars, go_operator};
 
 const USAGE: &str = "usage: cargo xtask COMMAND; `make help` lists the targets that call them
-  lint                         checks tiers, import cycles, sizes, comments, string paths and links
+  lint                         checks tiers, cycles, features, sizes, string paths and links
+  features                     rewrites the one feature set, after a change of dependencies
   string-paths                 lists where fields of JSON values are named by strings
   deny                         checks licences, sources and advisories of the dependencies
   docs                         checks links and builds the book
-  test | test-all              runs the tests, without or with those that take long
-  unit | coverage [CRATE]      runs the tests that need no cluster, or measures what they cover
+  test                         runs the tests of `make test`
+  test-all PARTS [--resume]    runs these parts of all tests, or with '' each part
+  unit NAMES [CRATE]           runs the tests that need no cluster, or those with these names
+  coverage [CRATE]             measures which lines these tests run
   fuzz MINUTES [TARGET,...]    runs each fuzz target, or those named, for so long
   web-image | postgresql-image | zookeeper-image | storage-tools | vm-kernel
                                builds it from Debian's packages and prints its path
@@ -42,14 +47,16 @@ fn run(arguments: &[&str]) -> Result<()> {
     match *arguments {
         ["lint"] => lint::check_all(),
         ["string-paths"] => lint::print_string_paths(),
+        ["features"] => features::write(),
         ["deny"] => deny::run(),
         ["docs"] => {
             lint::check_links()?;
             tools::tool("mdbook", "build docs")?.run()
         }
-        ["test"] => nextest::run_default(),
-        ["test-all"] => nextest::run("all", &["--workspace"]),
-        ["unit", ref name @ ..] => nextest::run("default", &nextest::unit_tests(name)),
+        ["test"] => gates::test(),
+        ["test-all", only] => gates::test_all(only, false),
+        ["test-all", only, "--resume"] => gates::test_all(only, true),
+        ["unit", only, ref name @ ..] => nextest::run_unit_tests(only, name),
         ["coverage", ref name @ ..] => coverage::run(&nextest::unit_tests(name)),
         ["fuzz", minutes] => fuzz::run(minutes, ""),
         ["fuzz", minutes, only] => fuzz::run(minutes, only),

@@ -1,20 +1,22 @@
-//! Runs the tests with nextest, and reports the slowest ones and those that were left out.
+//! Lists and runs tests with nextest. The profiles are in `.config/nextest.toml`. A test is named
+//! `BINARY NAME`, as nextest prints it.
 
-use std::fs;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
-use anyhow::Result;
-use xtask::process::{Run, find_program};
+use anyhow::{Context, Result, ensure};
+use xtask::process::{Run, command};
 
 use crate::tools::tool;
 
-const UNIT_TESTS: &str =
-    "not (package(kontiki-tests) or package(kontiki-vm) or binary_id(kontiki-image::*))";
-const LONG_TESTS: &str = "test(/(^|::)long::/)";
+const UNIT_TESTS: &str = "not kind(test) or package(kontiki)";
 
 /// The arguments that select the tests that need neither a cluster, a virtual machine nor the node
 /// image: those of the named packages, or else of the workspace.
 pub(crate) fn unit_tests<'a>(packages: &[&'a str]) -> Vec<&'a str> {
-    let mut arguments = vec!["-E", UNIT_TESTS];
+    let mut arguments = vec!["--tests", "-E", UNIT_TESTS];
     arguments.extend(packages.iter().flat_map(|name| ["--package", name]));
     if packages.is_empty() {
         arguments.push("--workspace");
@@ -22,52 +24,88 @@ pub(crate) fn unit_tests<'a>(packages: &[&'a str]) -> Vec<&'a str> {
     arguments
 }
 
-/// Runs all tests but the long ones, and lists those.
-pub(crate) fn run_default() -> Result<()> {
-    run("default", &["--workspace"])?;
-    println!("LEFT OUT, as they take long; make test-all runs them too:");
-    let list = "nextest list --locked --workspace --profile all --cargo-quiet";
-    tool("cargo-nextest", list)?
-        .args(["--message-format", "oneline", "-E", LONG_TESTS])
+/// `make unit`: runs the unit tests whose names contain `only`.
+pub(crate) fn run_unit_tests(only: &str, packages: &[&str]) -> Result<()> {
+    let mut profile = "default";
+    if !is_root()? {
+        println!("LEFT OUT: the tests that need root");
+        profile = "unprivileged";
+    }
+    runner(profile)?
+        .args(unit_tests(packages))
+        .args(only.split_terminator(','))
         .run()
 }
 
-/// Runs the selected tests of a profile in `.config/nextest.toml`.
-pub(crate) fn run(profile: &str, selection: &[&str]) -> Result<()> {
-    // The report is in the clone, wherever cargo builds. An old one must not pass for this run's.
-    let report = format!("target/nextest/{profile}/tests.xml");
-    fs::remove_file(&report).ok();
-    // One more than there are processors, as many tests wait for a disk or a time-out.
-    let threads = std::thread::available_parallelism()?.get() + 1;
-    let mut nextest = tool("cargo-nextest", "nextest run --locked --no-fail-fast")?;
-    // Debian has no terraform. A second filter would add tests to those of the first.
-    if find_program("micromamba").is_none() && !selection.contains(&"-E") {
-        println!("LEFT OUT, as micromamba is not installed: the tests that run terraform");
-        nextest.args(["-E", "not binary_id(kontiki-vm::terraform)"]);
-    }
-    let result = nextest
-        .args(["--profile", profile, "--test-threads", &threads.to_string()])
-        .args(selection)
-        .run();
-    if let Ok(report) = fs::read_to_string(report) {
-        println!("the ten slowest, in seconds:");
-        for (seconds, binary, name) in slowest_first(&report).iter().take(10) {
-            println!("{seconds:.3} {binary} {name}");
-        }
-    }
-    result
+pub(crate) fn is_root() -> Result<bool> {
+    Ok(command("id", "-u").read()? == "0")
 }
 
-/// The seconds, the binary and the name of each test in a JUnit report.
-fn slowest_first(report: &str) -> Vec<(f64, &str, &str)> {
-    let cases = report.split("<testcase").skip(1).filter_map(|case| {
-        let attribute = |name| case.split_once(name)?.1.split('"').next();
-        let seconds = attribute(" time=\"")?.parse().ok()?;
-        Some((seconds, attribute(" classname=\"")?, attribute(" name=\"")?))
-    });
-    let mut cases: Vec<(f64, _, _)> = cases.collect();
-    cases.sort_by(|a, b| b.0.total_cmp(&a.0));
-    cases
+/// Builds the tests of the workspace, and lists those of a profile.
+pub(crate) fn list(profile: &str) -> Result<BTreeSet<String>> {
+    let list = "nextest list --locked --workspace --tests --color never --message-format oneline";
+    let list = tool("cargo-nextest", list)?
+        .args(["--profile", profile])
+        .stderr(Stdio::inherit())
+        .read()?;
+    Ok(list.lines().map(str::to_owned).collect())
+}
+
+fn runner(profile: &str) -> Result<Command> {
+    // One more than there are CPUs, as many tests wait for a disk or a timeout.
+    let threads = std::thread::available_parallelism()?.get() + 1;
+    let mut nextest = tool("cargo-nextest", "nextest run --locked --no-fail-fast")?;
+    nextest.args(["--profile", profile, "--test-threads", &threads.to_string()]);
+    Ok(nextest)
+}
+
+/// Runs tests, with another `kontiki` binary if one is given, and prints the slowest. `record` gets
+/// each test as it ends, and whether it has passed.
+pub(crate) fn run_each(
+    tests: &[&String],
+    binary: Option<PathBuf>,
+    mut record: impl FnMut(&str, bool) -> Result<()>,
+) -> Result<()> {
+    let mut child = runner("all")?
+        .args("--workspace --tests --color never --status-level pass -- --exact".split(' '))
+        .args(tests.iter().filter_map(|test| test.split(' ').nth(1)))
+        .envs(binary.map(|path| ("KONTIKI_BIN", path)))
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut durations = Vec::new();
+    let mut pending = BTreeSet::from_iter(tests.iter().map(|test| test.as_str()));
+    for line in BufReader::new(child.stderr.take().context("it is piped")?).split(b'\n') {
+        let line = String::from_utf8_lossy(&line?).into_owned();
+        eprintln!("{line}");
+        if let Some((has_passed, seconds, test)) = parse_status(&line)
+            && pending.remove(test)
+        {
+            record(test, has_passed)?;
+            durations.push((seconds, test.to_owned()));
+        }
+    }
+    durations.sort_by(|a, b| b.0.total_cmp(&a.0));
+    println!("the slowest, in seconds:");
+    for (seconds, test) in durations.iter().take(10) {
+        println!("{seconds:6.0} {test}");
+    }
+    let status = child.wait()?;
+    ensure!(status.success(), "nextest: {status}");
+    Ok(())
+}
+
+/// Reads `PASS [ 1.5s] (1/9) BINARY NAME`: whether the test has passed, its seconds and its name.
+/// A test that still runs or was interrupted has no result.
+fn parse_status(line: &str) -> Option<(bool, f64, &str)> {
+    let (status, rest) = line.trim().split_once(" [")?;
+    let (seconds, rest) = rest.split_once("s] ")?;
+    let test = rest.split_once(") ").map_or(rest, |(_, test)| test);
+    let has_passed = match status {
+        "PASS" | "LEAK" => true,
+        "SIGINT" | "SIGTERM" | "SIGHUP" => return None,
+        _ => false,
+    };
+    Some((has_passed, seconds.trim().parse().ok()?, test))
 }
 
 #[cfg(test)]
@@ -75,11 +113,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_are_sorted_by_their_time() {
-        let report = r#"<testsuite name="dns" time="99">
-            <testcase name="a" classname="dns" timestamp="2026" time="9.5"/>
-            <testcase name="b" classname="dns::zone" timestamp="2026" time="10.25"></testcase>"#;
-        let expected = [(10.25, "dns::zone", "b"), (9.5, "dns", "a")];
-        assert_eq!(slowest_first(report), expected);
+    fn only_tests_that_have_ended_by_themselves_have_a_result() {
+        for (line, expected) in [
+            ("   PASS [   1.500s] ( 1/20) dns a::b", Some(true)),
+            ("   FAIL [   1.500s] ( 1/20) dns a::b", Some(false)),
+            ("TIMEOUT [   1.500s] dns a::b", Some(false)),
+            ("   SLOW [>  1.500s] (─────) dns a::b", None),
+            (" SIGINT [   1.500s] ( 1/20) dns a::b", None),
+        ] {
+            assert_eq!(
+                parse_status(line),
+                expected.map(|passed| (passed, 1.5, "dns a::b")),
+                "{line}"
+            );
+        }
     }
 }

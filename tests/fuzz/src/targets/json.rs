@@ -1,17 +1,16 @@
 //! A JSON request body. The parser agrees with serde_json, and what it accepts can be stored.
 
-use kontiki_json::Value;
+use kontiki_json::{RawJson, Value};
 use kontiki_schema::json::{SyntaxError, parse};
-use serde_json::value::RawValue;
 
 use crate::oracles::{assert_same, assert_storable, with_float_numbers};
 
 pub(crate) fn run(input: &[u8]) {
     // Damaged text in the store causes no panic when it is decoded on demand.
     let on_demand = Value::from_encoded(input.to_vec().into()).map(|v| kontiki_json::json!(v));
-    // Like Go, the parser replaces invalid UTF-8 and unpaired surrogates. `RawValue` checks only
+    // Like Go, the parser replaces invalid UTF-8 and unpaired surrogates. `RawJson` checks only
     // the grammar.
-    let is_json = serde_json::from_str::<&RawValue>(&String::from_utf8_lossy(input)).is_ok();
+    let is_json = serde_json::from_str::<RawJson<'_>>(&String::from_utf8_lossy(input)).is_ok();
     let value = match parse(input) {
         Ok(parsed) => parsed.value,
         Err(SyntaxError::Exceeded(_) | SyntaxError::NumberOutOfRange(_)) => return,

@@ -3,7 +3,7 @@
 //! Messages are not given to a running member: Raft trusts its members, and the simulation covers
 //! what they can send.
 
-use kontiki_raft::simulation::MessageType;
+use kontiki_raft::MessageType;
 
 pub(crate) fn run(input: &[u8]) {
     use MessageType::{Request, Response, SnapshotChunk};

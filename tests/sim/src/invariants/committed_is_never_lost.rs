@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_raft::simulation::{AppliedPosition, LogPosition, LoggedEntry, StorageEvent};
+use simulated_raft::simulation::{AppliedPosition, LogPosition, LoggedEntry, StorageEvent};
 
 use super::{MachineLog, Violation};
 

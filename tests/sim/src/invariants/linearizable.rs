@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kontiki_raft::{KeyValue, Op, Precondition, Txn, TxnOutcome};
+use simulated_raft::{KeyValue, Op, Precondition, Txn, TxnOutcome};
 
 use super::Violation;
 use super::states_are_equal::AppliedStates;
@@ -186,8 +186,8 @@ fn check_value(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_raft::Revision;
-    use kontiki_raft::simulation::{AppliedPosition, StorageEvent};
+    use simulated_raft::Revision;
+    use simulated_raft::simulation::{AppliedPosition, StorageEvent};
 
     use super::*;
 

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use kontiki_raft::simulation::{LogPosition, LoggedEntry, StorageEvent};
+use simulated_raft::simulation::{LogPosition, LoggedEntry, StorageEvent};
 
 use super::{MachineLog, Violation};
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_raft::simulation::StorageEvent;
+use simulated_raft::simulation::StorageEvent;
 
 use super::Violation;
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-use kontiki_raft::simulation::StorageEvent;
+use simulated_raft::simulation::StorageEvent;
 
 use super::Violation;
 
@@ -152,7 +152,7 @@ impl AppliedStates {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_raft::simulation::AppliedPosition;
+    use simulated_raft::simulation::AppliedPosition;
 
     use super::*;
 

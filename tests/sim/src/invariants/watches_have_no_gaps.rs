@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_raft::StoreChange;
+use simulated_raft::StoreChange;
 
 use super::Violation;
 use super::states_are_equal::{AppliedStates, KeyChange};
@@ -73,8 +73,8 @@ impl WatchPosition {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_raft::Revision;
-    use kontiki_raft::simulation::{AppliedPosition, StorageEvent};
+    use simulated_raft::Revision;
+    use simulated_raft::simulation::{AppliedPosition, StorageEvent};
 
     use super::*;
 

@@ -2,8 +2,8 @@
 //! simulated, so a busy machine does not affect the result.
 
 use bytes::Bytes;
-use kontiki_raft::{Op, Store, Txn};
 use parking_lot::Mutex;
+use simulated_raft::{Op, Store, Txn};
 
 use super::*;
 use crate::clients::response_unless_stopped_or_timed_out;

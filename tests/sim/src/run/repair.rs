@@ -1,7 +1,7 @@
 //! Tests when masters repair their stores. The faults are scripted, because those of a seed change
 //! with the code. All sleeps are in simulated time.
 
-use kontiki_raft::simulation::DiskDamage;
+use simulated_raft::simulation::DiskDamage;
 
 use super::*;
 use crate::cluster::RunningMaster;

@@ -11,7 +11,7 @@ use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::{Administrator, LATER_VERSION, Step, Traffic};
 use kontiki_vm::print_line;
 
-use crate::declared::{CONFIG, STATE, refused};
+use crate::ha_lab::declared::{CONFIG, STATE, refused};
 
 #[test]
 fn no_write_is_lost_when_machines_are_killed_during_upgrades_and_a_rotation() -> Result<()> {

@@ -7,7 +7,7 @@ use kontiki_api::object::text;
 use kontiki_json::{Map, Value, json};
 use kontiki_tests::wait::until;
 
-use crate::{
+use crate::kubelet::{
     IMAGE, KubeletFixture, WAIT_TIMEOUT, is_ready, put_web_config_and_secret, web_pod_spec,
 };
 

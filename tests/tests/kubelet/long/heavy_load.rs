@@ -8,7 +8,7 @@ use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait::until;
 
 use super::{DEADLINE, import_image, run_in_worker, run_pod, wait_for_jsonpath};
-use crate::IMAGE;
+use crate::kubelet::IMAGE;
 
 const PHASE_AND_RESTARTS: &str = "{.status.phase} {.status.containerStatuses[0].restartCount}";
 const EXECS_AT_ONCE: usize = 40;

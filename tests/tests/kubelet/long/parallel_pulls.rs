@@ -8,8 +8,10 @@ use kontiki_api::catalogue::known;
 use kontiki_kubelet::config::IMAGE_PULLS_MAX_DEFAULT;
 use kontiki_tests::wait::until;
 
-use crate::image_pulls::put_pod_with_image;
-use crate::{KubeletFixture, WAIT_TIMEOUT, is_ready, put_web_config_and_secret, web_pod_spec};
+use crate::kubelet::image_pulls::put_pod_with_image;
+use crate::kubelet::{
+    KubeletFixture, WAIT_TIMEOUT, is_ready, put_web_config_and_secret, web_pod_spec,
+};
 
 #[test]
 fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> Result<()> {

@@ -111,13 +111,15 @@ fn the_iso_waits_for_a_config_and_keeps_foreign_data_until_it_is_told() -> Resul
     let configs = ClusterConfigs::new(&kontiki, &arguments)?;
     let file = configs.dir().join("machine.yaml");
     std::fs::write(&file, super::machine_config(&configs, "")?)?;
-    let (disks, [machine_api_port, api_port]) = NodeVm::standalone("", [10_240, 6443])?;
+    let (disks, [machine_api_port, api_port, sample_port]) =
+        NodeVm::standalone("", super::FORWARDED_PORTS)?;
     let mut node = SingleNode {
         machine: disks.start_from_iso(&image, &vec![0xa5; 950 << 20], VM_LIFETIME_MAX)?,
         kubeconfig: configs.kubeconfig_for(&format!("127.0.0.1:{api_port}"))?,
         configs,
         image,
         machine_api_port,
+        sample_port,
         _disks: disks,
     };
     node_vm::wait_for_line(&mut node.machine, "address  10.0.2.15", &mut print_line)?;

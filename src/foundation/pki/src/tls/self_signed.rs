@@ -113,7 +113,7 @@ mod tests {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("a certificate");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::tls::provider();
         let other = Ca::create("other").expect("a CA");
         let accepts = |ca_pem: &str, name: &'static str, now| {
             let verifier = SelfSignedVerifier::new(ca_pem, provider.clone()).expect("usable");

@@ -69,7 +69,7 @@ pub(crate) async fn join(
         ..RestClientConfig::default()
     })?;
     let client = kontiki_cli::api_client(&remote);
-    let timeout_for = |e: &PreflightError| target.cloud.and(retry::cloud_identity_timeout(e));
+    let timeout_for = |e: &PreflightError| target.cloud.and(preflight::cloud_identity_timeout(e));
     let check = || preflight::run(&remote, &client, *VERSION);
     let subject = "the cluster to accept the identity of this instance";
     let settings = match retry::wait_for(subject, timeout_for, check).await {

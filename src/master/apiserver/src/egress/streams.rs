@@ -250,7 +250,7 @@ async fn forward(
         .parse::<PathAndQuery>()
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
     *out.uri_mut() = Uri::from(target);
-    if let Ok(host) = HeaderValue::from_str(&upstream.authority()) {
+    if let Ok(host) = HeaderValue::from_bytes(upstream.authority().as_bytes()) {
         out.headers_mut().insert(HOST, host);
     }
     let response = sender.send_request(out).await.map_err(forwarding_error)?;

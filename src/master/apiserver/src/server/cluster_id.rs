@@ -57,7 +57,7 @@ impl ClusterId {
         }
         let namespaces = engine.kinds().kind_in_storage_version("", "namespaces")?;
         let system = namespaces.cache.get("", "kube-system")?;
-        let id = HeaderValue::from_str(object::uid(&system.decode())).ok()?;
+        let id = HeaderValue::from_bytes(object::uid(&system.decode()).as_bytes()).ok()?;
         Some(self.0.get_or_init(|| id).clone())
     }
 }

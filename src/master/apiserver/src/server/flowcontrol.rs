@@ -253,7 +253,9 @@ impl Flows {
     ) -> Flows {
         let classifier = Classifier::new(schemas, levels);
         let level_uids: HashMap<&str, &str> = levels.iter().map(|l| (&*l.name, &*l.uid)).collect();
-        let header = |uid: &str| HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""));
+        let header = |uid: &str| {
+            HeaderValue::from_bytes(uid.as_bytes()).unwrap_or(HeaderValue::from_static(""))
+        };
         let flows = classifier.schemas().iter().map(|schema| {
             let level_uid = level_uids.get(&*schema.level_name).copied();
             Arc::new(SchemaWithLevel {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::header::{ACCEPT_RANGES, CACHE_CONTROL, HeaderValue, LAST_MODIFIED, VARY};
@@ -108,7 +109,7 @@ type LatestDocument = Mutex<Option<(u64, ServedOpenApiDocument)>>;
 /// regenerated on the first request after a change. Their ETag is computed from the definitions, so
 /// the index does not need to generate them.
 pub(crate) struct OpenApi {
-    started_at: jiff::Timestamp,
+    started_at: SystemTime,
     built_in: Documents,
     /// The ETags of the built-in documents, most of which are never requested.
     built_in_etags: OnceLock<Vec<(String, String)>>,
@@ -128,7 +129,7 @@ impl OpenApi {
     /// `kinds` has no custom resources yet.
     pub(crate) fn new(kinds: &ServedKinds, started: jiff::Timestamp) -> OpenApi {
         OpenApi {
-            started_at: started,
+            started_at: started.try_into().unwrap_or(SystemTime::UNIX_EPOCH),
             built_in: Documents::new(kinds.built_in(), &[], None),
             built_in_etags: OnceLock::new(),
             custom: Mutex::default(),
@@ -260,9 +261,9 @@ impl OpenApi {
         let hash = query.get("hash");
         if !hash.is_empty() && hash != document.etag {
             let mut response = respond::empty(StatusCode::MOVED_PERMANENTLY);
-            if let Ok(v) =
-                HeaderValue::from_str(&format!("/openapi/v3/{name}?hash={}", document.etag))
-            {
+            if let Ok(v) = HeaderValue::from_bytes(
+                format!("/openapi/v3/{name}?hash={}", document.etag).as_bytes(),
+            ) {
                 response.headers_mut().insert(http::header::LOCATION, v);
             }
             return response;
@@ -270,10 +271,10 @@ impl OpenApi {
         let mut response = self.document_response(&document, "application/json", headers);
         if !hash.is_empty() {
             respond::set_header(&mut response, CACHE_CONTROL, "public, immutable");
-            let expires = self.started_at + jiff::SignedDuration::from_hours(24 * 365);
+            let expires = self.started_at + Duration::from_hours(24 * 365);
             response
                 .headers_mut()
-                .insert(http::header::EXPIRES, http_date(expires.into()));
+                .insert(http::header::EXPIRES, http_date(expires));
         }
         add_vary_headers(&mut response);
         response
@@ -296,7 +297,7 @@ impl OpenApi {
         respond::set_header(response, ACCEPT_RANGES, "bytes");
         response
             .headers_mut()
-            .insert(LAST_MODIFIED, http_date(self.started_at.into()));
+            .insert(LAST_MODIFIED, http_date(self.started_at));
     }
 }
 

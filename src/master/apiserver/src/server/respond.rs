@@ -90,7 +90,7 @@ pub(crate) fn with_etag(
     } else {
         document()
     };
-    if let Ok(etag) = HeaderValue::from_str(&etag) {
+    if let Ok(etag) = HeaderValue::from_bytes(etag.as_bytes()) {
         response.headers_mut().insert(http::header::ETAG, etag);
     }
     response
@@ -140,7 +140,7 @@ pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Bo
 pub(crate) fn add_warnings(response: &mut Response<Body>, warnings: &[String]) {
     for w in warnings {
         let escaped = w.replace('\\', "\\\\").replace('"', "\\\"");
-        if let Ok(v) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
+        if let Ok(v) = HeaderValue::from_bytes(format!("299 - \"{escaped}\"").as_bytes()) {
             response.headers_mut().append(WARNING, v);
         }
     }
@@ -279,5 +279,17 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         kontiki_base::run_cpu_bound(converted)
     } else {
         converted()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_need_not_be_ascii() {
+        let mut response = json_value(StatusCode::OK, &Value::Null);
+        add_warnings(&mut response, &["größer".to_owned()]);
+        assert_eq!(response.headers()[WARNING], "299 - \"größer\"");
     }
 }

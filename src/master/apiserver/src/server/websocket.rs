@@ -79,7 +79,8 @@ impl Handshake {
         let key = (SEC_WEBSOCKET_ACCEPT, self.accept_key.as_str());
         let fixed = [(CONNECTION, "Upgrade"), (UPGRADE, "websocket"), key];
         for (name, text) in fixed.into_iter().chain(protocol) {
-            let value = HeaderValue::from_str(text).expect("the text is visible ASCII");
+            let value =
+                HeaderValue::from_bytes(text.as_bytes()).expect("the text is visible ASCII");
             head.headers.insert(name, value);
         }
         Response::from_parts(head, Body::empty())

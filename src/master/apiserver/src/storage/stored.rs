@@ -11,10 +11,9 @@ use std::sync::LazyLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_apiextensions::EncodedDefault;
-use kontiki_json::{Map, Value};
+use kontiki_json::{Map, RawJson, Value};
 use kontiki_schema::RESERVED_KEY;
 use memchr::memmem::Finder;
-use serde_json::value::RawValue;
 
 /// The format that this version writes.
 const FORMAT: u8 = 1;
@@ -181,20 +180,20 @@ pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
 /// # Errors
 /// The bytes are not JSON.
 pub(crate) fn try_parse(json: &Bytes) -> serde_json::Result<Value> {
-    fn readable_part(raw: &RawValue, levels: usize) -> serde_json::Result<Value> {
+    fn readable_part(raw: RawJson<'_>, levels: usize) -> serde_json::Result<Value> {
         let below = |raw| readable_part(raw, levels - 1);
-        match raw.get().as_bytes().first() {
+        match raw.0.as_bytes().first() {
             Some(b'{' | b'[') if levels == 0 => Ok(Value::Null),
             Some(b'{') => {
-                let fields: BTreeMap<String, &RawValue> = serde_json::from_str(raw.get())?;
+                let fields: BTreeMap<String, RawJson<'_>> = serde_json::from_str(raw.0)?;
                 let fields = fields.into_iter().filter(|(key, _)| key != RESERVED_KEY);
                 fields.map(|(key, raw)| Ok((key, below(raw)?))).collect()
             }
-            Some(b'[') => serde_json::from_str::<Vec<&RawValue>>(raw.get())?
+            Some(b'[') => serde_json::from_str::<Vec<RawJson<'_>>>(raw.0)?
                 .into_iter()
                 .map(below)
                 .collect(),
-            _ => serde_json::from_str(raw.get()),
+            _ => serde_json::from_str(raw.0),
         }
     }
     match Value::from_encoded(json.clone()) {

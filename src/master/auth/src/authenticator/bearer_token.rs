@@ -35,7 +35,7 @@ pub fn remove(headers: &mut HeaderMap) {
     }
     let is_other = |p: &&str| !p.starts_with(WEBSOCKET_PREFIX);
     let others: Vec<&str> = subprotocols(headers).filter(is_other).collect();
-    let others = HeaderValue::from_str(&others.join(", "));
+    let others = HeaderValue::from_bytes(others.join(", ").as_bytes());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
     if let Some(others) = others.ok().filter(|o| !o.is_empty()) {
         headers.insert(SEC_WEBSOCKET_PROTOCOL, others);

@@ -44,7 +44,7 @@ impl ClientCertificateVerifier {
         for c in kontiki_pki::tls::certificates(client_ca_pem)? {
             roots.add(c).map_err(kontiki_pki::Error::Tls)?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = kontiki_pki::tls::provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .allow_unauthenticated()
             .build()
@@ -90,7 +90,7 @@ fn user(subject: CertificateSubject, certificate: &[u8]) -> UserInfo {
     let mut groups = subject.groups;
     groups.push(AUTHENTICATED.into());
     let digest = Sha256::digest(certificate);
-    let hex: String = digest.iter().map(|b| format!("{b:02x}")).collect();
+    let hex = hex::encode(digest);
     UserInfo {
         name: subject.user,
         groups,

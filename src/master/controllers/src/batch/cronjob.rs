@@ -149,7 +149,7 @@ impl CronJobController {
 fn new_job(cron_job: &CronJob, scheduled: Timestamp) -> Value {
     let mut template = cron_job.job_template();
     let zone = plan::time_zone(cron_job).unwrap_or(jiff::tz::TimeZone::UTC);
-    let local = scheduled.to_zoned(zone);
+    let local = scheduled.to_zoned_datetime(zone);
     let time = if local.offset().is_zero() {
         time_text(scheduled)
     } else {

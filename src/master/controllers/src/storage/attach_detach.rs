@@ -154,7 +154,7 @@ fn enqueue_nodes_of_pods(queue: &WorkQueue<String>, pods: &[Arc<Pod>]) {
 fn attachment_name(volume: &PersistentVolume, node: &str) -> String {
     let csi = volume.spec.csi.clone().unwrap_or_default();
     let digest = Sha256::digest(format!("{}{}{node}", csi.volume_handle, csi.driver));
-    let hash: String = digest.iter().map(|b| format!("{b:02x}")).collect();
+    let hash = hex::encode(digest);
     format!("csi-{hash}")
 }
 

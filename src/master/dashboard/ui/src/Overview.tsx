@@ -146,7 +146,7 @@ function Certificates({ config, machines }: { config: KubeObject; machines: Kube
   });
   return (
     <Card title="Certificates">
-      <Table titles={["The CA, and the next to end", "Expires"]} rows={rows} />
+      <Table titles={["Expiring next", "Expires"]} rows={rows} />
       {config.status.ca.phase === "Issuing" && (
         <p>
           <Prose text="The old CA is trusted until `kontiki certs rotate-ca --retire`." />

@@ -24,9 +24,10 @@ await runAll({
     const loaded = await page.evaluate(() =>
       performance
         .getEntries()
-        .filter((entry) => entry.transferSize)
+        .filter((entry) => entry.name.startsWith("http"))
         .map((entry) => [entry.name, entry.transferSize]),
     );
+    assert.ok(loaded.some(([, bytes]) => bytes > 0));
     assert.ok(loaded.every(([url]) => new URL(url).origin === new URL(link).origin));
     assert.ok(loaded.reduce((sum, [, bytes]) => sum + bytes, 0) < FIRST_PAGE_BYTES_MAX);
     const second = await open(link);

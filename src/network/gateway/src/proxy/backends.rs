@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use rand::Rng;
+use rand::RngExt;
 
 use super::connections::{BackendConnector, ConnectionPool};
 use super::limits::FAILED_ENDPOINT_COOLDOWN;

@@ -9,7 +9,7 @@ use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{StatusCode, Uri};
 use ipnet::IpNet;
-use rand::Rng;
+use rand::RngExt;
 
 use super::backends::{Backends, SharedBackend};
 use super::basic_auth::BasicAuth;
@@ -107,7 +107,7 @@ impl Filters {
                 config::Filter::Rewrite { hostname, path } => Filter::Rewrite {
                     hostname: hostname
                         .as_ref()
-                        .and_then(|h| HeaderValue::from_str(h).ok()),
+                        .and_then(|h| HeaderValue::from_bytes(h.as_bytes()).ok()),
                     path: path.clone(),
                 },
                 config::Filter::RequestHeaders(changes) => {
@@ -166,7 +166,7 @@ impl Filter {
             Filter::Redirect(redirect, status) => {
                 let location = location(redirect, request, pattern);
                 return Err(LocalResponse {
-                    location: HeaderValue::from_str(&location).ok(),
+                    location: HeaderValue::from_bytes(location.as_bytes()).ok(),
                     ..(*status).into()
                 });
             }
@@ -216,7 +216,7 @@ impl Filter {
                 {
                     let challenge = format!("Basic realm=\"{}\"", auth.realm);
                     return Err(LocalResponse {
-                        authenticate: HeaderValue::from_str(&challenge).ok(),
+                        authenticate: HeaderValue::from_bytes(challenge.as_bytes()).ok(),
                         ..StatusCode::UNAUTHORIZED.into()
                     });
                 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::config::HeaderChanges;
 
@@ -34,7 +34,7 @@ pub(crate) struct ForwardedHeaderValues {
 }
 
 fn value(text: &str) -> HeaderValue {
-    HeaderValue::from_str(text).expect("addresses and numbers are valid")
+    HeaderValue::from_bytes(text.as_bytes()).expect("addresses and numbers are valid")
 }
 
 impl ForwardedHeaderValues {
@@ -200,7 +200,7 @@ pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
 pub(crate) fn host_of(request: &Parts) -> Option<HeaderValue> {
     if let Some(authority) = request.uri.authority() {
         let host = authority.as_str().rsplit('@').next().unwrap_or_default();
-        return HeaderValue::from_str(host).ok();
+        return HeaderValue::from_bytes(host.as_bytes()).ok();
     }
     let mut hosts = request.headers.get_all(header::HOST).iter();
     let host = hosts.next().filter(|_| hosts.next().is_none())?;
@@ -238,7 +238,7 @@ impl HeaderEdits {
         let parse = |(name, value): &(String, String)| {
             let parsed = HeaderName::from_bytes(name.as_bytes())
                 .ok()
-                .zip(HeaderValue::from_str(value).ok());
+                .zip(HeaderValue::from_bytes(value.as_bytes()).ok());
             if parsed.is_none() {
                 tracing::warn!(
                     source,
@@ -290,7 +290,7 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
 
 /// The `Set-Cookie` value for session affinity.
 pub(crate) fn affinity_cookie(name: &str, value: &str) -> Option<HeaderValue> {
-    HeaderValue::from_str(&format!("{name}={value}; Path=/; HttpOnly")).ok()
+    HeaderValue::from_bytes(format!("{name}={value}; Path=/; HttpOnly").as_bytes()).ok()
 }
 
 /// The address of a client. IPv4-mapped addresses from dual-stack sockets are converted to IPv4.

@@ -58,7 +58,7 @@ impl ServerTls {
     /// # Panics
     /// The cryptography library is not usable.
     pub(crate) fn new() -> ServerTls {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = kontiki_pki::tls::provider();
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions();
         let builder = builder.expect("ring supports the default versions of TLS");

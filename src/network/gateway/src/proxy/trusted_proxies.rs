@@ -70,7 +70,7 @@ mod tests {
         for (lines, expected) in cases {
             let mut headers = HeaderMap::new();
             for line in lines {
-                headers.append(FORWARDED_FOR, line.parse().expect("valid"));
+                headers.append(FORWARDED_FOR, line.as_bytes().try_into().expect("valid"));
             }
             let client = proxies.client_address([10, 0, 0, 1].into(), &headers);
             assert_eq!(client.to_string(), expected, "{lines:?}");

@@ -52,7 +52,7 @@ impl Reference<'_> {
     /// Records the import for the kubelet's garbage collection. The image that had this name before
     /// loses its record.
     pub(super) fn record(&self, dir: &Path) -> io::Result<()> {
-        let path = dir.join(format!("{:x}", Sha256::digest(self.name)));
+        let path = dir.join(hex::encode(Sha256::digest(self.name)));
         let name = self.name.split('@').next().unwrap_or_default();
         let text = format!("{name}@{}", self.digest);
         // The disk may be full when archives are imported again at a start.

@@ -4,7 +4,7 @@
 use kontiki_api::catalogue::{self, known};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::testing::csi_driver::DRIVER_NAME;

@@ -82,7 +82,7 @@ fn hash(auth: &AuthConfig) -> String {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
-    format!("{:x}", hash.finalize())
+    hex::encode(hash.finalize())
 }
 
 impl PulledImages {

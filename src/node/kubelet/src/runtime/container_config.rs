@@ -39,7 +39,7 @@ pub struct ContainerInputs {
 /// The hash of the fields whose change requires a new container: name and image.
 pub fn hash(container: &Container) -> String {
     let digest = Sha256::digest(format!("{}\0{}", container.name, container.image));
-    format!("{digest:x}")[..8].to_owned()
+    hex::encode(&digest[..4])
 }
 
 /// The configuration of a container.

@@ -100,7 +100,7 @@ fn choose_framing(kind: StreamKind, offered: &[String]) -> Result<WebSocketFrami
         let inner = o.strip_prefix(TUNNEL_PREFIX)?;
         Some(WebSocketFraming::Tunnel {
             name: o.clone(),
-            protocol: HeaderValue::from_str(inner).ok()?,
+            protocol: HeaderValue::from_bytes(inner.as_bytes()).ok()?,
         })
     };
     if kind == StreamKind::PortForward
@@ -229,10 +229,13 @@ fn switching_protocols(upgrade: &'static str) -> Response<KubeletResponseBody> {
 
 fn switching_to_websocket(key: &HeaderValue, protocol: &str) -> Response<KubeletResponseBody> {
     let mut response = switching_protocols("websocket");
-    let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
+    let accept = HeaderValue::from_bytes(derive_accept_key(key.as_bytes()).as_bytes())
         .expect("base64 is a header's value");
     response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
-    if let (false, Ok(name)) = (protocol.is_empty(), HeaderValue::from_str(protocol)) {
+    if let (false, Ok(name)) = (
+        protocol.is_empty(),
+        HeaderValue::from_bytes(protocol.as_bytes()),
+    ) {
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, name);
     }
     response

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;

@@ -9,10 +9,12 @@ use super::modules::Module;
 const PATHS_MAX: usize = 299;
 
 /// The code that works on objects of any kind or on their schemas, and the tools of developers.
-const EXEMPT: [&str; 9] = [
+const EXEMPT: [&str; 10] = [
     "src/api/api/src/object.rs",
     "src/api/apiextensions/",
     "src/api/cel/",
+    // Only tests use it.
+    "src/api/reconcile/src/fake",
     "src/api/schema/",
     "src/master/apiserver/src/dispatch",
     "src/master/apiserver/src/engine",

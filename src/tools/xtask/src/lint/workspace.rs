@@ -48,7 +48,9 @@ pub(super) fn read_members() -> Result<Vec<Member>> {
         Some(Member {
             dir: parent(&relative(&package["manifest_path"])?).to_owned(),
             dependencies: dependencies.filter_map(|d| relative(&d["path"])).collect(),
-            roots: targets.filter_map(|t| relative(&t["src_path"])).collect(),
+            roots: targets
+                .filter_map(|t| join("", &relative(&t["src_path"])?))
+                .collect(),
         })
     };
     let packages = metadata["packages"].as_array();

@@ -14,7 +14,7 @@ use kontiki_base::{HasIpFamily, ip};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Service, ServiceSpec, ServiceType};
 use kontiki_model::{Field, FieldMut, Report, networking_v1};
-use rand::Rng;
+use rand::RngExt;
 
 use super::ip_families::ServiceRanges;
 use super::node_ports::{needs_health_check_port, needs_node_ports};

@@ -7,7 +7,7 @@ use kontiki_model::core_v1::{
     Service, ServiceExternalTrafficPolicy, ServicePort, ServiceSpec, ServiceType,
 };
 use kontiki_model::{Field, FieldMut, Report};
-use rand::Rng;
+use rand::RngExt;
 
 use super::is_load_balancer;
 use crate::strategy::Context;

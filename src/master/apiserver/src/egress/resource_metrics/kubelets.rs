@@ -87,7 +87,7 @@ impl KubeletConnections {
         connection.ready().await.map_err(|e| e.to_string())?;
         let mut request = Request::new(Empty::new().map_err(|never| match never {}).boxed());
         *request.uri_mut() = http::Uri::try_from(&kubelet.path).map_err(|e| e.to_string())?;
-        let host = HeaderValue::from_str(&kubelet.node).map_err(|e| e.to_string())?;
+        let host = HeaderValue::from_bytes(kubelet.node.as_bytes()).map_err(|e| e.to_string())?;
         request.headers_mut().insert(HOST, host);
         let response = connection.send_request(request).await;
         let (head, body) = response.map_err(|e| e.to_string())?.into_parts();

@@ -37,7 +37,7 @@ pub(super) fn redirect_to_trailing_slash<B>(
     }
     let uri = req.uri();
     let query = uri.query().map(|q| format!("?{q}")).unwrap_or_default();
-    let location = HeaderValue::from_str(&format!("{}/{query}", uri.path())).ok()?;
+    let location = HeaderValue::from_bytes(format!("{}/{query}", uri.path()).as_bytes()).ok()?;
     let mut r = Response::new(Body::empty());
     *r.status_mut() = StatusCode::MOVED_PERMANENTLY;
     r.headers_mut().insert(LOCATION, location);
@@ -70,7 +70,7 @@ impl LinkRewriter {
         let headers = req.headers_mut();
         // Links in compressed pages cannot be rewritten.
         headers.remove(ACCEPT_ENCODING);
-        if let Ok(uri) = HeaderValue::from_str(&path) {
+        if let Ok(uri) = HeaderValue::from_bytes(path.as_bytes()) {
             headers.insert(FORWARDED_URI, uri);
         }
         LinkRewriter {
@@ -133,7 +133,7 @@ impl LinkRewriter {
         };
         if let Some(location) = text(LOCATION) {
             let proxied = self.rewrite_link(location);
-            if let Some(Ok(l)) = proxied.map(|l| HeaderValue::from_str(&l)) {
+            if let Some(Ok(l)) = proxied.map(|l| HeaderValue::from_bytes(l.as_bytes())) {
                 headers.insert(LOCATION, l);
             }
             return response;

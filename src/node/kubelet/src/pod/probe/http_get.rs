@@ -136,7 +136,7 @@ async fn get(
     let mut request = http::Request::get(&location.path).header(http::header::CONNECTION, "close");
     for header in &action.http_headers {
         if location.keeps_host_header || !header.name.eq_ignore_ascii_case("host") {
-            request = request.header(&header.name, &header.value);
+            request = request.header(&header.name, header.value.as_bytes());
         }
     }
     let user_agent = format!("kube-probe/1.{}", kontiki_api::kubernetes_minor());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_base::CancellationToken;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 
 use super::{FailedProbe, ProbeResults, Prober};

@@ -133,7 +133,7 @@ fn uid(manifest: &Value, source: ManifestSource<'_>) -> String {
     hash.update(manifest.to_string());
     hash.update(format!("host:{}", source.node_name));
     hash.update(format!("file:{}", source.path.display()));
-    format!("{:x}", hash.finalize())[..2 * UID_BYTES].to_owned()
+    hex::encode(hash.finalize())[..2 * UID_BYTES].to_owned()
 }
 
 /// Sets name, uid, annotations and node, and tolerates the taints that would evict the pod.

@@ -126,7 +126,7 @@ fn uids(pods: &dyn PodLister) -> Option<HashSet<String>> {
 fn rotated_name(path: &Path, now: Timestamp) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(
-        now.to_zoned(TimeZone::UTC)
+        now.to_zoned_datetime(TimeZone::UTC)
             .strftime(".%Y%m%d-%H%M%S")
             .to_string(),
     );

@@ -83,7 +83,8 @@ impl Fixture {
     /// Checks a GET request. Returns the status code of the refusal, or 200.
     async fn status_of_get(&self, peer: &Peer, token: &str, path: &str) -> u16 {
         let mut headers = HeaderMap::new();
-        let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("a header");
+        let value =
+            HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).expect("a header");
         headers.insert(AUTHORIZATION, value);
         let is_stream = path.starts_with("/exec");
         let checked = self

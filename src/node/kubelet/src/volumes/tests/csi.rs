@@ -175,7 +175,7 @@ async fn a_volume_is_attached_staged_and_published_then_unpublished_and_unstaged
 fn sha2_hex(text: &str) -> String {
     use sha2::Digest;
     let digest = sha2::Sha256::digest(text);
-    digest.iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(digest)
 }
 
 #[tokio::test]

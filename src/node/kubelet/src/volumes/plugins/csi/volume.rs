@@ -24,7 +24,7 @@ pub(in crate::volumes) struct CsiVolume {
 }
 
 pub(super) fn sha256(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 impl CsiVolume {

@@ -1,0 +1,4 @@
+//! Tests of the files of a release.
+
+mod image;
+mod install;

@@ -1,0 +1,4 @@
+//! Tests of the binary, and of the components of a master together.
+
+mod cli;
+mod masters;

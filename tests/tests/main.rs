@@ -1,0 +1,15 @@
+//! End-to-end tests: the `kontiki` binary in network namespaces.
+
+mod access;
+mod api_server;
+mod backup;
+mod bad_input;
+mod dns;
+mod ha_faults;
+mod ha_lab;
+mod join;
+mod kubelet;
+mod kubelet_server;
+mod network;
+mod operator;
+mod whole_node;

@@ -1,0 +1,7 @@
+//! Tests that boot virtual machines, and those of the terraform modules.
+
+mod image;
+mod kernel;
+mod machine;
+mod package;
+mod terraform;
