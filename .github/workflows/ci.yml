@@ -56,7 +56,16 @@ jobs:
         with:
           path: ~/.cache/kontiki
           key: ${{ matrix.target }}-${{ hashFiles('Cargo.lock') }}
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: make ${{ matrix.target }}
+      - if: matrix.target == 'test'
+        name: make test without root
+        run: |
+          chown -R nobody . "$HOME" "$CARGO_HOME"
+          setpriv --reuid nobody --regid nogroup --clear-groups make test
       - if: matrix.target == 'docs'
         uses: actions/upload-artifact@v6
         with:
@@ -66,4 +75,4 @@ jobs:
         uses: actions/upload-artifact@v6
         with:
           name: test-report
-          path: target/nextest/default/tests.xml
+          path: target/nextest/all/tests.xml

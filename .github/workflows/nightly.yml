@@ -23,6 +23,12 @@ jobs:
       # A seed always gives the same run, so each night has seeds of its own.
       matrix:
         include:
+          - target: test-all
+            minutes: 360
+            results: ~/.cache/kontiki/test-results
+          - target: apidiff
+            parameters: REFERENCE=/usr/local/bin/kube-apiserver SEED=${{ github.run_number }}
+            minutes: 90
           - target: sim
             parameters: SEEDS=${{ github.run_number }}0000..${{ github.run_number }}9999
             minutes: 240
@@ -49,6 +55,14 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - if: matrix.target == 'apidiff'
+        run: |
+          curl -fsSL -o /usr/local/bin/kube-apiserver https://dl.k8s.io/release/v1.36.2/bin/linux/amd64/kube-apiserver
+          chmod +x /usr/local/bin/kube-apiserver
       - run: make ${{ matrix.target }} ${{ matrix.parameters }}
       - if: always() && matrix.results
         uses: actions/upload-artifact@v6
