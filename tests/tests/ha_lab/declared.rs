@@ -114,6 +114,9 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
     admin.kubectl(r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"observed":{"clients":[{"lastSeen":"9999-12-31T23:59:59Z"}]}}}"#,
     )?;
     let leader = lab.leader()?;
+    admin.kubectl(&format!(
+        "annotate machine worker-1 {leader} kontiki.dev/remove=true"
+    ))?;
     admin.kubectl(&format!("delete machine worker-1 {leader} --wait=false"))?;
     admin.until("both have left", || {
         let left = admin.kubectl("get machines,nodes -o name")? + &admin.kontiki("members")?;

@@ -8,8 +8,9 @@ use kontiki_schema::yaml;
 use serde::Deserialize;
 
 use crate::config::ClusterConfig;
+use crate::machine::Machine;
 use crate::settings::{self, Settings};
-use crate::{CLUSTER_NAME, is_older};
+use crate::{CLUSTER_NAME, REMOVE_ANNOTATION, is_older};
 
 /// Checks that a node could start with these settings and own options.
 pub type CheckOptions = fn(&Settings, &Map) -> Result<(), String>;
@@ -43,7 +44,8 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
             warnings.extend(missing.map(|name| format!("the change waits for the Secret kube-system/{name}")));
             Ok(warnings)
         }
-        ("machines", Some(machine), None) => check_removal(machine, write).map(|()| Vec::new()),
+        ("machines", Some(machine), None) => check_removal(machine, write),
+        ("machines", None, Some(machine)) if allows_removal(machine) => Err(format!("the annotation {REMOVE_ANNOTATION} was meant for an earlier machine of this name; create the Machine without it")),
         ("machines", _, Some(machine)) => {
             let config = write.objects.get(GROUP, "clusterconfigs", "", CLUSTER_NAME);
             let settings = config.as_ref().map(view).transpose()?.unwrap_or_default().spec.settings;
@@ -127,7 +129,11 @@ fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>,
     ))
 }
 
-fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<(), String> {
+fn allows_removal(machine: &Value) -> bool {
+    Machine::deserialize(machine).is_ok_and(|machine| machine.allows_removal())
+}
+
+fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String>, String> {
     let is_master = |m: &Value| m["status"]["raft"].is_object();
     let mut has_other = false;
     write.objects.for_each(GROUP, "machines", &mut |other| {
@@ -139,7 +145,18 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<(), String
     if is_master(machine) && !has_other {
         return Err("it is the last master that works; join another one first, or remove the whole cluster with `kontiki reset` on each machine".into());
     }
-    Ok(())
+    if allows_removal(machine) {
+        return Ok(Vec::new());
+    }
+    let node = name(machine);
+    if is_master(machine) || write.objects.get("", "nodes", "", node).is_some() {
+        return Err(format!(
+            "this would drain the machine, remove it from the cluster and revoke its certificates. To allow that, run `kubectl annotate machine.kontiki.dev {node} {REMOVE_ANNOTATION}=true` first. To reset only its options, remove spec.options"
+        ));
+    }
+    Ok(vec![format!(
+        "without the annotation {REMOVE_ANNOTATION}=true, the certificates of {node} stay valid; `kontiki certs revoke system:node:{node}` revokes them"
+    )])
 }
 
 /// The objects in YAML documents, with those of a `List` in its place.

@@ -27,7 +27,7 @@ pub use config::{
 };
 pub use machine::{
     Assignment, AssignmentFailure, BackupReport, DiskReport, Machine, MachineCertificate,
-    MachineStatus, Observed, RaftStatus, SeenClient, StageFailure, StageRequest,
+    MachineStatus, Observed, REMOVE_ANNOTATION, RaftStatus, SeenClient, StageFailure, StageRequest,
 };
 pub use profile::{Login, Profile};
 pub use revocation::RevocationObject;

@@ -10,6 +10,9 @@ use kontiki_machine::MachineRole;
 use kontiki_pki::CertificateSummary;
 use serde::{Deserialize, Serialize};
 
+/// The deletion of a Machine removes its machine only if this annotation is `true`.
+pub const REMOVE_ANNOTATION: &str = "kontiki.dev/remove";
+
 #[view]
 pub struct Machine {
     pub metadata: ObjectMeta,
@@ -180,6 +183,12 @@ pub struct BackupReport {
 }
 
 impl Machine {
+    /// Whether the deletion of this object is meant to remove the machine from the cluster.
+    pub fn allows_removal(&self) -> bool {
+        let intent = self.metadata.annotations.get(REMOVE_ANNOTATION);
+        intent.is_some_and(|value| value == "true")
+    }
+
     /// The machines and clients that the retirement of all CAs before this generation would lock
     /// out.
     pub fn users_of_earlier_cas(

@@ -378,6 +378,16 @@ impl ClusterController {
             if !has_finalizer {
                 return Ok(());
             }
+            // Admission does not check deletions by controllers, such as the garbage collector.
+            if !object.allows_removal() {
+                set_finalizer(client, resource, metadata, (FINALIZER, false)).await?;
+                let message = format!(
+                    "only the object is deleted, as it lacks the annotation {}=true; a machine that runs registers it again",
+                    kontiki_cluster::REMOVE_ANNOTATION
+                );
+                self.events.warning(about(), "NotRemoved", message);
+                return Ok(());
+            }
             let Some(step) = machines::remove(&self.operator, client, machine, object).await?
             else {
                 self.events.normal(about(), "Removed", "the machine has left the cluster, and its certificates are revoked; `kontiki reset` empties it");

@@ -32,7 +32,7 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
                 "the node {name} does not report: its machine or its service is off, or it cannot reach the masters"
             ),
             format!(
-                "Start the machine, and check its network. If it is lost, `kubectl delete machine.kontiki.dev {name}` lets its pods start elsewhere."
+                "Start the machine, and check its network. If it is lost, `kubectl annotate machine.kontiki.dev {name} kontiki.dev/remove=true` and `kubectl delete machine.kontiki.dev {name}` let its pods start elsewhere."
             ),
         ));
     }

@@ -73,6 +73,16 @@ async function drain(path: string, node: string, { report, signal }: Run) {
   }
 }
 
+/** The dialog has asked for the intent. After a refusal it must not stay on the Machine. */
+async function removeMachine(path: string, uid: string, remove: () => Promise<unknown>) {
+  const annotate = (value: string | null) => patch(path, { metadata: { uid, annotations: { "kontiki.dev/remove": value } } });
+  await annotate("true");
+  await remove().catch(async (error) => {
+    if (error instanceof ApiError && error.code === 403) await annotate(null);
+    throw error;
+  });
+}
+
 function actionsFor(resource: Resource, object: KubeObject): Action[] {
   const { id } = resource;
   const { namespace, name, uid } = object.metadata;
@@ -116,10 +126,11 @@ function actionsFor(resource: Resource, object: KubeObject): Action[] {
           id === "machines.kontiki.dev"
             ? "The machine is drained, leaves the cluster and is revoked. A master no longer counts for the quorum."
             : "This cannot be undone. What it owns or contains is deleted too.",
-        run: () =>
-          call(path, { method: "DELETE", body: { propagationPolicy: "Background", preconditions: { uid } } }).then(() =>
-            navigate({ path: [id] }),
-          ),
+        run: async () => {
+          const remove = () => call(path, { method: "DELETE", body: { propagationPolicy: "Background", preconditions: { uid } } });
+          await (id === "machines.kontiki.dev" ? removeMachine(path, uid, remove) : remove());
+          navigate({ path: [id] });
+        },
       },
   ];
   return all.filter((action) => action !== false);
