@@ -32,3 +32,62 @@ fn a_machine_is_not_removed_without_intent() -> Result<()> {
     ensure!(!admin.kubectl("get revocations")?.contains("worker-1"));
     Ok(())
 }
+
+#[test]
+fn an_addon_prunes_nothing_that_holds_data() -> Result<()> {
+    const MANIFESTS: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: shop}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: scratch, annotations: {kontiki.dev/prune: 'true'}}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: plain, namespace: shop}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: owner, namespace: shop}}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: orders.example.com}
+spec:
+  group: example.com
+  scope: Cluster
+  names: {plural: orders, kind: Order}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+";
+    let lab = TestLab::start_with_masters(1, &[])?;
+    let admin = Administrator::new(&lab)?;
+    let apply = |inline: &str, generation: &str| {
+        let spec = json!({"manifests": [{"inline": inline}]});
+        let addon = json!({"apiVersion": "kontiki.dev/v1", "kind": "Addon", "metadata": {"name": "shop"}, "spec": spec});
+        admin.apply(&addon.to_string())?;
+        admin.wait_for(
+            "get addon shop -o jsonpath={.status.observedGeneration}",
+            generation,
+        )
+    };
+    apply(MANIFESTS, "1")?;
+    let uid = admin.kubectl("-n shop get configmap owner -o jsonpath={.metadata.uid}")?;
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "data", "namespace": "shop", "ownerReferences": [owner]},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    admin.apply(&claim.to_string())?;
+    let data_is_intact = || -> Result<()> {
+        let objects = "namespace/shop configmap/owner pvc/data crd/orders.example.com";
+        let found = admin.kubectl(&format!("-n shop get {objects} -o yaml"))?;
+        ensure!(!found.contains("deletionTimestamp"), "{found}");
+        Ok(())
+    };
+
+    apply(
+        "{apiVersion: v1, kind: ConfigMap, metadata: {name: rest}}",
+        "2",
+    )?;
+    data_is_intact()?;
+    refused(admin.kubectl("-n shop get configmap plain"), "NotFound")?;
+    let scratch = admin.kubectl("get namespace scratch --ignore-not-found")?;
+    ensure!(!scratch.contains("Active"), "{scratch}");
+    let conditions = admin.kubectl("get addon shop -o jsonpath={.status.conditions}")?;
+    ensure!(conditions.contains("ConfigMap shop/owner"), "{conditions}");
+    admin.kubectl("delete addon shop")?;
+    data_is_intact()
+}

@@ -15,6 +15,18 @@ pub struct Addon {
 
 kontiki_reconcile::impl_view!(Addon);
 
+impl Addon {
+    /// The objects that it has applied; none if a backup tool has copied the status from another
+    /// Addon.
+    pub fn inventory(&self) -> &[AddonObject] {
+        if self.status.uid.is_empty() || self.status.uid == self.metadata.uid {
+            &self.status.objects
+        } else {
+            &[]
+        }
+    }
+}
+
 #[view]
 pub struct AddonSpec {
     pub manifests: Vec<AddonManifest>,
@@ -31,6 +43,7 @@ pub struct AddonManifest {
 #[view]
 pub struct AddonStatus {
     pub observed_generation: i64,
+    pub uid: String,
     pub objects: Vec<AddonObject>,
     pub conditions: Vec<Condition>,
 }

@@ -1,5 +1,7 @@
 //! The controller of Addons: applies their manifests in order, and deletes the objects that have
-//! left them.
+//! left them, unless data would be lost.
+
+mod prune;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,9 +14,8 @@ use kontiki_api::object::{name, namespace, text};
 use kontiki_api::{Resource, catalogue, interned, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
-use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons};
+use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons, some_of};
 use kontiki_json::{Value, json};
-use kontiki_model::metadata;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
     PatchKind, Reconciler, Selection, WorkQueue, if_exists,
@@ -26,10 +27,11 @@ use sha2::{Digest, Sha256};
 use crate::download::download;
 use crate::machines::set_finalizer;
 use crate::operator::COMPONENT;
+use prune::{LiveObject, PRUNE_ANNOTATION, Verdict};
 
 const FINALIZER: &str = "kontiki.dev/prune";
-/// With the value `false`, an object is never deleted.
-const PRUNE_ANNOTATION: &str = "kontiki.dev/prune";
+/// The field manager of an Addon is this prefix and its name.
+const MANAGER_PREFIX: &str = "kontiki-addon/";
 /// The longest name of a field manager.
 const MANAGER_LENGTH_MAX: usize = 128;
 /// A download that is slow holds up one Addon, not all.
@@ -43,6 +45,9 @@ const UNSERVED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Manifests with their content.
 type Downloads = Vec<(AddonManifest, Arc<str>)>;
+
+/// Objects that have left the manifests and were not deleted, each with the reason.
+type Held = Vec<(AddonObject, String)>;
 
 struct AddonController {
     addons: Informer<Addon>,
@@ -152,33 +157,41 @@ impl Reconciler<String> for AddonController {
         let mut inventory = if is_deleting && is_orphaning {
             Vec::new()
         } else {
-            addon.status.objects.clone()
+            addon.inventory().to_vec()
         };
         let result = Box::pin(self.sync(&addon, &mut inventory)).await?;
+        let about = || ObjectRef::new(addons(), &addon.metadata);
+        let mut all = addon.status.conditions.clone();
+        if let Ok(held) = &result {
+            let condition = pruned_condition(held, is_deleting);
+            let message = condition.message.clone();
+            if conditions::set(&mut all, condition) && !held.is_empty() {
+                tracing::warn!(addon = key.as_str(), "{message}");
+                self.events.warning(about(), "ObjectsKept", message);
+            }
+        }
         if is_deleting && result.is_ok() {
             set_finalizer(&self.client, addons(), &addon.metadata, (FINALIZER, false)).await?;
             self.orphaning.lock().remove(&addon.metadata.uid);
             return Ok(Action::AwaitChange);
         }
         let mut condition = match &result {
-            Ok(()) => Condition::new("Applied", "True", "Applied", "", Timestamp::now()),
+            Ok(_) => Condition::new("Applied", "True", "Applied", "", Timestamp::now()),
             Err(why) => Condition::new("Applied", "False", "Failed", why, Timestamp::now()),
         };
         condition.other.insert(
             "observedGeneration".into(),
             addon.metadata.generation.into(),
         );
-        let mut all = addon.status.conditions.clone();
-        let about = ObjectRef::new(addons(), &addon.metadata);
         match (conditions::set(&mut all, condition), &result) {
-            (true, Ok(())) => {
-                let message = format!("{} objects are applied", inventory.len());
-                self.events.normal(about, "Applied", message);
+            (true, Ok(held)) => {
+                let message = format!("{} objects are applied", inventory.len() - held.len());
+                self.events.normal(about(), "Applied", message);
             }
-            (true, Err(why)) => self.events.warning(about, "ApplyFailed", why),
+            (true, Err(why)) => self.events.warning(about(), "ApplyFailed", why),
             (false, _) => {}
         }
-        let status = json!({"observedGeneration": addon.metadata.generation, "objects": inventory, "objectCount": inventory.len(), "conditions": all});
+        let status = json!({"observedGeneration": addon.metadata.generation, "uid": addon.metadata.uid, "objects": inventory, "objectCount": inventory.len(), "conditions": all});
         self.patch_status(key, status).await?;
         Ok(Action::RequeueAfter(if result.is_ok() {
             REAPPLY_INTERVAL
@@ -236,7 +249,7 @@ impl AddonController {
         &self,
         addon: &Addon,
         inventory: &mut Vec<AddonObject>,
-    ) -> Result<Result<(), String>, CallError> {
+    ) -> Result<Result<Held, String>, CallError> {
         let objects = match self.objects(addon).await {
             Ok(objects) => objects,
             Err(why) => return Ok(Err(why)),
@@ -256,7 +269,7 @@ impl AddonController {
             .list()
             .iter()
             .filter(|a| a.metadata.name != addon.metadata.name)
-            .flat_map(|a| a.status.objects.clone())
+            .flat_map(|a| a.inventory().to_vec())
             .collect();
         let (mut wanted, mut unknown) = (Vec::new(), None);
         for object in &objects {
@@ -296,11 +309,11 @@ impl AddonController {
             .collect();
         if !new.is_empty() {
             inventory.extend(new);
-            self.patch_status(&addon.metadata.name, json!({"objects": inventory}))
-                .await?;
+            let status = json!({"uid": addon.metadata.uid, "objects": inventory});
+            self.patch_status(&addon.metadata.name, status).await?;
         }
         // Addons that share an object each keep their fields.
-        let mut manager = format!("kontiki-addon/{}", addon.metadata.name);
+        let mut manager = format!("{MANAGER_PREFIX}{}", addon.metadata.name);
         manager.truncate(MANAGER_LENGTH_MAX);
         let applier = Client::new(self.client.api().clone(), interned::text(&manager));
         for (index, (resource, entry, object)) in wanted.iter().enumerate() {
@@ -323,32 +336,19 @@ impl AddonController {
                 || wanted.iter().any(|(_, e, _)| e.is_same(entry))
                 || others.iter().any(|e| e.is_same(entry))
         };
-        // A Namespace goes last, and stays with the objects that stay in it.
-        let mut used_namespaces = HashSet::new();
-        let mut order = Vec::from_iter(inventory.iter().rev());
-        order.sort_by_key(|entry| entry.kind == "Namespace");
-        for entry in order {
-            let stays = is_kept(&entry)
-                || entry.kind == "Namespace"
-                    && (used_namespaces.contains(&entry.name)
-                        || others.iter().any(|o| o.namespace == entry.name));
-            match if stays {
-                Ok(false)
-            } else {
-                self.prune(&kinds, entry).await
-            } {
-                Ok(true) => {}
-                Ok(false) => _ = used_namespaces.insert(&entry.namespace),
-                Err(error) => {
-                    return Ok(Err(format!(
-                        "{} {} cannot be deleted: {error}",
-                        entry.kind, entry.name
-                    )));
-                }
-            }
+        let (kept, left): (Vec<&AddonObject>, Vec<&AddonObject>) =
+            inventory.iter().rev().partition(is_kept);
+        let used_namespaces: HashSet<String> = kept
+            .into_iter()
+            .chain(&others)
+            .map(|entry| entry.namespace.clone())
+            .collect();
+        let result = self.prune(&kinds, left, used_namespaces).await;
+        if let Ok(held) = &result {
+            *inventory = wanted.into_iter().map(|(_, entry, _)| entry).collect();
+            inventory.extend(held.iter().rev().map(|(entry, _)| entry.clone()));
         }
-        *inventory = wanted.into_iter().map(|(_, entry, _)| entry).collect();
-        Ok(Ok(()))
+        Ok(result)
     }
 
     async fn is_missing(&self, resource: &'static Resource, entry: &AddonObject) -> bool {
@@ -358,29 +358,68 @@ impl AddonController {
         matches!(found.await, Ok(None))
     }
 
-    /// Returns whether the object is gone.
-    async fn prune(&self, kinds: &Kinds, entry: &AddonObject) -> Result<bool, CallError> {
-        let Some(resource) = kinds.find(&entry.api_version, &entry.kind, true) else {
-            return Ok(true);
-        };
-        let (client, namespace, name) = (&self.client, &entry.namespace, &entry.name);
-        let Some(object) = client.get_opt::<Value>(resource, namespace, name).await? else {
-            return Ok(true);
-        };
-        let prunes = metadata(&object)
-            .annotations()
-            .entry(PRUNE_ANNOTATION)
-            .get();
-        if prunes == "false" {
-            return Ok(false);
+    /// Deletes the objects that have left the manifests, except those that hold data.
+    async fn prune(
+        &self,
+        kinds: &Kinds,
+        mut left: Vec<&AddonObject>,
+        mut used_namespaces: HashSet<String>,
+    ) -> Result<Held, String> {
+        let mut held = Held::new();
+        if left.is_empty() {
+            return Ok(held);
         }
-        let options = DeleteOptions {
-            propagation_policy: Some("Background"),
-            ..DeleteOptions::for_uid(kontiki_api::object::uid(&object))
-        };
-        if_exists(client.delete(resource, namespace, name, &options).await)?;
-        Ok(true)
+        let client = &self.client;
+        let stateful = prune::stateful_objects(client, kinds).await;
+        let stateful = stateful
+            .map_err(|e| format!("nothing is deleted while the owners of data are unknown: {e}"))?;
+        // A Namespace goes last, and stays with the objects that stay in it.
+        left.sort_by_key(|entry| entry.kind == "Namespace");
+        for entry in left {
+            let (namespace, name) = (&entry.namespace, &entry.name);
+            let failed = |e: CallError| format!("{} {name} cannot be deleted: {e}", entry.kind);
+            let Some(resource) = kinds.find(&entry.api_version, &entry.kind, true) else {
+                continue;
+            };
+            let found = client.get_opt::<LiveObject>(resource, namespace, name);
+            let Some(LiveObject { metadata }) = found.await.map_err(failed)? else {
+                continue;
+            };
+            match prune::decide(resource, &metadata, &stateful, &used_namespaces) {
+                Verdict::Delete => {
+                    let options = DeleteOptions {
+                        propagation_policy: Some("Background"),
+                        ..DeleteOptions::for_uid(&metadata.uid)
+                    };
+                    let deleted = client.delete(resource, namespace, name, &options).await;
+                    if_exists(deleted).map_err(failed)?;
+                    continue;
+                }
+                Verdict::Release => {}
+                Verdict::Hold(why) => held.push((entry.clone(), why)),
+            }
+            used_namespaces.insert(namespace.clone());
+        }
+        Ok(held)
     }
+}
+
+fn pruned_condition(held: &[(AddonObject, String)], is_deleting: bool) -> Condition {
+    if held.is_empty() {
+        return Condition::new("Pruned", "True", "Pruned", "", Timestamp::now());
+    }
+    let objects = held.iter().map(|(entry, why)| {
+        let key = format!("{}/{}", entry.namespace, entry.name);
+        format!("{} {} ({why})", entry.kind, key.trim_start_matches('/'))
+    });
+    let mut message = format!(
+        "not deleted: {}. Delete them with kubectl if their data is no longer needed",
+        some_of(objects, ", ")
+    );
+    if !is_deleting {
+        message += &format!(", or keep them with the annotation {PRUNE_ANNOTATION}=false");
+    }
+    Condition::new("Pruned", "False", "ObjectsKept", message, Timestamp::now())
 }
 
 async fn apply(
