@@ -160,6 +160,15 @@ fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'
         map("c")
     ))?;
     has_only("b c")?;
+    // `helm template >FILE` empties the file first.
+    in_master(": > /etc/kontiki/addons/file.yaml")?;
+    admin.until("the master has read the empty file", || {
+        let report = admin.kubectl("get machine master-2 -o jsonpath={.status.observed}")?;
+        let is_pruned = admin.kubectl("-n shop get configmap c").is_err();
+        ensure!(report.contains("it has no objects") || is_pruned);
+        Ok(())
+    })?;
+    admin.kubectl("-n shop get configmap c")?;
     in_master("rm /etc/kontiki/addons/file.yaml")?;
     has_only("b")?;
 

@@ -1,12 +1,15 @@
 //! Checks writes to the kinds, beyond what their schemas can.
 
+use std::collections::HashSet;
+
 use kontiki_api::conditions;
-use kontiki_api::object::{name, text};
+use kontiki_api::object::{name, namespace, text};
 use kontiki_api::own_kinds::{GROUP, OwnKindWrite};
 use kontiki_json::{Map, Value};
 use kontiki_schema::yaml;
 use serde::Deserialize;
 
+use crate::addon::Addon;
 use crate::config::ClusterConfig;
 use crate::machine::Machine;
 use crate::settings::{self, Settings};
@@ -56,8 +59,11 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
             Ok(Vec::new())
         }
         ("addons", _, Some(addon)) => {
-            for (index, manifest) in kontiki_api::object::list(addon, &["spec", "manifests"]).iter().enumerate() {
-                parse_manifests(text(manifest, &["inline"])).map_err(|e| format!("spec.manifests[{index}]: {e}"))?;
+            let addon = Addon::deserialize(addon).map_err(|e| e.to_string())?;
+            for (index, manifest) in addon.spec.manifests.iter().enumerate() {
+                if let Some(inline) = &manifest.inline {
+                    parse_manifests(inline).map_err(|e| format!("spec.manifests[{index}]: {e}"))?;
+                }
             }
             Ok(Vec::new())
         }
@@ -162,7 +168,8 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
 /// The objects in YAML documents, with those of a `List` in its place.
 ///
 /// # Errors
-/// A document is not YAML, or not an object with a kind and a name.
+/// A document is not YAML, or not an object with a kind and a name. No objects at all are an error
+/// too, as that is the output of a generator that has failed or not finished.
 pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
     let mut objects = Vec::new();
     for (number, document) in (1..).zip(yaml::parse_documents(documents)) {
@@ -180,7 +187,24 @@ pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
         }
         objects.extend(found);
     }
+    if objects.is_empty() {
+        return Err("it has no objects; to delete its objects, remove it".into());
+    }
     Ok(objects)
+}
+
+/// Whether the inline manifests of an Addon have an object that is not among `objects`.
+pub fn drops_objects(addon: &Addon, objects: &[Value]) -> bool {
+    fn key(object: &Value) -> [&str; 3] {
+        [text(object, &["kind"]), namespace(object), name(object)]
+    }
+    let staying: HashSet<_> = objects.iter().map(key).collect();
+    let manifests = addon.spec.manifests.iter();
+    let before: Vec<Value> = manifests
+        .filter_map(|manifest| parse_manifests(manifest.inline.as_ref()?).ok())
+        .flatten()
+        .collect();
+    before.iter().any(|object| !staying.contains(&key(object)))
 }
 
 #[cfg(test)]

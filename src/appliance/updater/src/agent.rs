@@ -530,18 +530,25 @@ impl Agent {
     }
 
     async fn sync_addons(&self) {
-        let (dirs, mut last) = (&self.updater.state.dirs, None);
+        let dirs = &self.updater.state.dirs;
+        let mut last = None;
+        let mut changed_at = Instant::now();
+        let mut due = changed_at;
         while self.updater.role.is_master() {
             let files = addon_files::read(dirs);
-            let is_known = last.as_ref().is_some_and(|(known, at): &(_, Instant)| {
-                Some(known) == files.as_ref() && at.elapsed() < ADDONS_RESYNC_INTERVAL
-            });
-            if let Some(files) = files.filter(|_| !is_known) {
-                match addon_files::sync(&files, dirs, &self.client).await {
+            // A file may be half written, so it counts only when the next read finds the same.
+            if files != last {
+                last = files;
+                changed_at = Instant::now();
+                due = changed_at;
+            } else if let Some(files) = files.filter(|_| Instant::now() >= due) {
+                let unchanged_for = changed_at.elapsed();
+                match addon_files::sync(&files, unchanged_for, dirs, &self.client).await {
                     Ok(ignored) => {
                         *self.ignored_addons.lock() = ignored;
                         self.report_due.notify_one();
-                        last = Some((files, Instant::now()));
+                        let rest = addon_files::REMOVAL_DELAY.checked_sub(unchanged_for);
+                        due = Instant::now() + rest.unwrap_or(ADDONS_RESYNC_INTERVAL);
                     }
                     Err(error) => tracing::warn!(
                         error = error_chain(&error),
