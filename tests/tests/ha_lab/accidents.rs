@@ -8,6 +8,31 @@ use kontiki_tests::lifecycle::Administrator;
 use super::declared::refused;
 
 #[test]
+fn copies_that_a_backup_tool_brings_back_do_no_harm() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &[])?;
+    let admin = Administrator::new(&lab)?;
+    let back_up = |object: &str| -> Result<String> {
+        let text = admin.kubectl(&format!("get {object} -o json"))?;
+        let mut copy: kontiki_json::Value = serde_json::from_str(&text)?;
+        let metadata = copy["metadata"].clone();
+        copy["metadata"] =
+            json!({"name": metadata["name"], "annotations": metadata["annotations"]});
+        Ok(copy.to_string())
+    };
+    let config = "clusterconfig/cluster";
+    admin.patch_spec(config, &json!({"rollout": {"trialSeconds": 20}}))?;
+    let copy = back_up(config)?;
+    admin.patch_spec(config, &json!({"rollout": {"trialSeconds": 30}}))?;
+    refused(admin.apply(&copy), "it is a copy")?;
+
+    // Created anew, it would cover the certificates that the user has got since.
+    admin.kontiki("certs revoke jane")?;
+    let copy = back_up(admin.kubectl("get revocations -o name")?.trim())?;
+    admin.kubectl("delete revocations --all")?;
+    refused(admin.apply(&copy), "it is a copy")
+}
+
+#[test]
 fn a_machine_is_not_removed_without_intent() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = Administrator::new(&lab)?;
