@@ -1,5 +1,5 @@
 //! Single-node test: takes a snapshot and a clone of a local volume on XFS while a pod writes to
-//! it, and checks that each is a point-in-time copy.
+//! it, and checks that each is a point-in-time copy. Then deletes the volume, and recovers it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -119,15 +119,40 @@ fn snapshots_and_clones_are_point_in_time_copies() -> Result<()> {
     let refused = node.kubectl(&["patch", "vs", "s", "--type=merge", "-p", change]);
     ensure!(refused.is_err_and(|e| e.to_string().contains("source is immutable")));
 
+    let volume = node.kubectl(&["get", "pvc", "source", "-o", "jsonpath={.spec.volumeName}"])?;
+    let volume: Value =
+        serde_json::from_str(&node.kubectl(&["get", "pv", &volume, "-o", "json"])?)?;
     node.kubectl(&["delete", "pods,pvc,vs", "--all", "--wait=false"])?;
     node.wait_kubectl(
         &["get", "pv,pvc,vs,vsc", "-o", "name"],
         DEADLINE,
         str::is_empty,
     )?;
-    ensure!(
-        std::fs::read_dir(&disk.0)?.count() == 0,
-        "directories are left"
-    );
+    recover(&node, &volume)?;
+
+    // The other directories go when the disk is needed. `dd` fails once it is full.
+    let filler = format!("of={}/filler", disk.0.display());
+    ensure!(process::run("dd", &["if=/dev/zero", "bs=1M", &filler]).is_err());
+    wait::until("only the volume and the filler are left", DEADLINE, || {
+        ensure!(std::fs::read_dir(&disk.0)?.count() == 2);
+        Ok(())
+    })
+}
+
+/// Gives a new claim the data of a deleted volume, as docs/storage/local.md describes.
+fn recover(node: &TestNode, deleted: &Value) -> Result<()> {
+    let mut spec = deleted["spec"].clone();
+    spec["claimRef"] = json!({"namespace": "default", "name": "recovered"});
+    let name = &deleted["metadata"]["name"];
+    let metadata = json!({"name": name, "finalizers": ["kontiki.dev/local-volume"],
+        "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.dev/local"}});
+    let volume =
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec});
+    let [mut claim, pod] = claim_and_pod("recovered", &Value::Null, "test -s /data/199");
+    claim["spec"]["volumeName"] = name.clone();
+    apply(node, &[volume, claim, pod])?;
+    let phase = ["get", "pod", "recovered", "-o", "jsonpath={.status.phase}"];
+    node.wait_kubectl(&phase, DEADLINE, |p| p == "Succeeded" || p == "Failed")?;
+    ensure!(node.kubectl(&phase)? == "Succeeded", "the data is lost");
     Ok(())
 }

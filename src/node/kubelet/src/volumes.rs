@@ -36,6 +36,7 @@ mod claim_volumes;
 // Reads claims and their bound PersistentVolumes from the API server.
 mod claims;
 mod container_mounts;
+pub(crate) mod deleted;
 mod disk_mount;
 // Records that the directory of a provisioned local volume has existed, so that a lost one is not
 // replaced by an empty one.

@@ -1,14 +1,15 @@
 //! The eviction manager: protects the node when memory, disk space or PIDs run out.
 //!
 //! Every ten seconds it reads the signals ([`threshold::Signal`]), which takes microseconds. It
-//! measures pods only when a threshold is met: it first removes dead containers and unused images,
-//! and then evicts one pod at a time ([`rank`]). Pods that exceed a limit of their own local
-//! storage are evicted too ([`local_storage`]).
+//! measures pods only when a threshold is met: it first removes deleted local volumes, dead
+//! containers and unused images, and then evicts one pod at a time ([`rank`]). Pods that exceed a
+//! limit of their own local storage are evicted too ([`local_storage`]).
 //!
 //! Thresholds, order, reasons and messages are upstream's. Invariant: a critical pod is never
 //! evicted.
 
 use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use crate::pod::view::Pod;
 use crate::pod::view::resources::{memory_request_bytes, storage_request_bytes};
 use crate::pod::workers::PodWorkers;
 use crate::pod::workers::forced_termination::ActivePod;
+use crate::volumes::deleted::DeletedVolumes;
 
 pub mod local_storage;
 pub mod message;
@@ -38,7 +40,7 @@ use local_storage::StorageLimitViolation;
 use message::ContainerResourceUsage;
 use observe::{NodeSignals, read_signals};
 use rank::EvictionCandidate;
-use tracker::{ThresholdTracker, thresholds_not_reclaimed};
+use tracker::{ThresholdTracker, thresholds_met, thresholds_not_reclaimed};
 use usage::{PodUsageReader, WritableLayerUsage};
 
 /// How often the signals are read.
@@ -60,6 +62,7 @@ pub(crate) struct EvictionManager {
     workers: PodWorkers,
     host: Arc<dyn HostStats>,
     images: Arc<ImageGc>,
+    deleted_volumes: Arc<DeletedVolumes>,
     tracker: ThresholdTracker,
     /// When the local storage of a pod with limits is measured next, by uid.
     next_measurements: HashMap<String, Instant>,
@@ -71,10 +74,16 @@ impl EvictionManager {
         host: Arc<dyn HostStats>,
         images: Arc<ImageGc>,
     ) -> EvictionManager {
+        let context = &workers.context;
+        let deleted_volumes = Arc::new(DeletedVolumes::new(
+            context.config.local_volumes_dir(),
+            context.volumes.size_limits(),
+        ));
         EvictionManager {
             workers,
             host,
             images,
+            deleted_volumes,
             tracker: ThresholdTracker::default(),
             next_measurements: HashMap::new(),
         }
@@ -82,6 +91,15 @@ impl EvictionManager {
 
     /// Starts the manager.
     pub(crate) fn start(mut self, tasks: &Tasks) {
+        // Removing a large volume takes long, and must not delay an eviction for memory.
+        let (deleted, host) = (self.deleted_volumes.clone(), self.host.clone());
+        tasks.spawn_until_cancelled("deleted-volumes", async move {
+            loop {
+                let (deleted, host) = (deleted.clone(), host.clone());
+                blocking::run(move || deleted.purge_expired(&*host, jiff::Timestamp::now())).await;
+                tokio::time::sleep(INTERVAL).await;
+            }
+        });
         tasks.spawn_until_cancelled("eviction", async move {
             loop {
                 let evicted = self.synchronize().await;
@@ -118,9 +136,42 @@ impl EvictionManager {
         blocking::run(move || read_signals(&context, &*host, image_dir.as_deref())).await
     }
 
+    /// Reads the signals after deleted volumes have made room, so that these never cause
+    /// `DiskPressure`, which keeps new pods away for minutes.
+    async fn purge_and_observe(&self) -> NodeSignals {
+        let (context, host) = (self.workers.context.clone(), self.host.clone());
+        let deleted = self.deleted_volumes.clone();
+        let image_dir = self.images.directory().await;
+        blocking::run(move || {
+            let config = &context.config;
+            let device = |dir: &Path| host.file_system(dir).map(|fs| fs.device);
+            let has_volumes = |dir: &Path| device(dir) == device(&config.local_volumes_dir());
+            let needs_room = |node: &NodeSignals| {
+                let met = thresholds_met(&config.eviction.thresholds, &node.observations);
+                met.iter().any(|threshold| match threshold.signal {
+                    Signal::NodeFsAvailable | Signal::NodeFsInodesFree => {
+                        has_volumes(&config.root_dir)
+                    }
+                    Signal::ImageFsAvailable | Signal::ImageFsInodesFree => {
+                        image_dir.as_deref().is_some_and(has_volumes)
+                    }
+                    _ => false,
+                })
+            };
+            let read = || read_signals(&context, &*host, image_dir.as_deref());
+            let node = read();
+            if !needs_room(&node) {
+                return node;
+            }
+            deleted.purge_while(|_| needs_room(&read()));
+            read()
+        })
+        .await
+    }
+
     /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
     pub(crate) async fn synchronize(&mut self) -> Vec<String> {
-        let node = self.observe().await;
+        let node = self.purge_and_observe().await;
         let config = self.workers.context.config.eviction.clone();
         let period = config.pressure_transition_period;
         let now = Instant::now();

@@ -176,7 +176,8 @@ fn delete_volumes(lab: &Lab<'_>) -> Result<()> {
     })?;
     let on_node = |line: &str| lab.command(&format!("exec worker-1 -- {line}")).read();
     expect(TIMEOUT, "state.json", || on_node("ls /var/lib/hostpath"))?;
-    let local_files = "find /var/lib/kontiki/kubelet/local-volumes -name file";
+    let local_files =
+        "find /var/lib/kontiki/kubelet/local-volumes -name file -not -path */deleted-*";
     expect(TIMEOUT, "", || on_node(local_files))?;
     let volumes = "{.status.volumesAttached}{.status.volumesInUse}";
     expect_field(lab, "node/worker-1", volumes, "")?;

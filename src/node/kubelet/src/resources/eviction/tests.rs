@@ -36,6 +36,30 @@ fn manager(kubelet: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
 }
 
 #[tokio::test]
+async fn a_deleted_volume_is_removed_only_for_a_threshold_of_its_own_disk() {
+    let kubelet = TestKubelet::start();
+    let volumes = kubelet.workers.context.config.local_volumes_dir();
+    let kept = volumes.join("deleted-1-pvc-1");
+    std::fs::create_dir_all(&kept).expect("created");
+    let (mut manager, host) = manager(&kubelet);
+    for (available_gib, device_of_volumes, stays) in [(50, 1, true), (9, 2, true), (9, 1, false)] {
+        let disk = |device| FileSystemStats {
+            device,
+            capacity_bytes: 100 * GIB,
+            available_bytes: available_gib * GIB,
+            ..FileSystemStats::default()
+        };
+        host.node.lock().file_systems = [
+            (volumes.clone(), disk(device_of_volumes)),
+            ("/".into(), disk(1)),
+        ]
+        .into();
+        manager.synchronize().await;
+        assert_eq!(kept.exists(), stays);
+    }
+}
+
+#[tokio::test]
 async fn a_full_disk_evicts_the_pod_that_fills_it() {
     let kubelet = TestKubelet::start();
     let volumes = |name: &str| json!({"volumes": [{"name": name, "emptyDir": {}}]});

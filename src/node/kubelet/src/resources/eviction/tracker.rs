@@ -41,7 +41,10 @@ pub struct ThresholdTracker {
 }
 
 /// Returns the thresholds that the observations meet.
-fn thresholds_met(thresholds: &[Threshold], observations: &Observations) -> Vec<Threshold> {
+pub(super) fn thresholds_met(
+    thresholds: &[Threshold],
+    observations: &Observations,
+) -> Vec<Threshold> {
     thresholds_met_with_margin(thresholds, observations, |_| None)
 }
 

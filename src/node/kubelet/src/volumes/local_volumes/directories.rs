@@ -17,7 +17,7 @@ use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
 
 use crate::volumes::size_limits::SizeLimits;
-use crate::volumes::{VolumeError, existence_marker, file_error, remove_if_present};
+use crate::volumes::{VolumeError, deleted, existence_marker, file_error, remove_if_present};
 
 /// The maximum time for which pods are frozen. It is shorter than the time in which default probes
 /// fail three times.
@@ -77,16 +77,14 @@ impl Directories {
         self.paths(name).is_ok_and(|(dir, _)| dir.is_dir())
     }
 
-    /// Removes a directory if it exists. It is renamed first, so that a partly removed directory is
-    /// never copied.
+    /// Takes a directory out of use if it exists. It stays recoverable for a while ([`deleted`]).
     pub(super) fn remove(&self, name: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         remove_if_present(&unfinished)?;
         if dir.is_dir() {
-            self.limits.rename_durably(&dir, &unfinished)?;
+            deleted::retain(&self.limits, &self.root, name, jiff::Timestamp::now())?;
         }
-        existence_marker::remove(&dir)?;
-        Ok(remove_if_present(&unfinished)?)
+        Ok(existence_marker::remove(&dir)?)
     }
 
     /// Copies the source to an unfinished directory while the existing cgroups in the list are

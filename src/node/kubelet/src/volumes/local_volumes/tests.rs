@@ -112,7 +112,10 @@ async fn only_directories_of_volumes_and_snapshots_are_removed() {
         json!({DISCARD_REQUESTS: "pvc-1,pvc-gone,snapshot-1,other,../pvc-2,pvc-/../other"});
     let answer = node.handle_requests(request, Box::new(copy_file)).await;
     assert_eq!(answer[DISCARD_RESULTS], "pvc-1,pvc-gone,snapshot-1");
-    assert_eq!(fs::read_dir(node.path("")).expect("there").count(), 1);
+    assert_eq!(fs::read_dir(node.path("")).expect("there").count(), 3);
+    for gone in ["pvc-1", "snapshot-1", "..snapshot-1"] {
+        assert!(!node.path(gone).exists(), "{gone}");
+    }
     assert!(node.path("other").exists() && node.path("../pvc-2").exists());
 }
 

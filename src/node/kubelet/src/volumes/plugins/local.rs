@@ -22,7 +22,7 @@ use crate::volumes::locks::PathLocks;
 use crate::volumes::ownership::{self, fs_group};
 use crate::volumes::size_limits::{SizeLimit, SizeLimits};
 use crate::volumes::{
-    VolumeContext, VolumeError, VolumePlugin, disk_mount, existence_marker, file_error,
+    VolumeContext, VolumeError, VolumePlugin, deleted, disk_mount, existence_marker, file_error,
 };
 
 /// A local PersistentVolume as one pod uses it.
@@ -104,10 +104,16 @@ impl VolumePlugin for LocalVolumes {
         let mut limit = None;
         if let Some(size_bytes) = volume.provisioned_bytes {
             if !path.is_dir() {
-                existence_marker::check_never_existed(&path)?;
                 let (limits, dir) = (self.size_limits.clone(), path.clone());
                 let group = fs_group(context.pod)?;
-                blocking::run(move || create(&limits, &dir, group)).await?;
+                blocking::run(move || {
+                    if deleted::recover(&limits, &dir)? {
+                        return Ok(());
+                    }
+                    existence_marker::check_never_existed(&dir)?;
+                    create(&limits, &dir, group)
+                })
+                .await?;
             }
             let dir = path.clone();
             blocking::run(move || existence_marker::write(&dir)).await;
