@@ -1,4 +1,4 @@
-// Edits an object. A dry run of the server-side apply shows what would change before anything does.
+// Edits or creates an object. A dry run shows what would change before anything does.
 
 import { yaml } from "@codemirror/lang-yaml";
 import { HighlightStyle, syntaxHighlighting } from "@codemirror/language";
@@ -8,13 +8,17 @@ import { tags } from "@lezer/highlight";
 import { minimalSetup } from "codemirror";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { parse, stringify } from "yaml";
-import { ApiError, call, patch, withQuery, type KubeObject } from "./api";
+import { call, patch, withQuery, type KubeObject } from "./api";
+import { isEqual, mergePatch } from "./mergePatch";
 import { nonce, Problem } from "./parts";
 import { apiPath, byKind, objectHref } from "./resources";
 import { namespace } from "./router";
 
 /** The version in which the API server reads YAML: `yes` and `0644` are no strings there. */
 const YAML = { version: "1.1", lineWidth: 0, aliasDuplicateObjects: false } as const;
+/** How often a patch is sent if another write comes between it and its read. */
+const TRIES_MAX = 5;
+const MANAGER = "kontiki-dashboard";
 const SAMPLE = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: example\ndata:\n  key: value\n";
 const colours = HighlightStyle.define([
   { tag: tags.propertyName, color: "var(--accent)" },
@@ -30,7 +34,7 @@ interface Change {
   save: () => Promise<unknown>;
 }
 
-/** The object without the fields that the server writes. Its uid keeps an apply from creating it anew. */
+/** The object without the fields that the server writes. Its uid tells it from a later object of the same name. */
 function editable({ apiVersion, kind, metadata, status: _, ...rest }: KubeObject): string {
   const { managedFields, resourceVersion, generation, creationTimestamp, ...own } = metadata as any;
   return stringify({ apiVersion, kind, metadata: own, ...rest }, YAML);
@@ -39,10 +43,28 @@ function editable({ apiVersion, kind, metadata, status: _, ...rest }: KubeObject
 const parseText = (text: string) =>
   parse(text, { ...YAML, customTags: (all) => all.filter((tag) => !(tag as { tag: string }).tag.endsWith(":timestamp")) });
 
-/** The paths of all fields. An item of a list is known by its name, else by its place. */
-function pathsOf(value: any, path = ""): string[] {
-  const children = typeof value === "object" ? Object.entries<any>(value ?? {}) : [];
-  return [path, ...children.flatMap(([key, child]) => pathsOf(child, `${path}.${(Array.isArray(value) && child?.name) || key}`))];
+/** Sends only the change, so that other fields keep their values and their managers. Returns the object before and after. */
+async function update(path: string, url: string, base: KubeObject, edited: KubeObject): Promise<[KubeObject, KubeObject]> {
+  for (let tries = 1; ; tries++) {
+    const live: KubeObject = await call(path);
+    const { uid, resourceVersion } = live.metadata;
+    if (uid !== base.metadata.uid) throw new Error("The object was deleted and created again. Copy your change, and reload the page.");
+    const change = mergePatch(base, edited, live);
+    try {
+      return [live, await patch(url, { ...change, metadata: { ...change.metadata, uid, resourceVersion } })];
+    } catch (error: any) {
+      if (error.code !== 409 || tries === TRIES_MAX) throw error;
+    }
+  }
+}
+
+/** Names the other managers that lose fields by a write. */
+function takeoverNotice(before: KubeObject, after: KubeObject): string {
+  const entries = ({ metadata }: KubeObject) => (metadata.managedFields ?? []) as { manager: string; fieldsV1: unknown }[];
+  const losers = entries(before)
+    .filter((old) => old.manager !== MANAGER && !entries(after).some((e) => e.manager === old.manager && isEqual(e.fieldsV1, old.fieldsV1)))
+    .map((old) => old.manager);
+  return losers.length ? `This takes fields over from ${losers.join(", ")}, which may set them back or report a conflict.` : "";
 }
 
 /** `original` is the text that the editor has begun with, if it was that of an object. */
@@ -52,30 +74,18 @@ async function preview(text: string, original?: string): Promise<Change> {
   if (!resource || !body.metadata?.name)
     throw new Error("The text has to be one object with apiVersion, kind and metadata.name, of a kind that the cluster serves.");
   const target = { namespace: body.metadata.namespace ?? (namespace() || "default"), name: body.metadata.name };
-  const path = apiPath({ ...resource, apiVersion: body.apiVersion }, target.namespace, target.name);
-  const url = (dryRun: string, force = false) =>
-    withQuery(path, { fieldManager: "kontiki-dashboard", fieldValidation: "Strict", force, dryRun });
-  const live: KubeObject | undefined = await call(path).catch((error) => (error.code === 404 ? undefined : Promise.reject(error)));
-  let notice = live && !original ? "This object exists already. " : "";
-  let write = (dryRun = "") => patch(url(dryRun), body, "apply");
-  let after = await write("All").catch((error) => {
-    if (!(error instanceof ApiError && error.message.startsWith("Apply failed with"))) throw error;
-    notice += `This takes fields over from another manager, which may set them back: ${error.message.replace(/^Apply failed with [^:]*: /, "")}`;
-    write = (dryRun = "") => patch(url(dryRun, true), body, "apply");
-    return write("All");
-  });
-  const [wanted, remaining] = [body, after].map((object) => new Set(pathsOf(object)));
-  if (live && original && pathsOf(parseText(original)).some((field) => !wanted.has(field) && remaining.has(field))) {
-    notice = "An apply would keep fields that you have deleted, so this replaces the object. Those with a default return.";
-    write = (dryRun = "") =>
-      call(url(dryRun), {
-        method: "PUT",
-        body: { ...body, metadata: { ...body.metadata, resourceVersion: live.metadata.resourceVersion } },
-      });
-    after = await write("All");
-  }
+  const base: KubeObject | undefined = original && parseText(original);
+  const identity = ({ kind, metadata }: KubeObject) => [kind, metadata.namespace, metadata.name];
+  const isUpdate = base && isEqual(identity(base), identity(body));
+  if (base && !isUpdate && body.metadata.uid) throw new Error("An object cannot be renamed. To create a copy, remove metadata.uid.");
+  const path = apiPath({ ...resource, apiVersion: body.apiVersion }, target.namespace, isUpdate ? target.name : "");
+  const write = async (dryRun = ""): Promise<[KubeObject | undefined, KubeObject]> => {
+    const url = withQuery(path, { fieldManager: MANAGER, fieldValidation: "Strict", dryRun });
+    return isUpdate ? update(path, url, base, body) : [undefined, await call(url, { method: "POST", body })];
+  };
+  const [live, after] = await write("All");
   const save = () => write().then(() => (location.hash = objectHref(resource.id, target)));
-  return { before: live ? editable(live) : "", after: editable(after), notice, save };
+  return { before: live ? editable(live) : "", after: editable(after), notice: live ? takeoverNotice(live, after) : "", save };
 }
 
 /** With `original`, the differences to it. */

@@ -73,9 +73,8 @@ export async function call<T = any>(path: string, options?: Options): Promise<T>
   return (await send(path, options)).json();
 }
 
-export function patch(path: string, body: unknown, type: "merge" | "json" | "apply" = "merge") {
-  const contentType = type === "apply" ? "application/apply-patch+yaml" : `application/${type}-patch+json`;
-  return call<KubeObject>(path, { method: "PATCH", body, headers: { "Content-Type": contentType } });
+export function patch(path: string, body: unknown, type: "merge" | "json" = "merge") {
+  return call<KubeObject>(path, { method: "PATCH", body, headers: { "Content-Type": `application/${type}-patch+json` } });
 }
 
 /** A path with the parameters that have a value. */

@@ -102,6 +102,33 @@ await runAll({
     await until("it is deleted", async () => !(await kubectl("-n shop get configmaps")).includes("prices"));
   },
 
+  async "an edit leaves concurrent writes and the fields of other managers alone"() {
+    const helm = (data) =>
+      kubectl(
+        "-n shop apply --server-side --field-manager=helm -f -",
+        JSON.stringify({ apiVersion: "v1", kind: "ConfigMap", metadata: { name: "stock" }, data }),
+      );
+    const data = async () => JSON.parse(await kubectl("-n shop get configmap stock -o jsonpath={.data}"));
+    const review = async (key, digit) => {
+      await go(page, "/configmaps/shop/stock?tab=yaml");
+      await page.getByRole("textbox", { name: "YAML" }).getByText(key).click();
+      for (const stroke of ["End", "ArrowLeft", "Backspace", digit]) await page.keyboard.press(stroke);
+      await press(page, "Review changes");
+      await see(page, "takes fields over");
+    };
+    await helm({ apple: "1", pear: "1", plum: "1" });
+    await review("apple", "2");
+    await helm({ apple: "1", pear: "3", plum: "1" });
+    await press(page, "Apply");
+    await see(page, "Details");
+    assert.deepEqual(await data(), { apple: "2", pear: "3", plum: "1" });
+    await review("plum", "4");
+    await helm({ apple: "2", pear: "5", plum: "5" });
+    await press(page, "Apply");
+    await see(page, ".data.plum has changed");
+    assert.deepEqual(await data(), { apple: "2", pear: "5", plum: "5" });
+  },
+
   async "any kind is live, and hostile texts stay text"() {
     await go(page, "/clusterroles.rbac.authorization.k8s.io?q=onerror");
     await see(page, "There are none.");
