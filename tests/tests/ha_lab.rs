@@ -13,6 +13,8 @@ mod dashboard;
 mod declared;
 // `kontiki why`, `doctor` and `support-bundle`.
 mod diagnosis;
+// The commands for a cluster whose API refuses most requests.
+mod emergency;
 // A lab whose kubelets have an in-memory container runtime.
 mod fake_nodes;
 // A long-running test: workloads of every kind while the leader is killed.

@@ -54,6 +54,18 @@ pub struct Attributes<'a> {
     pub path: &'a str,
 }
 
+impl Attributes<'_> {
+    /// The permission of administrators, which gives access to the cluster's keys.
+    pub fn administer() -> Self {
+        Attributes {
+            verb: "administer",
+            group: own_kinds::GROUP,
+            resource: "clusterconfigs",
+            ..Attributes::default()
+        }
+    }
+}
+
 /// The decision about a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
@@ -154,15 +166,9 @@ impl Authorizer {
         }
         let is_download =
             attributes.verb == "get" && NODE_PATHS.iter().any(|p| attributes.path.starts_with(p));
-        let administer = Attributes {
-            verb: "administer",
-            group: own_kinds::GROUP,
-            resource: "clusterconfigs",
-            ..Attributes::default()
-        };
         user.is_in_group(MASTERS)
             || is_download && node::node_identity(user).is_some()
-            || self.rbac.authorize(user, &administer).is_ok()
+            || self.rbac.authorize(user, &Attributes::administer()).is_ok()
     }
 }
 

@@ -23,6 +23,7 @@ mod compiled;
 // Matches a request against the resource rules and label selectors of a webhook or an admission
 // policy.
 mod criteria;
+mod exemptions;
 // The trait that converts objects to the API version that a rule names.
 mod kind_versions;
 // Decides whether a webhook is called, by its criteria and its `matchConditions`.

@@ -8,6 +8,10 @@ use kontiki_api::{ApiError, Resource, field_selector, go_duration, names};
 use kontiki_auth::authorizer::Attributes;
 use percent_encoding::percent_decode_str;
 
+/// The paths below `nodes/NAME/proxy` that `kontiki doctor` and `support-bundle` read.
+pub(crate) const NODE_DIAGNOSTICS_PATHS: &[&str] =
+    &["/diagnostics/checks", "/diagnostics/files", "/metrics"];
+
 /// The timeout of requests other than watches and streams.
 pub(super) const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 

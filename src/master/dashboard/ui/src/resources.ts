@@ -1,7 +1,7 @@
 // The resources that the cluster serves, and what the user may do with them.
 
 import { signal } from "@preact/signals";
-import { call, type Metadata } from "./api";
+import { ApiError, call, type Metadata } from "./api";
 import { href } from "./router";
 
 export interface Resource {
@@ -57,8 +57,14 @@ async function discover(): Promise<Resource[]> {
 }
 
 async function rulesIn(namespace: string): Promise<Rule[]> {
-  const review = await call("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", { method: "POST", body: { spec: { namespace } } });
-  return review.status.resourceRules ?? [];
+  try {
+    const review = await call("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", { method: "POST", body: { spec: { namespace } } });
+    return review.status.resourceRules ?? [];
+  } catch (error) {
+    // A dead webhook fails the review. The page then hides nothing, so that the webhook can be removed here.
+    if (error instanceof ApiError && error.code === 500) return [{ verbs: ["*"], apiGroups: ["*"], resources: ["*"] }];
+    throw error;
+  }
 }
 
 export async function loadResources(namespace: string) {

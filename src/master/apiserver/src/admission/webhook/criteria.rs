@@ -11,6 +11,7 @@ use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, List, metadata};
 
 use super::KindVersions;
+use super::exemptions::is_exempt;
 use super::rules::WebhookRule;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionRequest, NamespaceReader};
 
@@ -56,7 +57,7 @@ impl MatchCriteria {
     }
 
     /// Returns the resource that the rules match, whose version can differ from the request's, or
-    /// `None` if the request does not match.
+    /// `None` if the request does not match or is exempt.
     ///
     /// # Errors
     /// A selector cannot be evaluated.
@@ -75,7 +76,7 @@ impl MatchCriteria {
             Some(rules) => self.resource_matched_by_rules(rules, request, cx.version_converter),
             None => Some(request.resource),
         };
-        let Some(resource) = resource else {
+        let Some(resource) = resource.filter(|_| !is_exempt(request, cx)) else {
             return Ok(None);
         };
         let matches =
