@@ -31,6 +31,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use clap::FromArgMatches;
+use kontiki_api::Reason;
 use kontiki_cli::report::ProblemFound;
 use kontiki_reconcile::CallError;
 
@@ -56,8 +57,25 @@ fn main() -> ExitCode {
             if !message.is_empty() {
                 print_error(&format!("kontiki: {message}"));
             }
+            if let Some(advice) = advice(&e) {
+                print_error(advice);
+            }
             exit_code(&e)
         }
+    }
+}
+
+/// What a failed request means for the user, whichever command has sent it.
+fn advice(error: &anyhow::Error) -> Option<&'static str> {
+    const OUTCOME_UNKNOWN: &str =
+        "The request may have taken effect all the same: check before you repeat a change.";
+    match error.chain().find_map(|e| e.downcast_ref::<CallError>())? {
+        CallError::Unavailable {
+            maybe_executed: true,
+            ..
+        } => Some(OUTCOME_UNKNOWN),
+        CallError::Refused(e) if e.reason() == Reason::Timeout => Some(OUTCOME_UNKNOWN),
+        _ => None,
     }
 }
 
@@ -103,4 +121,30 @@ fn hide_token(token: &str) {
 #[allow(clippy::print_stderr, reason = "errors of commands")]
 fn print_error(line: &str) {
     eprintln!("{line}");
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_api::ApiError;
+
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_is_not_reported_as_a_refusal() {
+        let refused = |reason| CallError::Refused(ApiError::new(reason, ""));
+        let lost = |maybe_executed| CallError::Unavailable {
+            reason: String::new(),
+            maybe_executed,
+        };
+        for (error, is_unknown) in [
+            (lost(true), true),
+            (lost(false), false),
+            (refused(Reason::Timeout), true),
+            (refused(Reason::Conflict), false),
+        ] {
+            let error = anyhow::Error::new(error).context("removing m1");
+            let text = advice(&error).unwrap_or_default();
+            assert_eq!(text.contains("taken effect"), is_unknown, "{error:#}");
+        }
+    }
 }

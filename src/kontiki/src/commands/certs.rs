@@ -219,7 +219,7 @@ async fn step(
     let ca = upgrade::watch(access, is_over, out).await?.status.ca;
     if let Some(why) = &ca.failure {
         bail!(
-            "{why}. The machines return to the phase before; run this command again when the cause is removed"
+            "{why}. The machines return to the phase before. The rotation stays requested: the cluster tries again every six hours, and this command does so at once"
         );
     }
     Ok(ca)
@@ -265,7 +265,8 @@ async fn rotate(args: &RotateArgs, out: &mut dyn Write) -> Result<()> {
     if !args.stolen {
         let ca = switch(access, false, out).await?;
         return Inventory::read(access)
-            .await?
+            .await
+            .context("the CAs were rotated, but the users of the old one cannot be listed")?
             .print_users_of_old_ca(&ca, out);
     }
     ensure!(
@@ -283,7 +284,11 @@ async fn rotate(args: &RotateArgs, out: &mut dyn Write) -> Result<()> {
         step(access, "retire?force", None, out).await?;
     }
     switch(access, true, out).await?;
-    step(access, "retire?stolen&force", None, out).await?;
+    step(access, "retire?stolen&force", None, out)
+        .await
+        .context(
+            "a new CA issues, but the stolen one may still be trusted; see `kontiki certs list`",
+        )?;
     Ok(writeln!(
         out,
         "The stolen CA is retired, and all bootstrap tokens are deleted.\n\

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_api::conditions;
-use kontiki_cli::report::{OutputFormat, ProblemFound};
+use kontiki_cli::report::{GOES_ON, OutputFormat, ProblemFound};
 use kontiki_cli::{api_client, raw};
 use kontiki_client::percent_encode;
 use kontiki_cluster::{
@@ -345,14 +345,14 @@ pub(super) async fn watch(
                 if matches!(e.code(), 401 | 403 | 404)
                     && last_answer.elapsed() > Duration::from_secs(10) =>
             {
-                bail!(e)
+                return Err(e).context(GOES_ON);
             }
             Err(e) if last_answer.elapsed() > SILENCE_MAX => {
-                return Err(e).context("the cluster goes on without this command");
+                return Err(e).context(GOES_ON);
             }
             Err(e) => {
                 // A master may have written a new kubeconfig.
-                api = client(access)?;
+                api = client(access).context(GOES_ON)?;
                 (last_answer.elapsed() > Duration::from_secs(10)
                     && !last_line.starts_with(NO_ANSWER))
                 .then(|| format!("{NO_ANSWER}: {e}"))
@@ -374,7 +374,13 @@ async fn print_status(
 ) -> Result<()> {
     let all: Vec<Machine> = client(access)?
         .list(machines(), ListParams::default())
-        .await?;
+        .await
+        .with_context(|| {
+            format!(
+                "the change is {}, but the machines cannot be listed",
+                state(config).0
+            )
+        })?;
     let rows: Vec<_> = all
         .into_iter()
         .map(|machine| {
@@ -407,6 +413,13 @@ async fn print_status(
         text += &format!("{state}: {message}\n");
     }
     format.print(&data, || text, out)?;
-    ensure!(!has_failed, ProblemFound(format!("{state}: {message}")));
+    let outlook = match state {
+        reason::BLOCKED => ". The change stays requested, and goes on when that is resolved",
+        _ => "",
+    };
+    ensure!(
+        !has_failed,
+        ProblemFound(format!("{state}: {message}{outlook}"))
+    );
     Ok(())
 }

@@ -296,6 +296,16 @@ fn to_json(member: &MemberStatus) -> Value {
     })
 }
 
+/// The error for a response that cannot be put together after its request has succeeded. Clients
+/// repeat a request after a 503, so a change must not end with one.
+fn response_error(call: &EndpointRequest, error: ApiError) -> ApiError {
+    if call.method.is_safe() {
+        return error;
+    }
+    let why = format!("the change was made, but its result cannot be read: {error}");
+    ApiError::new(Reason::InternalError, why)
+}
+
 fn method_not_allowed() -> ApiError {
     let why = "the server does not allow this method on the requested resource";
     ApiError::new(Reason::MethodNotAllowed, why)

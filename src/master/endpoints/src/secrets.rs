@@ -8,7 +8,7 @@ use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_raft::MemberStatus;
 
-use crate::{method_not_allowed, unknown_endpoint};
+use crate::{method_not_allowed, response_error, unknown_endpoint};
 
 /// Answers `GET secrets`, `POST secrets/rotate-key`, `DELETE secrets/NAMESPACE/NAME`,
 /// `GET recovery-file`, and `POST recovery-file`, which replaces its key.
@@ -58,7 +58,8 @@ pub(crate) async fn answer(
             if is_new {
                 encryption.replace_recovery_key().await?;
             }
-            let content = encryption.recovery_file().await?;
+            let content = encryption.recovery_file().await;
+            let content = content.map_err(|e| response_error(call, e))?;
             tracing::info!(is_new, by = call.user, "sending the recovery file");
             Ok(EndpointResponse::json(&json!({"content": content})))
         }

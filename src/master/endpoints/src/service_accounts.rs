@@ -6,7 +6,7 @@ use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointRespo
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_json::{Value, json};
 
-use crate::{method_not_allowed, unknown_endpoint};
+use crate::{method_not_allowed, response_error, unknown_endpoint};
 
 /// Answers `GET service-accounts`, `POST service-accounts/rotate-key`,
 /// `POST service-accounts/retire-keys` and `POST service-accounts/import-key` with the keys, oldest
@@ -48,7 +48,9 @@ pub(crate) async fn answer(
         ) => return Err(method_not_allowed()),
         _ => return Err(unknown_endpoint(call)),
     }
-    let keys = keys.key_statuses().await?.into_iter().map(|key| {
+    let statuses = keys.key_statuses().await;
+    let statuses = statuses.map_err(|e| response_error(call, e))?;
+    let keys = statuses.into_iter().map(|key| {
         json!({
             "id": key.id,
             "algorithm": key.algorithm.name(),

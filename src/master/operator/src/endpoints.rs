@@ -135,11 +135,15 @@ impl Operator {
                 ..request
             });
             self.parts.records.write(&mut record).await?;
-            // The change also wakes the leader.
+            // The rotation is stored, so nothing below may fail the request. The note wakes the
+            // leader, which otherwise finds the rotation in its next pass.
             let note = format!("{user} at {}", jiff::Timestamp::now());
             let patch =
                 json!({"metadata": {"annotations": {"kontiki.dev/ca-rotation-asked-by": note}}});
-            machines::merge_patch(client, cluster_configs(), CLUSTER_NAME, &patch).await?;
+            let noted = machines::merge_patch(client, cluster_configs(), CLUSTER_NAME, &patch);
+            if let Err(error) = noted.await {
+                tracing::warn!(%error, by = user, "the ClusterConfig does not name who asked for the CA rotation");
+            }
         }
         Ok(json!({"generation": issuing + u32::from(!is_issuing)}))
     }

@@ -73,7 +73,7 @@ pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> R
         removed: MemberView,
     }
     let path = format!("{PATH}/{}", percent_encode(member));
-    let failure = format!("{member} is not removed");
+    let failure = format!("removing {member}");
     let body = endpoint::request(client, http::Method::DELETE, &path, failure).await?;
     let Removed { removed: m } = serde_json::from_slice(&body)?;
     writeln!(

@@ -72,6 +72,9 @@ impl OutputFormat {
     }
 }
 
+/// The context of an error that only keeps a command from following its change.
+pub const GOES_ON: &str = "the cluster has accepted the change, and goes on without this command";
+
 /// The error of a command that has worked, and has found something wrong.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

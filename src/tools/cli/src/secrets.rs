@@ -4,13 +4,13 @@
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_client::RestClient;
 use serde::Deserialize;
 
 use crate::endpoint;
-use crate::report::OutputFormat;
+use crate::report::{GOES_ON, OutputFormat};
 
 /// The endpoint for the encryption.
 const PATH: &str = "/kontiki/v1/secrets";
@@ -63,7 +63,7 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
         key: String,
     }
     let path = format!("{PATH}/rotate-key");
-    let failure = "the key is not replaced";
+    let failure = "replacing the key";
     let body = endpoint::request(client, http::Method::POST, &path, failure).await?;
     let Rotated { key } = serde_json::from_slice(&body)?;
     writeln!(
@@ -71,7 +71,8 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
         "{key} is the new key; the Secrets are being encrypted with it"
     )?;
     loop {
-        let status: EncryptionStatus = endpoint::parse_response(&fetch_status(client).await?)?;
+        let body = fetch_status(client).await.context(GOES_ON)?;
+        let status: EncryptionStatus = endpoint::parse_response(&body)?;
         if !status.is_rewriting {
             write!(out, "{}", describe(&status))?;
             return Ok(());
@@ -98,7 +99,7 @@ pub async fn discard_undecryptable(
         bail!("{secret:?} is not a Secret; write it as NAMESPACE/NAME");
     }
     let path = format!("{PATH}/{secret}");
-    let failure = format!("{secret} is not deleted");
+    let failure = format!("deleting {secret}");
     endpoint::request(client, http::Method::DELETE, &path, failure).await?;
     writeln!(out, "{secret} was deleted")?;
     Ok(())

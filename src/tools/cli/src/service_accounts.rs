@@ -12,7 +12,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::endpoint;
-use crate::report::OutputFormat;
+use crate::report::{GOES_ON, OutputFormat};
 
 /// The endpoint for the keys.
 const PATH: &str = "/kontiki/v1/service-accounts";
@@ -67,8 +67,7 @@ pub async fn rotate_key(
         }
         None => (format!("{PATH}/rotate-key"), Bytes::new()),
     };
-    let failure =
-        "the key rotation failed, or its outcome is unknown: see `kontiki service-accounts status`";
+    let failure = "adding the key (`kontiki service-accounts status` lists the valid ones)";
     // The empty string is the content type.
     let answer = client.request_raw(http::Method::POST, &path, "", key).await;
     let body = answer.context(failure)?.body;
@@ -91,7 +90,9 @@ pub async fn rotate_key(
                     return Ok(());
                 }
             }
-            Err(e) if last_response.elapsed() > UNRESPONSIVE_TIME_MAX => return Err(e),
+            Err(e) if last_response.elapsed() > UNRESPONSIVE_TIME_MAX => {
+                return Err(e.context(GOES_ON));
+            }
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -104,8 +105,7 @@ pub async fn rotate_key(
 /// There is no newer key that signs, or the cluster does not respond.
 pub async fn retire_keys(client: &RestClient, out: &mut dyn Write) -> Result<()> {
     let path = format!("{PATH}/retire-keys");
-    let failure =
-        "retiring the keys has failed (`kontiki service-accounts status` lists the valid ones)";
+    let failure = "retiring the keys (`kontiki service-accounts status` lists the valid ones)";
     let body = endpoint::request(client, http::Method::POST, &path, failure).await?;
     write!(out, "{}", describe(&endpoint::parse_response(&body)?))?;
     writeln!(

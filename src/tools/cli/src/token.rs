@@ -282,7 +282,7 @@ pub async fn delete(
             }
         };
         let deleted = delete_secret(&client, &id).await;
-        deleted.with_context(|| format!("token {id} is not deleted"))?;
+        deleted.with_context(|| format!("deleting the token {id}"))?;
         writeln!(out, "token {id} deleted")?;
     }
     Ok(())
