@@ -140,6 +140,14 @@ impl RaftStore {
             .await?
     }
 
+    /// The members as this one last knew them, which needs no leader. Those that respond now are
+    /// healthy; none leads or has a lag. Empty if the store is closed.
+    pub async fn probe_members(&self) -> Vec<MemberStatus> {
+        self.on_raft_thread(|node| async move { admin::probe_members(&node).await })
+            .await
+            .unwrap_or_default()
+    }
+
     /// Lets the machine with this [key](PeerConfig::key_pin) join once, within an hour.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
@@ -16,6 +17,35 @@ use crate::{ClusterError, MemberRole, MemberStatus, StoreError};
 
 /// The interval at which a leadership transfer is requested again.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long a member may take to respond to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The members in this member's log. Those that respond now are healthy.
+pub(crate) async fn probe_members(node: &NodeHandle) -> Vec<MemberStatus> {
+    let client = &*node.leader_client;
+    let timeout = PROBE_TIMEOUT + client.core.timing.extension();
+    let probes = client.other_members().into_iter().map(|target| async move {
+        let response = client
+            .transport
+            .call(&target, PeerRequest::Leader, timeout)
+            .await;
+        matches!(response, Err(_) | Ok(PeerResponse::Unavailable(_))).then_some(target.id)
+    });
+    let silent = join_all(probes).await;
+    let status = |report: MemberReport| {
+        let healthy = !silent.contains(&Some(report.id));
+        MemberStatus {
+            leader: false,
+            lag: None,
+            last_contact: healthy.then_some(Duration::ZERO),
+            healthy,
+            ..member_status(report, &client.core)
+        }
+    };
+    let reports = member_reports(&client.raft, &client.core);
+    reports.into_iter().map(status).collect()
+}
 
 /// The members, as the leader knows them.
 pub(crate) async fn members(node: &NodeHandle) -> Result<Vec<MemberStatus>, ClusterError> {

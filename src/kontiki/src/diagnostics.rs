@@ -4,6 +4,7 @@
 pub(crate) mod host;
 mod peers;
 
+use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
 use std::sync::Arc;
 
@@ -132,30 +133,8 @@ impl MachineDiagnostics {
             "metrics.txt": self.metrics.encode(),
             "options.yaml": kontiki_schema::yaml::encode(&options),
         });
-        // These also have the runs before this one.
-        let log = tokio::task::spawn_blocking(|| read_end(kontiki_os::supervisor::LOG_FILE));
-        if let Ok(Some(log)) = log.await {
-            files["kontiki-file.log"] = log.into();
-        }
-        for (file, name, arguments) in [
-            (
-                "journal.log",
-                "journalctl",
-                "--unit=kontiki --lines=5000 --no-pager",
-            ),
-            ("kernel.log", "dmesg", "--level=err,warn"),
-            ("addresses.txt", "ip", "-details address"),
-            ("routes.txt", "ip", "route show table all"),
-            ("disks.txt", "df", "--local --human-readable"),
-        ] {
-            let arguments = Vec::from_iter(arguments.split(' '));
-            if let Ok(mut output) = (HostProgram { name, package: "" })
-                .run(&arguments, b"")
-                .await
-            {
-                output.drain(..output.len().saturating_sub(LOG_BYTES_MAX as usize));
-                files[file] = String::from_utf8_lossy(&output).into();
-            }
+        for (file, text) in host_files().await {
+            files[file] = text.into();
         }
         files
     }
@@ -193,6 +172,36 @@ impl MachineDiagnostics {
             )
         })
     }
+}
+
+/// The texts that need no running node, by their names. The logs also have earlier runs.
+pub(crate) async fn host_files() -> BTreeMap<&'static str, String> {
+    let mut files = BTreeMap::new();
+    let log = tokio::task::spawn_blocking(|| read_end(kontiki_os::supervisor::LOG_FILE));
+    if let Ok(Some(log)) = log.await {
+        files.insert("kontiki-file.log", log);
+    }
+    for (file, name, arguments) in [
+        (
+            "journal.log",
+            "journalctl",
+            "--unit=kontiki --lines=5000 --no-pager",
+        ),
+        ("kernel.log", "dmesg", "--level=err,warn"),
+        ("addresses.txt", "ip", "-details address"),
+        ("routes.txt", "ip", "route show table all"),
+        ("disks.txt", "df", "--local --human-readable"),
+    ] {
+        let arguments = Vec::from_iter(arguments.split(' '));
+        if let Ok(mut output) = (HostProgram { name, package: "" })
+            .run(&arguments, b"")
+            .await
+        {
+            output.drain(..output.len().saturating_sub(LOG_BYTES_MAX as usize));
+            files.insert(file, String::from_utf8_lossy(&output).into_owned());
+        }
+    }
+    files
 }
 
 fn read_end(path: &str) -> Option<String> {

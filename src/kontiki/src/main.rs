@@ -75,6 +75,9 @@ fn advice(error: &anyhow::Error) -> Option<&'static str> {
             ..
         } => Some(OUTCOME_UNKNOWN),
         CallError::Refused(e) if e.reason() == Reason::Timeout => Some(OUTCOME_UNKNOWN),
+        CallError::Unavailable { .. } => Some(
+            "If masters are down, run `kontiki doctor` on one that remains: without a quorum, a virtual IP or load balancer leads to none.",
+        ),
         _ => None,
     }
 }

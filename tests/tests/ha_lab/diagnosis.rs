@@ -10,7 +10,7 @@ use kontiki_tests::{process, wait};
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(90);
 
 /// The exit code and the output of a command.
-fn run(lab: &TestLab, line: &str) -> Result<(Option<i32>, String)> {
+pub(super) fn run(lab: &TestLab, line: &str) -> Result<(Option<i32>, String)> {
     let kubeconfig = format!("--kubeconfig={}", lab.lab().kubeconfig().display());
     let output = process::output(
         &lab.program().to_string_lossy(),

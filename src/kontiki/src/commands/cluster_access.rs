@@ -5,8 +5,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use kontiki_cli::raw;
 use kontiki_cli::report::OutputFormat;
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig, SetupError};
+use kontiki_reconcile::CallError;
 
 use crate::certificates::{ADMIN_KUBECONFIG, LOCAL_KUBECONFIG};
 use crate::config::DEFAULT_CONFIG_DIR;
@@ -57,6 +59,29 @@ impl ClusterAccess {
                 path.display()
             )
         })
+    }
+
+    /// A client for the first master that answers. It waits for a slow response, instead of turning
+    /// to a virtual IP that no master has.
+    ///
+    /// # Errors
+    /// The kubeconfig cannot be used, or no master answers.
+    pub(crate) async fn connect_to_one_master(&self) -> Result<RestClient> {
+        let any = self.connect()?;
+        if let Err(e @ CallError::Unavailable { .. }) = raw::get(&any, "/version").await {
+            return Err(e).context("no master answers");
+        }
+        let mut kubeconfig = Kubeconfig::read(&self.kubeconfig_path())?;
+        kubeconfig.server = any.current_master();
+        Ok(RestClient::new(&kubeconfig.into())?)
+    }
+
+    /// Whether the kubeconfig's place is the configuration directory of a node on this machine.
+    pub(crate) fn is_on_node(&self) -> bool {
+        self.kubeconfig_path()
+            .with_file_name("pki")
+            .read_dir()
+            .is_ok()
     }
 }
 

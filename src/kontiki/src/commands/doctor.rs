@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use futures::StreamExt;
 use kontiki_cli::report::ProblemFound;
-use kontiki_cli::{api_client, raw};
+use kontiki_cli::{members, raw};
 use kontiki_client::{RestClient, percent_encode};
-use kontiki_cluster::{Machine, machines, some_of};
+use kontiki_cluster::{ClusterConfig, Machine, cluster_configs, machines, some_of};
 use kontiki_machine::MachineRole;
 use kontiki_membership::MembershipRecord;
-use kontiki_reconcile::ListParams;
 use serde::de::DeserializeOwned;
 
 use super::cluster_access::ClusterAccess;
@@ -31,9 +30,7 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
     client: &RestClient,
     part: &str,
 ) -> Result<BTreeMap<String, Result<T>>> {
-    let all = api_client(client)
-        .list::<Machine>(machines(), ListParams::default())
-        .await;
+    let all = raw::list_cached::<Machine>(client, machines()).await;
     let all = all.context("cannot list the machines")?;
     let progress = output::progress(&format!("asking {} machines for their {part}", all.len()));
     let answers = futures::stream::iter(all).map(async |machine| {
@@ -56,20 +53,33 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
     Ok(answers)
 }
 
-/// The checks of all machines, and the conditions of the ClusterConfig under the name `cluster`.
+/// The checks of all machines, and under the name `cluster` those of the masters together and the
+/// conditions of the ClusterConfig.
 ///
 /// # Errors
 /// The Machines cannot be listed.
-pub(super) async fn check_cluster(access: &ClusterAccess) -> Result<Checks> {
+pub(super) async fn check_cluster(client: &RestClient) -> Result<Checks> {
     let silent = |e| vec![Check::new("answer", failure(format!("{e:#}")))];
-    let answers = ask_machines(&access.connect()?, "checks").await?;
+    let answers = ask_machines(client, "checks").await?;
     let mut checks: Checks = answers
         .into_iter()
         .map(|(name, answer)| (name, answer.unwrap_or_else(silent)))
         .collect();
-    let config = super::upgrade::config(access).await?;
     let of_cluster = checks.entry("cluster".into()).or_default();
-    for condition in config.status.conditions {
+    let (masters, is_current) = match members::summarize(client).await {
+        Ok(found) if found.problems.is_empty() => (Ok(found.state), true),
+        Ok(found) => (failure(found.problems.join("; ")), !found.has_lost_quorum),
+        Err(e) => (failure(format!("{e:#}")), false),
+    };
+    of_cluster.push(Check::new("masters", masters));
+    if !is_current {
+        let unknown = warning("not known: only a leader refreshes the conditions of objects");
+        of_cluster.push(Check::new("conditions", unknown));
+        return Ok(checks);
+    }
+    let configs = raw::list_cached::<ClusterConfig>(client, cluster_configs()).await;
+    let configs = configs.context("cannot read the ClusterConfig")?;
+    for condition in configs.into_iter().flat_map(|c| c.status.conditions) {
         let found = match (&*condition.status, &*condition.kind) {
             ("True", _) => Ok(condition.message),
             (_, "Healthy") => failure(condition.message),
@@ -120,12 +130,22 @@ pub(super) async fn run(args: DoctorArgs) -> Result<()> {
         config_dir: args.node.options.config_dir.clone(),
         kubeconfig: args.kubeconfig,
     };
-    let checks = if args.host.is_none() && (is_named || access.kubeconfig_path().exists()) {
-        check_cluster(&access).await?
+    let connection = if args.host.is_none() && (is_named || access.kubeconfig_path().exists()) {
+        match access.connect_to_one_master().await {
+            Err(e) if !access.is_on_node() => return Err(e),
+            connection => Some(connection),
+        }
+    } else {
+        None
+    };
+    let checks = if let Some(Ok(client)) = &connection {
+        Box::pin(check_cluster(client)).await?
     } else {
         let role = match args.host.as_deref() {
             Some("server") => MachineRole::Master,
             Some("worker") => MachineRole::Worker,
+            // Only masters have a kubeconfig, and they need not run pods.
+            None if connection.is_some() => MachineRole::Master,
             _ => MachineRole::MasterWorker,
         };
         let (_, config) = super::config_with_cluster_defaults(args.node).await?;
@@ -135,6 +155,9 @@ pub(super) async fn run(args: DoctorArgs) -> Result<()> {
     };
     args.format
         .print(&checks, || table(&checks), &mut output::stdout())?;
+    connection
+        .transpose()
+        .context("only this host was checked")?;
     let failed = checks
         .values()
         .flatten()

@@ -17,7 +17,9 @@ use super::{output, upgrade};
 use crate::args::StatusArgs;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-const PAGE_TIME_MAX: Duration = Duration::from_secs(8);
+const PAGE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Without a quorum, the reads of objects are retried for longer than a page may take.
+const OBJECTS_TIME_MAX: Duration = Duration::from_secs(4);
 const WARNINGS_MAX: usize = 8;
 
 pub(super) async fn run(args: &StatusArgs) -> Result<()> {
@@ -71,8 +73,13 @@ async fn watch(access: &ClusterAccess, checks: StatusChecks) -> Result<()> {
 /// Leaves out the parts that cannot be read.
 async fn page(access: &ClusterAccess, checks: StatusChecks) -> String {
     let (mut members, mut parts, format) = (Vec::new(), Vec::new(), OutputFormat::default());
+    // One client, so that an address without a master is tried only once.
+    let client = match access.connect() {
+        Ok(client) => client,
+        Err(e) => return style(printable(&format!("{e:#}"))).red().to_string(),
+    };
     let headline = match wait_until_ready(
-        || access.connect(),
+        || Ok(client.clone()),
         checks,
         Duration::ZERO,
         format,
@@ -83,10 +90,12 @@ async fn page(access: &ClusterAccess, checks: StatusChecks) -> String {
         Ok(()) => style("The cluster is healthy.".to_owned()).green(),
         Err(e) => style(printable(&format!("{e:#}"))).red(),
     };
-    if let Ok(client) = access.connect() {
-        let _in_the_headline = kontiki_cli::members::list(&client, format, &mut members).await;
-    }
-    let conditions = upgrade::config(access).await.map(|config| {
+    let _in_the_headline = kontiki_cli::members::list(&client, format, &mut members).await;
+    let (config, warnings) = tokio::join!(
+        tokio::time::timeout(OBJECTS_TIME_MAX, Box::pin(upgrade::config(access))),
+        tokio::time::timeout(OBJECTS_TIME_MAX, Box::pin(warnings(access)))
+    );
+    let conditions = config.ok().and_then(Result::ok).map(|config| {
         let rows = config
             .status
             .conditions
@@ -99,7 +108,7 @@ async fn page(access: &ClusterAccess, checks: StatusChecks) -> String {
         format!("{}\n", headline.bold()),
         members,
         conditions.unwrap_or_default(),
-        warnings(access).await.unwrap_or_default(),
+        warnings.ok().and_then(Result::ok).unwrap_or_default(),
         parts,
     ];
     Vec::from_iter(sections.into_iter().filter(|section| !section.is_empty())).join("\n")

@@ -10,11 +10,13 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::object::name;
+use kontiki_cli::raw;
+use kontiki_client::RestClient;
 use kontiki_json::Value;
-use kontiki_reconcile::ListParams;
 
-use super::{doctor, output, upgrade};
+use super::{doctor, output};
 use crate::args::SupportBundleArgs;
+use crate::diagnostics;
 use crate::version::VERSION;
 use redaction::Redactor;
 
@@ -49,12 +51,42 @@ const RESOURCES: [&str; 27] = [
     "validatingwebhookconfigurations",
 ];
 
+/// What was collected, before its texts are redacted.
+#[derive(Default)]
+struct Contents {
+    redactor: Redactor,
+    files: BTreeMap<String, String>,
+    /// Arrays of objects, with their file names.
+    lists: Vec<(String, Value)>,
+    /// What could not be collected, and why.
+    missing: Vec<String>,
+}
+
 pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
-    let (api, client) = (upgrade::client(&args.access)?, args.access.connect()?);
+    let contents = match args.access.connect_to_one_master().await {
+        Ok(client) => Box::pin(collect_cluster(&client)).await?,
+        Err(e) if args.access.is_on_node() => {
+            let files = diagnostics::host_files().await.into_iter();
+            Contents {
+                files: files
+                    .map(|(file, text)| (format!("this-host/{file}"), text))
+                    .collect(),
+                missing: vec![
+                    format!("everything but this host: {e:#}"),
+                    "the Secrets, so only what looks like a credential was removed".to_owned(),
+                ],
+                ..Contents::default()
+            }
+        }
+        Err(e) => return Err(e),
+    };
+    write_archive(args, contents)
+}
+
+/// Needs one master, and no quorum.
+async fn collect_cluster(client: &RestClient) -> Result<Contents> {
     let progress = output::progress("reading the objects");
-    let secrets = api
-        .list::<Value>(known::secrets(), ListParams::default())
-        .await;
+    let secrets = raw::list_cached::<Value>(client, known::secrets()).await;
     let mut redactor = Redactor::default();
     for secret in secrets.context(
         "the Secrets cannot be read, so their values could not be removed from the bundle",
@@ -78,7 +110,7 @@ pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
         ("version.json".into(), "/version".into()),
     ];
     for resource in built_in.chain(own) {
-        match api.list::<Value>(resource, ListParams::default()).await {
+        match raw::list_cached::<Value>(client, resource).await {
             Ok(mut objects) => {
                 objects.iter_mut().for_each(|object| redactor.strip(object));
                 for node in objects
@@ -100,7 +132,7 @@ pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
         }
     }
     drop(progress);
-    match doctor::ask_machines::<BTreeMap<String, String>>(&client, "files").await {
+    match doctor::ask_machines::<BTreeMap<String, String>>(client, "files").await {
         Ok(machines) => {
             for (machine, answer) in machines {
                 let own = answer.unwrap_or_else(|e| {
@@ -118,20 +150,35 @@ pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
         Err(e) => missing.push(format!("{e:#}")),
     }
     for (file, path) in paths {
-        match kontiki_cli::raw::get(&client, &path).await {
+        match raw::get(client, &path).await {
             Ok(answer) => {
                 drop(files.insert(file, String::from_utf8_lossy(&answer.body).into_owned()));
             }
             Err(e) => missing.push(format!("{file}: {e}")),
         }
     }
-    match doctor::check_cluster(&args.access).await {
+    match doctor::check_cluster(client).await {
         Ok(checks) => drop(files.insert(
             "doctor.txt".into(),
             console::strip_ansi_codes(&doctor::table(&checks)).into_owned(),
         )),
         Err(e) => missing.push(format!("the checks: {e:#}")),
     }
+    Ok(Contents {
+        redactor,
+        files,
+        lists,
+        missing,
+    })
+}
+
+fn write_archive(args: &SupportBundleArgs, contents: Contents) -> Result<()> {
+    let Contents {
+        redactor,
+        mut files,
+        lists,
+        missing,
+    } = contents;
     let now = jiff::Timestamp::now();
     let missing: String = missing
         .iter()

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use hickory_proto::rr::RecordType;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_cli::{api_client, raw};
+use kontiki_cli::raw;
 use kontiki_client::RestClient;
 use kontiki_cluster::some_of;
 use kontiki_host::links::vxlan_link_address;
@@ -15,7 +15,6 @@ use kontiki_machine::MachineRole;
 use kontiki_network::node_view::MTU_ANNOTATION;
 use kontiki_network::{NetworkMode, TUNNEL_PORT};
 use kontiki_networkpolicy::views::PeerNodeView;
-use kontiki_reconcile::ListParams;
 
 use super::Severity::Failed;
 use super::{Check, Found, failure, host, warning};
@@ -86,9 +85,7 @@ pub(super) async fn traffic(
     masters: &RestClient,
     only: Option<&str>,
 ) -> Found {
-    let nodes = api_client(masters)
-        .list::<PeerNodeView>(known::nodes(), ListParams::default())
-        .await;
+    let nodes = raw::list_cached::<PeerNodeView>(masters, known::nodes()).await;
     let nodes = nodes.map_err(|e| (Failed, format!("the nodes cannot be listed: {e}")))?;
     let (own, mut others): (Vec<_>, Vec<_>) = nodes
         .into_iter()

@@ -24,7 +24,7 @@ use kontiki_membership::join_request::{
     self, Feature, JoinRequest, JoinResponse, format_member_id,
 };
 use kontiki_membership::{ClusterSettings, cluster_version};
-use kontiki_monitoring::member_problem;
+use kontiki_monitoring::{member_problem, quorum_problem};
 use kontiki_pki::ClusterKeys;
 use kontiki_raft::{ClusterError, MemberRole, MemberStatus, RaftStore, Store, StoreError};
 use kontiki_snapshot::SnapshotError;
@@ -42,6 +42,8 @@ pub trait Membership: Send + Sync + 'static {
     fn cluster_id(&self) -> String;
     /// The members.
     async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError>;
+    /// The members as this master finds them without a leader.
+    async fn probe_members(&self) -> Vec<MemberStatus>;
     /// Why the store refuses new objects, if it does.
     fn growth_refusal(&self) -> Option<String> {
         None
@@ -64,6 +66,10 @@ impl Membership for RaftStore {
 
     async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError> {
         RaftStore::members(self).await
+    }
+
+    async fn probe_members(&self) -> Vec<MemberStatus> {
+        RaftStore::probe_members(self).await
     }
 
     async fn invite(&self, key_pin: &str) -> Result<(), ClusterError> {
@@ -115,14 +121,18 @@ impl CustomEndpoints for KontikiHttpEndpoints {
             (_, ["images", ..]) => self.images.answer(&call, &*self.membership).await,
             ("POST", ["servers"]) => self.join(&call).await,
             ("GET", ["members"]) => {
-                let members = self.members().await?;
-                let problems = members.iter().filter_map(member_problem);
+                let (members, lost_quorum) = self.members_and_quorum_problem().await?;
+                let has_quorum = lost_quorum.is_none();
+                let others = members.iter().filter(|m| has_quorum || m.healthy);
+                let problems = lost_quorum
+                    .into_iter()
+                    .chain(others.filter_map(member_problem));
                 let problems: Vec<String> =
                     problems.chain(self.membership.growth_refusal()).collect();
                 let members: Vec<Value> = members.iter().map(to_json).collect();
                 Ok(EndpointResponse::json(&json!({
                     "clusterId": self.membership.cluster_id(), "members": members,
-                    "problems": problems,
+                    "hasQuorum": has_quorum, "problems": problems,
                 })))
             }
             ("DELETE", ["members", member]) => {
@@ -188,7 +198,26 @@ impl CustomEndpoints for KontikiHttpEndpoints {
 
 impl KontikiHttpEndpoints {
     async fn members(&self) -> Result<Vec<MemberStatus>, ApiError> {
-        self.membership.members().await.map_err(|e| api_error(&e))
+        match self.members_and_quorum_problem().await? {
+            (_, Some(problem)) => Err(ApiError::new(Reason::ServiceUnavailable, problem)),
+            (members, None) => Ok(members),
+        }
+    }
+
+    /// The members as the leader knows them, or without a quorum as this master finds them.
+    async fn members_and_quorum_problem(
+        &self,
+    ) -> Result<(Vec<MemberStatus>, Option<String>), ApiError> {
+        let listed = self.membership.members().await;
+        // A leader that has lost its quorum still lists the members. A new one has not heard from
+        // them yet, so only the probe decides.
+        if !listed.as_ref().is_ok_and(|m| quorum_problem(m).is_none()) {
+            let probed = self.membership.probe_members().await;
+            if let Some(problem) = quorum_problem(&probed) {
+                return Ok((probed, Some(problem)));
+            }
+        }
+        Ok((listed.map_err(|e| api_error(&e))?, None))
     }
 
     /// The features that a master must support to serve the cluster's current state.
@@ -355,6 +384,7 @@ mod tests {
     struct FakeMembership {
         invited: Mutex<Vec<String>>,
         removed: Mutex<Vec<u64>>,
+        is_cut_off: Mutex<bool>,
     }
 
     #[async_trait]
@@ -365,6 +395,10 @@ mod tests {
 
         async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError> {
             Ok(vec![member(1, true), member(2, false)])
+        }
+
+        async fn probe_members(&self) -> Vec<MemberStatus> {
+            vec![member(1, true), member(2, !*self.is_cut_off.lock())]
         }
 
         async fn invite(&self, key_pin: &str) -> Result<(), ClusterError> {
@@ -469,5 +503,19 @@ mod tests {
             .await
             .expect_err("no such path");
         assert_eq!(e.reason(), Reason::NotFound);
+
+        assert_eq!(list["hasQuorum"], json!(true));
+        *membership.is_cut_off.lock() = true;
+        let list = call("GET", "members", Value::Null).await.expect("a list");
+        assert_eq!(list["hasQuorum"], json!(false));
+        let e = call("DELETE", "members/m2", Value::Null)
+            .await
+            .expect_err("no quorum");
+        for text in [list["problems"].to_string(), e.to_string()] {
+            assert!(
+                text.contains("`kontiki recover`") && !text.contains("members remove"),
+                "{text}"
+            );
+        }
     }
 }

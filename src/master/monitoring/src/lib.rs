@@ -1,7 +1,7 @@
 //! Reports the state of the store and its members: as metrics on every master, as Events from the
 //! leader, and as the problems that make `kontiki status` fail.
 //!
-//! Entry points: [`Monitor::start`] and [`member_problem`].
+//! Entry points: [`Monitor::start`], [`member_problem`] and [`quorum_problem`].
 //!
 //! Invariants: it only reads. A master that is cut off still exports what it knows of itself.
 
@@ -19,7 +19,7 @@ use kontiki_reconcile::NodeEvents;
 
 use events::{Condition, Reporter};
 use metrics::Exporter;
-pub use problems::member_problem;
+pub use problems::{member_problem, quorum_problem};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -1,6 +1,6 @@
-//! Describes what is wrong with a member. No I/O.
+//! Describes what is wrong with the members.
 
-use kontiki_raft::MemberStatus;
+use kontiki_raft::{MemberRole, MemberStatus};
 
 /// What is wrong with a member, and what to do about it; `None` if it works.
 pub fn member_problem(status: &MemberStatus) -> Option<String> {
@@ -14,4 +14,23 @@ pub fn member_problem(status: &MemberStatus) -> Option<String> {
         .problem
         .as_ref()
         .map(|problem| format!("master {name} {problem}"))
+}
+
+/// That too few voters answer, and what to do about it. It replaces the [`member_problem`] of the
+/// silent ones, whose remedy needs a quorum.
+pub fn quorum_problem(members: &[MemberStatus]) -> Option<String> {
+    let voters = || members.iter().filter(|m| m.role == MemberRole::Voter);
+    let silent = voters().filter(|m| !m.healthy);
+    let mut silent = Vec::from_iter(silent.map(|m| m.member.name.as_str()));
+    silent.sort_unstable();
+    let all = voters().count();
+    let answering = all - silent.len();
+    (all > 0 && answering <= all / 2).then(|| {
+        format!(
+            "there is no quorum: this master reaches {answering} of {all} voters. Pods and Services go on, but nothing can change. \
+             Start or reconnect {}. Only if they are lost for good, stop the remaining masters and run `kontiki recover` on one \
+             (on the node image, `kontiki machine recover`)",
+            silent.join(", ")
+        )
+    })
 }

@@ -15,17 +15,37 @@ use crate::report::{OutputFormat, ProblemFound};
 const PATH: &str = "/kontiki/v1/members";
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct MemberList {
     members: Vec<MemberView>,
+    /// Earlier releases do not say.
+    has_quorum: Option<bool>,
     #[serde(default)]
     problems: Vec<String>,
 }
 
-/// The state of the masters for `kontiki status`, and their problems.
-pub(crate) async fn summarize(client: &RestClient) -> Result<(String, Vec<String>)> {
+/// The masters in brief.
+#[derive(Debug, Default)]
+pub struct MembersSummary {
+    /// How many are healthy.
+    pub state: String,
+    /// What is wrong, with the remedies.
+    pub problems: Vec<String>,
+    /// Whether the answering master reaches too few voters. No status is refreshed then.
+    pub has_lost_quorum: bool,
+}
+
+/// The state of the masters, for `kontiki status` and `doctor`.
+///
+/// # Errors
+/// No master answers, or a quorum answers and has no leader.
+pub async fn summarize(client: &RestClient) -> Result<MembersSummary> {
     let list: MemberList = match crate::raw::get(client, PATH).await {
         Err(CallError::Refused(e)) if e.reason() == Reason::Forbidden => {
-            return Ok(("not known: this user may not list them".into(), Vec::new()));
+            return Ok(MembersSummary {
+                state: "not known: this user may not list them".into(),
+                ..MembersSummary::default()
+            });
         }
         response => {
             serde_json::from_slice(&response.context("the masters cannot be listed")?.body)?
@@ -33,7 +53,11 @@ pub(crate) async fn summarize(client: &RestClient) -> Result<(String, Vec<String
     };
     let healthy = list.members.iter().filter(|m| m.healthy).count();
     let state = format!("{healthy} healthy of {}", list.members.len());
-    Ok((state, list.problems))
+    Ok(MembersSummary {
+        state,
+        problems: list.problems,
+        has_lost_quorum: list.has_quorum == Some(false),
+    })
 }
 
 /// A master, as the endpoint returns it.
@@ -53,8 +77,8 @@ struct MemberView {
 /// Prints the masters as a table, or as data the response of the server.
 ///
 /// # Errors
-/// No master answers, or the cluster has no leader. After printing: a master is unhealthy, or the
-/// store is full.
+/// No master answers, or a quorum answers and has no leader. After printing: there is no quorum, a
+/// master is unhealthy, or the store is full.
 pub async fn list(client: &RestClient, format: OutputFormat, out: &mut dyn Write) -> Result<()> {
     let failure = "the masters cannot be listed";
     let body = endpoint::request(client, http::Method::GET, PATH, failure).await?;
@@ -93,7 +117,7 @@ fn member_table(members: &[MemberView]) -> String {
             m.address.clone(),
             role.to_owned(),
             m.lag_entries.map_or("-".into(), |n| n.to_string()),
-            m.last_contact_ms.map_or("never".into(), format_age),
+            m.last_contact_ms.map_or("-".into(), format_age),
             if m.healthy { "healthy" } else { "unhealthy" }.to_owned(),
         ]
     });
@@ -133,7 +157,7 @@ mod tests {
         .expect("a list");
         let want = "ID                NAME      ADDRESS         ROLE     LAG  LAST CONTACT  HEALTH\n\
                     00000000000000aa  m1        192.0.2.1:2380  leader   0    0ms ago       healthy\n\
-                    00000000000000ab  master-2  192.0.2.2:2380  learner  -    never         unhealthy\n";
+                    00000000000000ab  master-2  192.0.2.2:2380  learner  -    -             unhealthy\n";
         assert_eq!(member_table(&list.members), want);
         assert_eq!(
             (format_age(61_000), format_age(7_200_000)),

@@ -1,11 +1,15 @@
-//! `kontiki get --raw PATH`: prints the response to a GET.
+//! `kontiki get --raw PATH`: prints the response to a GET. Other commands share its requests.
 
 use std::io::Write;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
+use kontiki_api::Resource;
 use kontiki_client::{RawResponse, RestClient};
 use kontiki_reconcile::CallError;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 
 /// Sends a GET to an escaped path.
 ///
@@ -16,6 +20,28 @@ pub async fn get(client: &RestClient, path: &str) -> Result<RawResponse, CallErr
     client
         .request_raw(http::Method::GET, path, "", Bytes::new())
         .await
+}
+
+/// Lists all objects as the answering master has them, which needs no quorum. Those that cannot be
+/// decoded are left out.
+///
+/// # Errors
+/// The server refuses, or no master answers.
+pub async fn list_cached<T: DeserializeOwned>(
+    client: &RestClient,
+    resource: &Resource,
+) -> Result<Vec<T>, CallError> {
+    #[derive(Deserialize)]
+    struct List {
+        items: Option<Vec<Box<RawValue>>>,
+    }
+    let path = format!("{}?resourceVersion=0", resource.path(None, None));
+    let list: List = serde_json::from_slice(&get(client, &path).await?.body)
+        .map_err(|e| CallError::Malformed(e.to_string()))?;
+    let items = list.items.into_iter().flatten();
+    Ok(items
+        .filter_map(|item| serde_json::from_str(item.get()).ok())
+        .collect())
 }
 
 /// Prints the response to a GET of this path.

@@ -107,7 +107,20 @@ pub async fn check(client: &RestClient, checks: StatusChecks) -> Result<()> {
 }
 
 async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Result<()> {
-    let now = check_server(client).await?;
+    let server = check_server(client).await;
+    if checks.masters
+        && server
+            .as_ref()
+            .is_err_and(anyhow::Error::is::<ProblemFound>)
+        && let Ok(masters) = crate::members::summarize(client).await
+        && masters.has_lost_quorum
+    {
+        out.push(("API server", "no quorum".into()));
+        out.push(("masters", masters.state));
+        out.push(("nodes", "not known; `kontiki doctor` asks them".into()));
+        ProblemFound::check(&masters.problems)?;
+    }
+    let now = server?;
     out.push(("API server", "ok".into()));
     let api = crate::api_client(client);
     for (component, lease) in LEADER_COMPONENTS {
@@ -117,9 +130,9 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
     }
     let mut problems = Vec::new();
     if checks.masters {
-        let masters;
-        (masters, problems) = crate::members::summarize(client).await?;
-        out.push(("masters", masters));
+        let masters = crate::members::summarize(client).await?;
+        problems = masters.problems;
+        out.push(("masters", masters.state));
         read_cluster_config(&api, out).await;
     }
     if checks.nodes

@@ -13,7 +13,10 @@ pub fn store_api_error(e: &StoreError) -> ApiError {
         StoreError::Overloaded { .. } => ApiError::too_many_requests(e.to_string(), 1),
         StoreError::Invalid { .. } => ApiError::bad_request(e.to_string()),
         // The store has waited for a quorum already; retries would wait as long.
-        StoreError::Unavailable { .. } => ApiError::new(Reason::ServiceUnavailable, e.to_string()),
+        StoreError::Unavailable { .. } => ApiError::new(
+            Reason::ServiceUnavailable,
+            format!("{e}; `kontiki members` shows the masters, and what to do"),
+        ),
         StoreError::NotLeader { .. } | StoreError::Closed => {
             let mut s = ApiError::new(Reason::ServiceUnavailable, e.to_string());
             s.0.retry_after_seconds = 1;

@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{StreamBackend, StreamUpstream};
 use crate::egress::service_endpoints::{self, ServiceEndpoint};
-use crate::engine::request::{RequestQuery, ResourcePath};
+use crate::engine::request::{NODE_DIAGNOSTICS_PATHS, RequestQuery, ResourcePath};
 use crate::engine::{Engine, TargetObject};
 use crate::kinds::kind::Kind;
 use kontiki_api::ObjectReader;
@@ -65,8 +65,15 @@ pub(crate) async fn locate_upstream(
         namespace: &path.namespace,
         name,
     };
-    // Without a minimum revision, this reads the newest object.
-    let stored = engine.get(target, None).await?.decode();
+    let is_diagnosis = path.resource == "nodes"
+        && requested_port.is_empty()
+        && NODE_DIAGNOSTICS_PATHS.contains(&path.trailing_path.as_str());
+    // Everything else needs a quorum: a master that is cut off may have outdated permissions.
+    let stored = if is_diagnosis {
+        engine.get_cached_syncing_on_miss(target).await?.decode()
+    } else {
+        engine.get(target, None).await?.decode()
+    };
     let rest = if path.trailing_path.is_empty() {
         "/"
     } else {
