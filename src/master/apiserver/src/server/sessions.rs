@@ -5,9 +5,9 @@
 //! request. So a session has no rights of its own, and ends when its certificate or token does.
 //!
 //! They are in the store, so that every master accepts them, and are encrypted with their secret,
-//! which the store does not have.
+//! which the store does not have. A master without a quorum keeps new ones in its memory instead.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ const LINK_TTL: Duration = Duration::from_mins(15);
 const SESSION_TTL: Duration = Duration::from_hours(12);
 /// The links and sessions of one user. A further one ends the oldest.
 const PER_USER_MAX: usize = 16;
+/// The links and sessions in the memory of one master. A further one ends the oldest.
+const LOCAL_MAX: usize = 256;
 /// Every user may ask for links, so this limits their writes to the store.
 const LINK_INTERVAL: Duration = Duration::from_millis(200);
 const CREDENTIAL_BYTES_MAX: usize = 16 << 10;
@@ -105,11 +107,19 @@ fn random_text() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 24]>())
 }
 
+/// A link or a session that only this master knows.
+struct LocalSecret {
+    key: Bytes,
+    credential: Credential,
+    expires: Instant,
+}
+
 /// The links and sessions of a cluster.
 pub(crate) struct Sessions {
     store: Arc<dyn Store>,
     /// When each user has last asked for a link, within [`LINK_INTERVAL`].
     last_links: Mutex<HashMap<String, Instant>>,
+    local: Mutex<VecDeque<LocalSecret>>,
 }
 
 impl Sessions {
@@ -117,7 +127,35 @@ impl Sessions {
         Sessions {
             store,
             last_links: Mutex::default(),
+            local: Mutex::default(),
         }
+    }
+
+    fn insert_local(&self, secret: Secret<'_>, credential: Credential, ttl: Duration) {
+        let mut local = self.local.lock();
+        if local.len() >= LOCAL_MAX {
+            local.pop_front();
+        }
+        local.push_back(LocalSecret {
+            key: secret.store_key(),
+            credential,
+            expires: Instant::now() + ttl,
+        });
+    }
+
+    fn read_local(&self, secret: Secret<'_>) -> Option<Credential> {
+        let key = secret.store_key();
+        let mut local = self.local.lock();
+        local.retain(|l| l.expires > Instant::now());
+        Some(local.iter().find(|l| l.key == key)?.credential.clone())
+    }
+
+    /// Returns whether it was there.
+    fn remove_local(&self, secret: Secret<'_>) -> bool {
+        let key = secret.store_key();
+        let mut local = self.local.lock();
+        let index = local.iter().position(|l| l.key == key);
+        index.and_then(|index| local.remove(index)).is_some()
     }
 
     /// Returns whether the preconditions held.
@@ -135,7 +173,7 @@ impl Sessions {
 
     async fn read(&self, secret: Secret<'_>) -> Option<Credential> {
         let read = || secret.open(&self.store.get(&secret.store_key(), None).ok()??);
-        if let Some(found) = read() {
+        if let Some(found) = read().or_else(|| self.read_local(secret)) {
             return Some(found);
         }
         tokio::time::sleep(CATCH_UP_TIME).await;
@@ -168,16 +206,21 @@ impl Sessions {
             last.insert(user.to_owned(), Instant::now());
         }
         let user = URL_SAFE_NO_PAD.encode(&Sha256::digest(user)[..12]);
-        let own = self
-            .store
-            .range(Range::prefix(format!("{KEY_PREFIX}{user}/")), None, 0);
-        let mut own = own.map_err(|e| store_api_error(&e))?.kvs;
-        own.sort_by_key(|kv| std::cmp::Reverse(kv.create_revision));
         let link = Secret {
             prefix: "",
             user: &user,
             random: &random_text(),
         };
+        // A read decides: a failed write could be committed later, and the link work twice.
+        if self.store.read_index().await.is_err() {
+            self.insert_local(link, credential.clone(), LINK_TTL);
+            return Ok(link.text());
+        }
+        let own = self
+            .store
+            .range(Range::prefix(format!("{KEY_PREFIX}{user}/")), None, 0);
+        let mut own = own.map_err(|e| store_api_error(&e))?.kvs;
+        own.sort_by_key(|kv| std::cmp::Reverse(kv.create_revision));
         let oldest = own
             .into_iter()
             .skip(PER_USER_MAX - 1)
@@ -203,6 +246,10 @@ impl Sessions {
                 random: &random_text(),
                 ..link
             };
+            if self.remove_local(link) {
+                self.insert_local(session, credential, SESSION_TTL);
+                return Ok(session.text());
+            }
             let key = link.store_key();
             let ops = vec![
                 Op::Delete { key: key.clone() },
@@ -229,6 +276,9 @@ impl Sessions {
         let Some(session) = Secret::parse(TOKEN_PREFIX, token) else {
             return Ok(());
         };
+        if self.remove_local(session) {
+            return Ok(());
+        }
         self.write(
             Vec::new(),
             vec![Op::Delete {
@@ -244,6 +294,23 @@ impl Sessions {
 mod tests {
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn without_the_store_a_link_opens_one_session_at_this_master() {
+        let store = Arc::new(kontiki_raft::memory());
+        store.shutdown().await;
+        let sessions = Sessions::new(store);
+        let credential = Credential::Token("a".into());
+        let link = sessions.create_link("a", &credential).await.expect("made");
+        let late = sessions.create_link("b", &credential).await.expect("made");
+        let token = sessions.open(&link).await.expect("a session");
+        assert!(sessions.open(&link).await.is_err());
+        tokio::time::sleep(LINK_TTL).await;
+        assert!(sessions.open(&late).await.is_err());
+        assert_eq!(sessions.credential(&token).await, Some(credential));
+        sessions.close(&token).await.expect("closed");
+        assert_eq!(sessions.credential(&token).await, None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_link_opens_one_session_and_the_store_has_no_secret() {

@@ -7,7 +7,7 @@ import { useList, usePoll } from "./live";
 import { age, Badge, Card, Events, Prose, Table, toneOf, type Tone } from "./parts";
 import { listPath, may, objectHref } from "./resources";
 import { href, namespace } from "./router";
-import { isOffline } from "./session";
+import { hasQuorum, isOffline } from "./session";
 
 const ROWS_MAX = 10;
 const GIB = 2 ** 30;
@@ -30,6 +30,7 @@ const HARMLESS = ["TooFewMasters", "NoSnapshotYet", "Disabled", "Progressing"];
 
 interface Members {
   members: { name: string; address: string; role: string; leader: boolean; lagEntries: number | null; healthy: boolean }[];
+  hasQuorum?: boolean;
   problems: string[];
 }
 
@@ -38,9 +39,9 @@ const condition = (object: KubeObject | undefined, type: string): Condition | un
 const quantity = (text = "0") => parseFloat(text) * (UNITS[text.replace(/^[\d.]+/, "")] ?? 1);
 const sentence = (text = "") => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
-function Health({ config, problems }: { config: KubeObject; problems: string[] }) {
-  const open: Condition[] = (config.status?.conditions ?? []).filter((c: Condition) => c.status !== "True");
-  const isHealthy = !problems.length && condition(config, "Healthy")?.status === "True";
+function Health({ config, problems, isCurrent }: { config: KubeObject; problems: string[]; isCurrent: boolean }) {
+  const open: Condition[] = (config.status?.conditions ?? []).filter((c: Condition) => isCurrent && c.status !== "True");
+  const isHealthy = isCurrent && !problems.length && condition(config, "Healthy")?.status === "True";
   const tone: Tone = !isHealthy ? "bad" : open.some((c) => !HARMLESS.includes(c.reason!)) ? "warn" : "good";
   return (
     <section class={`health ${tone}`} aria-live="polite">
@@ -110,7 +111,7 @@ function Masters({ members }: Members) {
   );
 }
 
-function Machines({ machines }: { machines: KubeObject[] }) {
+function Machines({ machines, isCurrent }: { machines: KubeObject[]; isCurrent: boolean }) {
   const isReady = (m: KubeObject) => Number(condition(m, "Ready")?.status === "True");
   const rows = [...machines]
     .sort((a, b) => isReady(a) - isReady(b))
@@ -121,7 +122,7 @@ function Machines({ machines }: { machines: KubeObject[] }) {
         <a href={objectHref("machines.kontiki.dev", m.metadata)}>{m.metadata.name}</a>,
         m.status?.observed?.version,
         `${disk} %`,
-        <Badge tone={isReady(m) ? "good" : "bad"}>{condition(m, "Ready")?.reason}</Badge>,
+        isCurrent ? <Badge tone={isReady(m) ? "good" : "bad"}>{condition(m, "Ready")?.reason}</Badge> : <Badge tone="warn">Unknown</Badge>,
       ];
     });
   return (
@@ -206,13 +207,14 @@ export function Overview() {
   const machines = useList(listPath("machines.kontiki.dev")).items;
   const members = usePoll<Members>(may("administer", "clusterconfigs.kontiki.dev") ? "/kontiki/v1/members" : null, 2000);
   const warnings = useList(listPath("events", namespace()), { fieldSelector: "type=Warning" }).items;
-  // Without a leader, the status of the ClusterConfig stays as it was.
+  // Without a leader, the status of each object stays as it was.
+  const isCurrent = !isOffline.value && hasQuorum.value && members.data?.hasQuorum !== false;
   const problems = members.error ? [`the masters cannot be listed: ${members.error.message}`] : (members.data?.problems ?? []);
   const isAllowed = may("list", "pods") || may("list", "clusterconfigs.kontiki.dev");
   return (
     <>
       {config?.status && !isOffline.value ? (
-        <Health config={config} problems={problems} />
+        <Health config={config} problems={problems} isCurrent={isCurrent} />
       ) : (
         <h1>{namespace() ? `Namespace ${namespace()}` : "Overview"}</h1>
       )}
@@ -224,13 +226,13 @@ export function Overview() {
         ))}
       {!isAllowed && <p>You may not list pods {namespace() ? "in this namespace" : "in all namespaces"}. Enter one of yours above.</p>}
       <div class="cards">
-        {config?.status && <Rollout config={config} machines={machines} />}
+        {isCurrent && config?.status && <Rollout config={config} machines={machines} />}
         {may("list", "nodes") && <Usage />}
-        {members.data && <Masters {...members.data} />}
-        {machines.length > 0 && <Machines machines={machines} />}
+        {members.data && !isOffline.value && <Masters {...members.data} />}
+        {machines.length > 0 && <Machines machines={machines} isCurrent={isCurrent} />}
         {config?.status && <Certificates config={config} machines={machines} />}
-        {config?.status && <Backups config={config} />}
-        {may("list", "pods") && <TroubledPods />}
+        {isCurrent && config?.status && <Backups config={config} />}
+        {isCurrent && may("list", "pods") && <TroubledPods />}
         {may("list", "events") && (
           <Card wide title="Recent warnings">
             <Events events={warnings} count={ROWS_MAX} withObject />

@@ -10,7 +10,7 @@ import { ResourceList } from "./ResourceList";
 import { byId, listPath, loadResources, may, resources } from "./resources";
 import { href, route, namespace, navigate } from "./router";
 import { Search } from "./Search";
-import { connectionEpoch, isOffline, logOut, session } from "./session";
+import { connectionEpoch, hasQuorum, isOffline, logOut, session } from "./session";
 
 const SECTIONS: Record<string, Record<string, string>> = {
   Workloads: {
@@ -126,6 +126,14 @@ function OfflineNotice() {
   );
 }
 
+function QuorumNotice() {
+  return (
+    <div class="offline" role="alert">
+      This master has no quorum. Objects are shown as it last knew them, and nothing can be changed.
+    </div>
+  );
+}
+
 function toggleTheme() {
   const { dataset } = document.documentElement;
   const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
@@ -180,6 +188,7 @@ export function Shell() {
       <Navigation />
       <main tabIndex={-1}>
         {isOffline.value && <OfflineNotice />}
+        {!isOffline.value && !hasQuorum.value && <QuorumNotice />}
         <Problem text={state.error} />
         {state.namespace === selected && <Page />}
       </main>

@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { ApiError, call, lines, send, sleep, withQuery, type KubeObject } from "./api";
-import { connectionEpoch } from "./session";
+import { connectionEpoch, hasQuorum } from "./session";
 
 const PAGE_SIZE = 2500;
 /** Changes are drawn together at this interval. */
@@ -47,9 +47,10 @@ async function follow(path: string, isTable: boolean, signal: AbortSignal, publi
     try {
       if (!version) {
         const listed = new Map<string, KubeObject>();
+        const resourceVersion = hasQuorum.value ? "" : "0";
         let page: any;
         do {
-          page = await call(withQuery(path, { limit: PAGE_SIZE, continue: page?.metadata.continue }), options);
+          page = await call(withQuery(path, { limit: PAGE_SIZE, continue: page?.metadata.continue, resourceVersion }), options);
           for (const object of isTable ? rowsOf(page) : (page.items ?? [])) listed.set(keyOf(object), withoutManagedFields(object));
           columns = page.columnDefinitions ?? columns;
         } while (page.metadata.continue);
@@ -91,7 +92,7 @@ export function useList(
     const abort = new AbortController();
     if (url) follow(url, isTable, abort.signal, (list) => setState({ url, list }));
     return () => abort.abort();
-  }, [url, connectionEpoch.value]);
+  }, [url, connectionEpoch.value, hasQuorum.value]);
   return state.url === url ? state.list : EMPTY;
 }
 

@@ -1,12 +1,14 @@
 // The login, and the connection to the master.
 
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 import { ApiError, call, loginProblem, send, setToken, sleep, token } from "./api";
 import { route, navigate } from "./router";
 
 const HEARTBEAT_MS = 3000;
 
-export const session = signal<{ user: string; masters: string[] } | null>(null);
+export const session = signal<{ user: string; masters: string[]; hasQuorum?: boolean } | null>(null);
+/** Without a quorum, the master has only the objects that it last knew. */
+export const hasQuorum = computed(() => session.value?.hasQuorum !== false);
 export const isOffline = signal(false);
 /** Changes when the master is back, or another one has its address. All watches then start anew. */
 export const connectionEpoch = signal(0);

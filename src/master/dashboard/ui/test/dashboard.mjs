@@ -231,4 +231,19 @@ await runAll({
     await press(page, "Log in");
     await see(page, "The session has ended");
   },
+
+  async "without a quorum a user logs in, and no machine is shown as ready"() {
+    const { members } = JSON.parse(await kontiki("get --raw /kontiki/v1/members"));
+    const [survivor, victim] = members.filter((member) => member.healthy);
+    await kontiki(`lab kill ${victim.name}`);
+    // No master has the virtual IP now.
+    const cluster = await kubectl("config view --minify -o jsonpath={.clusters[0].name}");
+    await kubectl(`config set-cluster ${cluster} --server=https://${survivor.address.split(":")[0]}:6443`);
+    const alone = await open(await kontiki("dashboard --no-browser"));
+    await see(alone, "This master has no quorum");
+    await alone.locator(".health").getByText("kontiki recover").waitFor();
+    await alone.getByRole("row", { name: victim.name }).getByText("Unknown").waitFor();
+    assert.doesNotMatch(await alone.locator(".health").innerText(), /members remove/);
+    await inspect(alone, "no-quorum");
+  },
 });

@@ -39,6 +39,8 @@ pub(super) const API_PATH: &str = "/dashboard/api/";
 const LINK_HEADER: &str = "kontiki-link";
 const PAGE: &str = "index.html";
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Longer than an election, and shorter than the page waits for its master.
+const QUORUM_WAIT_MAX: Duration = Duration::from_secs(2);
 
 fn unauthorized() -> ApiError {
     ApiError::new(Reason::Unauthorized, "Unauthorized")
@@ -195,7 +197,10 @@ impl Router {
             _ if user.is_in_group(UNAUTHENTICATED) => Err(unauthorized()),
             (&Method::POST, "links") => self.create_link(connection, user, headers).await,
             (&Method::GET, "session") => {
-                Ok(json!({"user": user.name, "masters": self.master_addresses()}))
+                let read = tokio::time::timeout(QUORUM_WAIT_MAX, engine.store().read_index()).await;
+                let has_quorum = matches!(read, Ok(Ok(_)));
+                let masters = self.master_addresses();
+                Ok(json!({"user": user.name, "masters": masters, "hasQuorum": has_quorum}))
             }
             (&Method::DELETE, "session") => {
                 let closed = self
