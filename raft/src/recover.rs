@@ -31,7 +31,7 @@ use crate::backup::save::{
     unapplied_entries,
 };
 use crate::backup::staging;
-use crate::backup::{BackupRecord, REVISIONS_SKIPPED_ON_RESTORE};
+use crate::backup::{BackupRecord, first_revision};
 use crate::codec;
 use crate::command::RaftCommand;
 use crate::consensus::connector::PeerConnector;
@@ -43,6 +43,7 @@ use crate::datadir::peers::Peers;
 use crate::datadir::space::release_reserve;
 use crate::datadir::{DataDir, MemberIdentity};
 use crate::limits::APPLY_BATCH_BYTES_MAX;
+use crate::platform::now_ms;
 use crate::storage::state::{AppliedState, decode_record};
 use crate::storage::{ColumnFamily, Db, IfMissing, RowIterator, keys};
 use crate::{Bootstrap, Member, MemberRole, OpenError, PeerConfig, Revision, StoreConfig};
@@ -292,7 +293,7 @@ impl Recovery {
             rows.next();
         }
         rows.status().map_err(|error| unreadable(&error))?;
-        let revision = Revision(revision.0 + REVISIONS_SKIPPED_ON_RESTORE);
+        let revision = first_revision(revision, now_ms());
         put_raft_state(
             &mut batch,
             owner,
@@ -325,7 +326,7 @@ impl Recovery {
         // `true`: the vote is committed, as after a won election.
         let vote = <Vote as RaftVote>::from_leader_id(leader, true);
         let advance = RaftCommand::Advance {
-            revisions: REVISIONS_SKIPPED_ON_RESTORE,
+            revisions: first_revision(self.revision(), now_ms()).0 - self.revision().0,
         };
         let payloads = [
             EntryPayload::Membership(single_voter_membership(node_id, member)),

@@ -4,7 +4,7 @@
 //! been verified. A crash or a damaged backup therefore leaves the target unchanged.
 //!
 //! The new cluster has a new id, so that members of the old cluster are refused. Its revision is
-//! far ahead of the backup's ([`REVISIONS_SKIPPED_ON_RESTORE`]), and all earlier revisions are
+//! ahead of all that the cluster has had ([`first_revision`]), and all earlier revisions are
 //! compacted: a client that has seen a newer revision than the backup's gets an error, instead of a
 //! different change with the same revision.
 
@@ -22,14 +22,28 @@ use crate::codec;
 use crate::consensus::type_config::{LogId, StoredMembership, Vote};
 use crate::datadir::{DataDir, MemberIdentity};
 use crate::limits::APPLY_BATCH_BYTES_MAX;
+use crate::platform::now_ms;
 use crate::storage::state::{AppliedState, StoreProgress};
 use crate::storage::{ColumnFamily, Db, IfMissing, WriteBatch, keys};
 use crate::{Bootstrap, Member, OpenError, Revision};
 
-/// The number of revisions that a store skips when it is restored from a backup, or recovered after
-/// losing its quorum. No cluster writes more between two backups: at 20,000 writes a second this is
-/// 14 hours.
+/// The number of revisions that a restore or recovery skips if the clock is behind.
 pub const REVISIONS_SKIPPED_ON_RESTORE: u64 = 1_000_000_000;
+/// A clock before the year 2020 has not been set.
+const CLOCK_MS_MIN: u64 = 1_577_836_800_000;
+
+/// The first revision of a restored or recovered store, given the newest one that is known.
+///
+/// It is the time in microseconds. No store writes that fast, so it is also ahead of the revisions
+/// that only clients remember, and it is exact in a 64-bit float until the year 2255.
+pub fn first_revision(known: Revision, now_ms: u64) -> Revision {
+    let now_us = now_ms.saturating_mul(1000);
+    if now_ms >= CLOCK_MS_MIN && now_us > known.0 {
+        Revision(now_us)
+    } else {
+        Revision(known.0 + REVISIONS_SKIPPED_ON_RESTORE)
+    }
+}
 
 /// Why a backup was not restored. No data directory was created.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +102,7 @@ pub fn check_data_dir_is_empty(data_dir: &Path) -> Result<(), RestoreError> {
 }
 
 /// Restores a backup into a data directory. `member` is the name and address of the new cluster's
-/// only member.
+/// only member. `replaced` is the revision of the store that it replaces, or zero.
 ///
 /// # Errors
 /// The directory is not empty, the backup is damaged, or the disk fails. The directory is unchanged
@@ -97,11 +111,12 @@ pub fn restore<R: Read>(
     backup: BackupReader<R>,
     data_dir: &Path,
     member: Member,
+    replaced: Revision,
 ) -> Result<Restored, RestoreError> {
     check_data_dir_is_empty(data_dir)?;
     let staged = staging::sibling_path(data_dir, ".restoring")?;
     remove_staging_dir(&staged)?;
-    let restored = build_data_dir(backup, &staged, member);
+    let restored = build_data_dir(backup, &staged, member, replaced);
     match restored {
         Ok(restored) => {
             fail_point!("restore-before-rename");
@@ -136,6 +151,7 @@ fn build_data_dir<R: Read>(
     mut backup: BackupReader<R>,
     staged: &Path,
     member: Member,
+    replaced: Revision,
 ) -> Result<Restored, RestoreError> {
     let mut dir = DataDir::open(staged, None, &Bootstrap::NewCluster)?;
     let path = dir.database_path();
@@ -155,7 +171,7 @@ fn build_data_dir<R: Read>(
             }
         }
     };
-    let revision = Revision(summary.header.revision.0 + REVISIONS_SKIPPED_ON_RESTORE);
+    let revision = first_revision(summary.header.revision.max(replaced), now_ms());
     put_raft_state(
         &mut batch,
         dir.member_identity(),

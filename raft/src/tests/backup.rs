@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::backup::{
     BackupOptions, BackupReader, BackupSummary, REVISIONS_SKIPPED_ON_RESTORE, RestoreError,
-    StoppedStore, restore,
+    StoppedStore, first_revision, restore,
 };
 use crate::conformance::read_changes;
 use crate::recover::Recovery;
@@ -131,7 +131,7 @@ fn back_up(store: &RaftStore) -> (Vec<u8>, BackupSummary) {
 }
 
 /// Checks that revisions from before the restore are compacted. A restore or recovery advances the
-/// revision by `REVISIONS_SKIPPED_ON_RESTORE`.
+/// revision by more than `REVISIONS_SKIPPED_ON_RESTORE`.
 async fn check_compacted(store: &RaftStore, before: Revision) {
     let begin = Revision(before.0 + REVISIONS_SKIPPED_ON_RESTORE);
     assert!(store.applied_revision() >= begin);
@@ -186,7 +186,7 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
     assert_eq!(reader.section(), Some(&b"the keys"[..]));
     // The target may be an existing empty directory.
     std::fs::create_dir(&new).unwrap();
-    let restored = restore(reader, &new, member("b")).unwrap();
+    let restored = restore(reader, &new, member("b"), Revision::ZERO).unwrap();
     assert_eq!(restored.summary, summary);
     assert_ne!(restored.cluster, cluster);
     assert_ne!(restored.node_id, store.node_id());
@@ -235,7 +235,13 @@ async fn backups_during_writes_are_consistent() {
             let (bytes, summary) = back_up(&store);
             let copy = tempfile::tempdir().unwrap();
             let reader = BackupReader::open(bytes.as_slice()).unwrap();
-            restore(reader, &copy.path().join("store"), member("b")).unwrap();
+            restore(
+                reader,
+                &copy.path().join("store"),
+                member("b"),
+                Revision::ZERO,
+            )
+            .unwrap();
             let runtime = tokio::runtime::Runtime::new().unwrap();
             runtime.block_on(async {
                 let copy = open(&copy.path().join("store"), Bootstrap::RefuseEmptyDirectory).await;
@@ -258,7 +264,7 @@ async fn restore_needs_an_empty_directory() {
     let store = store_with_history(&path).await;
     let (bytes, _) = back_up(&store);
     let reader = || BackupReader::open(bytes.as_slice()).unwrap();
-    let error = restore(reader(), &path, member("b")).unwrap_err();
+    let error = restore(reader(), &path, member("b"), Revision::ZERO).unwrap_err();
     assert!(
         matches!(error, RestoreError::Directory(OpenError::InUse { .. })),
         "{error}"
@@ -266,12 +272,12 @@ async fn restore_needs_an_empty_directory() {
     let kvs = all_kvs(&store);
     store.shutdown().await;
     drop(store);
-    let error = restore(reader(), &path, member("b")).unwrap_err();
+    let error = restore(reader(), &path, member("b"), Revision::ZERO).unwrap_err();
     assert!(matches!(error, RestoreError::Occupied { .. }), "{error}");
     let other = directory.path().join("other");
     std::fs::create_dir(&other).unwrap();
     std::fs::write(other.join("something"), "else").unwrap();
-    let error = restore(reader(), &other, member("b")).unwrap_err();
+    let error = restore(reader(), &other, member("b"), Revision::ZERO).unwrap_err();
     assert!(
         matches!(
             error,
@@ -282,7 +288,7 @@ async fn restore_needs_an_empty_directory() {
     // A damaged backup leaves no files.
     let new = directory.path().join("new");
     let truncated = BackupReader::open(&bytes[..bytes.len() - 1]).unwrap();
-    let error = restore(truncated, &new, member("b")).unwrap_err();
+    let error = restore(truncated, &new, member("b"), Revision::ZERO).unwrap_err();
     assert!(matches!(error, RestoreError::Backup(_)), "{error}");
     assert!(!new.exists() && !directory.path().join("new.restoring").exists());
 
@@ -390,7 +396,13 @@ fn child_that_is_killed() {
     match task.as_str() {
         "restore" => {
             let file = std::fs::File::open(directory.join("backup")).unwrap();
-            restore(BackupReader::open(file).unwrap(), &store, member("b")).unwrap();
+            restore(
+                BackupReader::open(file).unwrap(),
+                &store,
+                member("b"),
+                Revision::ZERO,
+            )
+            .unwrap();
         }
         "recover" => {
             Recovery::open(&store).unwrap().run(member("b")).unwrap();
@@ -446,7 +458,7 @@ async fn a_killed_restore_leaves_no_data_directory_or_a_complete_one() {
         if !done {
             // The restore can be repeated.
             let reader = BackupReader::open(bytes.as_slice()).unwrap();
-            restore(reader, &path, member("b")).unwrap();
+            restore(reader, &path, member("b"), Revision::ZERO).unwrap();
         }
         let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
         let begin = summary.header.revision.0 + REVISIONS_SKIPPED_ON_RESTORE;
@@ -495,5 +507,19 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
         assert_eq!(left, usize::from(complete), "{point}");
         let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
         assert_eq!(all_kvs(&store).len(), kvs.len(), "{point}");
+    }
+}
+
+#[test]
+fn revisions_never_go_back_whichever_backup_is_restored() {
+    let now_ms = 1_800_000_000_000;
+    let first = first_revision(Revision(900), now_ms);
+    let second = first_revision(Revision(first.0 + 50), now_ms + 1000);
+    let third = first_revision(Revision(100), now_ms + 2000);
+    assert!(second.0 > first.0 + 100_000 && third.0 > second.0 + 100_000);
+    assert!(third.0 < 1 << 53);
+    for (known, wrong_ms) in [(third, now_ms), (Revision(100), 5000)] {
+        let skipped = first_revision(known, wrong_ms).0 - known.0;
+        assert_eq!(skipped, REVISIONS_SKIPPED_ON_RESTORE);
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use kontiki_backup::{SnapshotName, Upload, blocking_reader};
 use kontiki_pki::encryption::KeyId;
-use kontiki_raft::Member;
 use kontiki_raft::backup::{self, BackupHeader, BackupReader, BackupSummary, Restored};
+use kontiki_raft::{Member, Revision};
 
 use crate::envelope::{self, OpenedSnapshot};
 use crate::error::{Result, SnapshotError};
@@ -121,7 +121,7 @@ pub async fn verify_checksum(
 }
 
 /// Creates the store of the first member of a new cluster from a snapshot, which [`verify`] has
-/// found to be `authenticated_by` a key.
+/// found to be `authenticated_by` a key. `replaced` is the revision of the former store, or zero.
 ///
 /// # Errors
 /// The snapshot is damaged, or the directory is not empty. No store is created then.
@@ -130,6 +130,7 @@ pub async fn restore(
     (keys, authenticated_by): (RecoveryKeys, Option<KeyId>),
     store: PathBuf,
     member: Member,
+    replaced: Revision,
 ) -> Result<Restored> {
     read_blocking(chunks, move |input| {
         let backup = open_backup(input, &keys)?;
@@ -138,7 +139,7 @@ pub async fn restore(
                 "it was replaced after it had been verified",
             )));
         }
-        Ok(backup::restore(backup.reader, &store, member)?)
+        Ok(backup::restore(backup.reader, &store, member, replaced)?)
     })
     .await
 }

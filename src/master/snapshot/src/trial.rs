@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::Stream;
 use kontiki_apiserver::storage::encryption::ObjectDecoder;
 use kontiki_base::files;
-use kontiki_raft::Member;
 use kontiki_raft::backup::{self, BackupSummary, StoppedStore};
+use kontiki_raft::{Member, Revision};
 
 use crate::error::{Result, SnapshotError};
 use crate::keys::RecoveryKeys;
@@ -69,7 +69,7 @@ fn restore_and_read(
     let mut decoder = ObjectDecoder::new(&snapshot.section.keys.peer_ca_keys_pem())?;
     std::fs::create_dir(dir).map_err(|error| SnapshotError::Scratch(dir.to_owned(), error))?;
     let store = dir.join("store");
-    let restored = backup::restore(snapshot.reader, &store, Member::default())?;
+    let restored = backup::restore(snapshot.reader, &store, Member::default(), Revision::ZERO)?;
     let (mut trial, mut found) = (TrialRestore::default(), 0);
     StoppedStore::open(&store)?.for_each(|key, value| {
         found += 1;

@@ -5,8 +5,8 @@
 //! A frame is its kind and its compression in a byte each, for LZ4 the decompressed length in two
 //! bytes, and its contents. Frames are separated like the parts of other inputs.
 
-use kontiki_raft::Member;
 use kontiki_raft::backup::{BackupError, BackupReader, BackupSummary, restore};
+use kontiki_raft::{Member, Revision};
 use sha2::{Digest, Sha256};
 
 use crate::input::split;
@@ -26,7 +26,12 @@ pub(crate) fn run(input: &[u8]) {
     if hash.is_multiple_of(RESTORE_INTERVAL) {
         let directory = tempfile::tempdir().expect("a directory");
         let reader = BackupReader::open(&file[..]).expect("it was verified");
-        let restored = restore(reader, &directory.path().join("data"), Member::default());
+        let restored = restore(
+            reader,
+            &directory.path().join("data"),
+            Member::default(),
+            Revision::ZERO,
+        );
         let restored = restored.expect("a verified snapshot is restored");
         assert!(restored.revision > summary.header.revision);
         assert_eq!(restored.summary, summary);

@@ -8,9 +8,9 @@ use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_model::discovery_v1::EndpointSlice;
 use kontiki_pki::{ClusterKeys, encryption};
-use kontiki_raft::Member;
 use kontiki_raft::backup::check_data_dir_is_empty;
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
+use kontiki_raft::{Member, Revision};
 use kontiki_snapshot::export::{self, ExportOptions};
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::{RecoveryKeys, transfer};
@@ -57,9 +57,11 @@ pub(crate) async fn restore(
         _ => {}
     }
     let replaces_store = args.replace_store && store.exists();
-    if replaces_store {
-        ensure_peers_have_no_quorum(config).await?;
-    }
+    let replaced = if replaces_store {
+        check_former_store(config).await?
+    } else {
+        Revision::ZERO
+    };
     ensure_former_masters_are_down(&location, &keys, &section.keys.ca_cert_pem).await?;
     config.updater_dirs().begin_membership()?;
     section.keys.install(&dir)?;
@@ -80,7 +82,7 @@ pub(crate) async fn restore(
     }
     let newest_key = keys.keys().first().map(kontiki_pki::EncryptionKey::id);
     let keys = (keys, verified.authenticated_by);
-    let restored = transfer::restore(chunks, keys, store.clone(), member).await;
+    let restored = transfer::restore(chunks, keys, store.clone(), member, replaced).await;
     if replaces_store && restored.is_err() {
         std::fs::rename(&kept, &store).with_context(|| {
             format!(
@@ -125,15 +127,16 @@ pub(crate) async fn restore(
     Ok(())
 }
 
-/// Refuses if the other members of this master's store have a quorum. A damaged store names none.
-async fn ensure_peers_have_no_quorum(config: &KontikiConfig) -> Result<()> {
+/// Refuses if the other members of this master's store have a quorum, and returns its revision. A
+/// damaged store has neither.
+async fn check_former_store(config: &KontikiConfig) -> Result<Revision> {
     let store = config.dirs().store();
     let opened = tokio::task::spawn_blocking(move || Recovery::open(&store)).await?;
     let pki = DiskState::read(&config.dirs())
         .ok()
         .and_then(|disk| disk.pki);
     let (Ok(store), Some(pki)) = (opened, pki) else {
-        return Ok(());
+        return Ok(Revision::ZERO);
     };
     let peers = crate::certificates::peer_config(config, &pki)?;
     for (member, answer) in store.query_peer_quorum(&peers).await {
@@ -149,7 +152,7 @@ async fn ensure_peers_have_no_quorum(config: &KontikiConfig) -> Result<()> {
             );
         }
     }
-    Ok(())
+    Ok(store.revision())
 }
 
 /// Refuses if one of the snapshot's masters is ready, which an empty disk knows nothing of.
