@@ -33,7 +33,8 @@ pub struct RotatedCertificate {
     pub purpose: Purpose,
     /// The subject and names of the certificate.
     pub profile: CertificateProfile,
-    /// The generation of the CA that issues. A certificate of an earlier one is renewed at once.
+    /// The generation of the CA that issues; 0 if it is not known. A certificate of an earlier one
+    /// is renewed at once, and one of a later one at the start.
     pub ca_generation: u32,
     /// The PEM file with certificate and key.
     pub path: PathBuf,
@@ -83,6 +84,11 @@ pub fn start(
         tracing::warn!(path = %certificate.path.display(), error = error_chain(&*e), "a certificate is not usable, requesting a new one");
         current = None;
     }
+    // A restore, or a rotation that was undone, has taken the CA of such a certificate away.
+    let current = current.filter(|identity| {
+        CertificateSummary::from_pem(&identity.cert_pem)
+            .is_none_or(|s| !(1..s.ca_generation).contains(&certificate.ca_generation))
+    });
     let name = format!("certificate {:?}", certificate.purpose);
     tasks.spawn_until_cancelled(name, async move {
         rotate(&certificate, &client, &*clock, current).await;
