@@ -22,6 +22,8 @@ mod long;
 mod pushed_images;
 // Damaged and full disks, and how the cluster reports them.
 mod repair;
+// Restores under workers that keep running.
+mod restore;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

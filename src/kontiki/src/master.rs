@@ -4,6 +4,7 @@
 pub(crate) mod bootstrap_objects;
 pub(crate) mod control_plane;
 pub(crate) mod controller_runtime;
+mod epoch;
 pub(crate) mod store;
 
 use std::collections::BTreeMap;
@@ -169,12 +170,11 @@ async fn check_cluster(
     records: &RecordStore,
 ) -> Result<()> {
     if node.needs_first_profile() && node.config.follows_cluster_config() && !opened.is_new {
-        let own = node.state.running().profile.settings;
         let deadline = Instant::now() + FIRST_PROFILE_TIMEOUT;
-        let mut found = records.first_profile(Some(&own)).await;
+        let mut found = records.first_profile(true).await;
         while found.is_err() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            found = records.first_profile(Some(&own)).await;
+            found = records.first_profile(true).await;
         }
         // Without a quorum, the profile comes with the first assignment.
         found
@@ -182,11 +182,12 @@ async fn check_cluster(
             .flatten()
             .map_or(Ok(()), |profile| node.adopt_first_profile(profile))?;
     }
-    cluster_version::check(
-        cluster_version::read(&*opened.store).as_ref(),
-        *version::VERSION,
-    )
-    .map_err(anyhow::Error::msg)
+    check_cluster_version(&opened.store)
+}
+
+fn check_cluster_version(store: &RaftStore) -> Result<()> {
+    cluster_version::check(cluster_version::read(store).as_ref(), *version::VERSION)
+        .map_err(anyhow::Error::msg)
 }
 
 /// Starts a master. When this returns, the API server is ready.
@@ -217,8 +218,18 @@ async fn start_components(
     tasks: &Tasks,
 ) -> Result<Master> {
     let (config, cluster_keys) = (&node.config, opened.certificates.pki.keys().clone());
-    let records = RecordStore::new(opened.store.clone(), &cluster_keys)?;
-    if let Err(error) = check_cluster(node, &opened, &records).await {
+    let records = RecordStore::new(opened.store.clone(), &cluster_keys.peer_ca_keys_pem())?;
+    // Pushed images must not make a master evict its pods.
+    let blobs = BlobDir {
+        path: config.data_dir.join("pushed-images"),
+        eviction_bytes: config.eviction_bytes()?,
+    };
+    let images = PushedImages::new(opened.store.clone(), opened.store.node_id(), blobs);
+    let prepared = Box::pin(async {
+        epoch::begin_if_pending(node, &opened, &images, tasks).await?;
+        check_cluster(node, &opened, &records).await
+    });
+    if let Err(error) = prepared.await {
         opened.store.shutdown().await;
         return Err(error);
     }
@@ -255,12 +266,6 @@ async fn start_components(
         version::program(),
         encode_cluster_section,
     ));
-    // Pushed images must not make a master evict its pods.
-    let blobs = BlobDir {
-        path: config.data_dir.join("pushed-images"),
-        eviction_bytes: config.eviction_bytes()?,
-    };
-    let images = PushedImages::new(store.clone(), store.node_id(), blobs);
     let dirs = config.updater_dirs();
     let operator = Operator::new(OperatorParts {
         node_name: config.node_name.clone(),

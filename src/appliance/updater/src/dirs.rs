@@ -20,7 +20,9 @@ pub(crate) const FAILURE: &str = "failure.json";
 /// The release in each slot of the node image.
 pub(crate) const SLOTS: &str = "slots.json";
 /// Exists unless the machine has joined with a release that had no ClusterConfig.
-const JOINED: &str = "joined";
+pub(crate) const JOINED: &str = "joined";
+/// The release of a restored master, until it has an assignment.
+pub(crate) const RESTORED_RELEASE: &str = "restored-release.json";
 
 /// The directories of a node.
 #[derive(Clone, Debug)]
@@ -66,8 +68,7 @@ impl UpdaterDirs {
         self.releases().join(version).join(PROGRAM_FILE)
     }
 
-    /// Forgets what an earlier cluster has told this machine, when it joins, creates or restores
-    /// one.
+    /// Forgets what an earlier cluster has told this machine, when it joins or creates one.
     ///
     /// # Errors
     /// The directory cannot be written.

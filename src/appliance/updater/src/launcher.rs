@@ -14,7 +14,7 @@ use kontiki_json::{Value, json};
 use kontiki_machine::release::program_version;
 use serde::Deserialize;
 
-use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, SLOTS, TRIAL, UpdaterDirs};
+use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, RESTORED_RELEASE, SLOTS, TRIAL, UpdaterDirs};
 
 /// The variables with which the installed program starts a staged one. The first has the process
 /// ID, as children inherit it.
@@ -122,6 +122,7 @@ pub fn begin_start(dirs: &UpdaterDirs) {
 pub fn run_active_program(dirs: &UpdaterDirs) {
     let active = dirs
         .read::<Head>(ACTIVE)
+        .or_else(|| dirs.read(RESTORED_RELEASE))
         .filter(|_| !is_launched() && !dirs.is_image);
     // Without a staged program, the administrator has installed another release by hand.
     if let Some(head) = active

@@ -11,6 +11,7 @@
 mod addon_files;
 mod agent;
 mod dirs;
+pub mod epoch;
 pub mod launcher;
 mod profile_files;
 mod releases;

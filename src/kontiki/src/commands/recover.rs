@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_membership::DiskState;
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
 use kontiki_raft::{Member, MemberRole};
+use kontiki_updater::epoch::PendingEpoch;
 
 use crate::args;
 use crate::config::{self, KontikiConfig};
@@ -64,6 +65,10 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &KontikiConfig) ->
         )?;
     }
     check_no_quorum(&answers, args.others_are_lost)?;
+    let pending = config
+        .updater_dirs()
+        .add_pending_epoch(PendingEpoch::default());
+    pending.context("the data directory is unchanged")?;
     let member = Member::new(
         config.node_name.clone(),
         config.peer_socket_address().to_string(),

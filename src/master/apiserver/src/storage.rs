@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod cache_feed;
+pub mod direct;
 pub mod encryption;
 pub(crate) mod keys;
 pub mod masters;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::records::NotifyingObserver;
 use kontiki_apiserver::storage::store_error::store_api_error;
-use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_base::{Backoff, Tasks, error_chain, files};
 use kontiki_json::{Value, json};
 use kontiki_pushedimages::release::{self, ReleaseFiles};
 use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
@@ -100,6 +101,9 @@ impl PushedImages {
         }
         // A master that is catching up must not remove the blobs of newer images.
         self.catch_up().await?;
+        if let Err(error) = self.save_names().await {
+            tracing::warn!(%error, "a restore would lose the names of the newest pushed images");
+        }
         let mut images = self.images()?;
         let all = images.clone();
         let remove = move |dir: BlobDir| dir.remove_unused(all.iter().flat_map(|i| &i.blobs));
@@ -130,6 +134,65 @@ impl PushedImages {
             }
         }
         Ok(images.iter().all(|i| complete.contains(&content_id(i))))
+    }
+
+    /// Copies the names to a file, which outlives the store as the blobs do.
+    async fn save_names(&self) -> Result<(), ApiError> {
+        let text = json!(self.images_with_revisions()?).to_string();
+        self.on_disk(move |dir| {
+            let path = names_file(&dir);
+            if std::fs::read_to_string(&path).is_ok_and(|saved| saved == text) {
+                return Ok(());
+            }
+            files::replace(&path, text, 0o600)
+        })
+        .await
+    }
+
+    /// Adds the images to a restored store that this master has got after the snapshot.
+    ///
+    /// # Errors
+    /// The file of the names is damaged, or the store is unavailable.
+    pub async fn adopt_saved_names(&self) -> Result<(), ApiError> {
+        let read = |dir: BlobDir| files::if_exists(std::fs::read(names_file(&dir)));
+        let Some(saved) = self.on_disk(read).await? else {
+            return Ok(());
+        };
+        let stored = self.images_with_revisions()?;
+        for (revision, image) in parse::<Vec<(u64, Image)>>(&saved)? {
+            let is_known = stored
+                .iter()
+                .any(|(at, i)| i.name == image.name && *at >= revision);
+            if !is_known && self.has_blobs(&image) {
+                let key = format!("{NAMES_PREFIX}{}", image.name);
+                self.write(key, Some(json!(image))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The names that were pushed up to a revision, and whose blobs none of these members has.
+    /// Releases are left out: a rollout reports the one that it needs.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn lost_names(&self, until: u64, members: &[u64]) -> Result<Vec<String>, ApiError> {
+        let mut available = BTreeSet::new();
+        for member in members {
+            available.extend(self.on_master(*member)?);
+        }
+        let mut images = self.images_with_revisions()?;
+        images.retain(|(revision, image)| {
+            *revision <= until
+                && release::version_of(&image.name).is_none()
+                && !available.contains(&content_id(image))
+                && !self.has_blobs(image)
+        });
+        Ok(images.into_iter().map(|(_, image)| image.name).collect())
+    }
+
+    fn has_blobs(&self, image: &Image) -> bool {
+        image.blobs.iter().all(|blob| self.blobs.has(blob))
     }
 
     /// Records in the store which of the images this master has, and returns their ids.
@@ -352,6 +415,15 @@ impl PushedImages {
         self.read_all(NAMES_PREFIX)
     }
 
+    fn images_with_revisions(&self) -> Result<Vec<(u64, Image)>, ApiError> {
+        let page = self.store.range(Range::prefix(NAMES_PREFIX), None, 0);
+        let page = page.map_err(|e| store_api_error(&e))?;
+        page.kvs
+            .iter()
+            .map(|kv| parse(&kv.value).map(|image| (kv.mod_revision.0, image)))
+            .collect()
+    }
+
     fn on_master(&self, member_id: u64) -> Result<BTreeSet<Digest>, ApiError> {
         Ok(self.read(&master_key(member_id))?.unwrap_or_default())
     }
@@ -395,6 +467,10 @@ impl PushedImages {
 fn content_id(image: &Image) -> Digest {
     let digests: String = image.blobs.iter().map(|b| b.digest.to_string()).collect();
     Digest::of(digests.as_bytes())
+}
+
+fn names_file(blobs: &BlobDir) -> PathBuf {
+    blobs.path.with_extension("json")
 }
 
 fn master_key(member_id: u64) -> String {

@@ -38,7 +38,7 @@ use crate::machines::{self, FINALIZER, KnownMachine, merge_patch, set_finalizer}
 use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
 use crate::record::{ClusterState, Record, internal};
-use crate::{ca_rotation, status};
+use crate::{ca_rotation, epoch, status};
 
 /// The time between two passes while nothing changes, and while a machine does.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,7 +57,6 @@ pub(crate) struct ClusterController {
     operator: Arc<Operator>,
     client: Client,
     events: EventRecorder,
-    own_settings: Settings,
     metrics: ClusterMetrics,
     configs: Informer<ClusterConfig>,
     machines: Informer<Machine>,
@@ -87,6 +86,7 @@ async fn initialize(
         let version = program_version().to_owned();
         let mut record = Record {
             cluster: records.store.cluster_id().to_owned(),
+            epoch: None,
             current: ClusterState::new(
                 version.clone(),
                 settings.clone(),
@@ -149,7 +149,6 @@ impl ClusterController {
             metrics: ClusterMetrics::new(&operator.parts.metrics),
             operator,
             client,
-            own_settings,
             changed: Arc::default(),
             gates: HashMap::new(),
             blocked: None,
@@ -211,7 +210,10 @@ impl ClusterController {
     async fn pass(&mut self) -> Result<bool, CallError> {
         let record = self.operator.parts.records.read().await?;
         let mut record = record.ok_or_else(|| internal("the cluster's record is gone"))?;
-        let config = self.config(&mut record).await?;
+        let config = self.config(&record).await?;
+        if epoch::release_held_upgrade(&mut record, &config) {
+            self.operator.parts.records.write(&mut record).await?;
+        }
         self.publish(&record).await?;
         let known = machines::combine(
             self.machines.list(),
@@ -276,26 +278,13 @@ impl ClusterController {
     }
 
     /// The ClusterConfig. It is created from the record if there is none.
-    async fn config(&self, record: &mut Record) -> Result<Arc<ClusterConfig>, CallError> {
-        let records = &self.operator.parts.records;
+    async fn config(&self, record: &Record) -> Result<Arc<ClusterConfig>, CallError> {
         if self.configs.get("", CLUSTER_NAME).is_none() {
             let state = record.target();
             let mut config = json!({"apiVersion": API_VERSION, "kind": "ClusterConfig", "metadata": {"name": CLUSTER_NAME}, "spec": state.settings});
             config["spec"]["version"] = state.version.clone().into();
             self.configs
                 .cache_write_response(&self.client.create(cluster_configs(), "", &config).await?);
-        }
-        if record.cluster != records.store.cluster_id() {
-            record.adopt_restored(records.store.cluster_id(), &self.own_settings);
-            let address = record.current.settings.get("api.virtualIP");
-            let config = self.configs.get("", CLUSTER_NAME);
-            if config.is_some_and(|c| c.spec.settings.get("api.virtualIP") != address) {
-                let author = json!({kontiki_api::own_kinds::AUTHOR_ANNOTATION: null});
-                let patch = json!({"metadata": {"annotations": author}, "spec": {"api": {"virtualIP": address}}});
-                let patched = merge_patch(&self.client, cluster_configs(), CLUSTER_NAME, &patch);
-                self.configs.cache_write_response(&patched.await?);
-            }
-            records.write(record).await?;
         }
         self.configs
             .get("", CLUSTER_NAME)
@@ -415,7 +404,7 @@ impl ClusterController {
             raft: machine.raft_status(),
             ..object.status.clone()
         };
-        if let Some(plan) = plan {
+        if let Some(plan) = plan.filter(|_| !machine.has_outdated_report()) {
             (new.assigned, new.stage) = (plan.assigned.clone(), plan.stage.clone());
         }
         let failure = change.clone().filter(|(reason, _)| *reason == "Failed");
@@ -466,8 +455,18 @@ impl ClusterController {
         let is_quiet = record.rollout.is_none() && self.leads_since.elapsed() > IDLE_INTERVAL;
         let store_problem = self.operator.parts.records.store.growth_refusal();
         let problem = store_problem.or_else(|| virtual_ip_problem(record).filter(|_| is_quiet));
+        let mut restored = None;
+        if let Some(epoch) = &record.epoch {
+            let members = Vec::from_iter(known.iter().filter_map(|m| Some(m.member.as_ref()?.id)));
+            let images = &self.operator.parts.images;
+            let lost = images
+                .lost_names(epoch.revision, &members)
+                .map_err(CallError::Refused)?;
+            restored = Some(status::restored(&epoch.summary, &lost, now));
+        }
         for mut condition in status::of_cluster(known, problem, now)
             .into_iter()
+            .chain(restored)
             .chain([status::up_to_date(state, now)])
         {
             // `kubectl wait` and GitOps tools ignore a condition of an earlier spec.
@@ -545,7 +544,15 @@ fn summarize(
     behind: Vec<String>,
 ) -> (&'static str, String) {
     let version = &record.current.version;
-    match (outcome, &record.failure, obstacle) {
+    let is_idle = *outcome == Outcome::Reached && record.failure.is_none();
+    let held = record.held_upgrade().filter(|_| is_idle).map(|held| {
+        let why = format!(
+            "the upgrade to {} is from before the restore or recovery: `kontiki upgrade resume` runs it, and `kontiki upgrade rollback` stays at {version}",
+            held.version
+        );
+        (reason::BLOCKED, some_of([&why].into_iter().chain(&behind), "; "))
+    });
+    match (outcome, &record.failure, obstacle.or(held)) {
         (Outcome::Waiting(step), _, _) if config.spec.rollout.paused => {
             (reason::PAUSED, step.clone())
         }

@@ -39,7 +39,7 @@ impl Operator {
         let segments: Vec<&str> = call.path.split('/').collect();
         match (call.method.as_str(), &segments[..]) {
             ("GET", ["worker-profiles", "current"]) => {
-                Ok(json!(records.first_profile(None).await?))
+                Ok(json!(records.first_profile(false).await?))
             }
             ("GET", ["worker-profiles", id]) => Ok(json!(records.profile(id, false).await?)),
             ("GET", ["upgrade-plan", version]) => {

@@ -2,7 +2,7 @@
 //! upgrade the cluster, rotate its CAs, remove machines and apply addons.
 //!
 //! Entry points: [`Operator`] has the parts of a master that they need, and serves their endpoints;
-//! [`start`] runs them. [`RecordStore`] gives a master its profile.
+//! [`start`] runs them. [`RecordStore`] gives a master its profile. [`epoch`] follows a restore.
 //!
 //! Invariants: one record in the store has the state that the cluster has reached, and the one that
 //! it is rolling out. Each step is a write of that record or of one Machine, and follows from what
@@ -14,6 +14,7 @@ mod ca_rotation;
 mod controller;
 mod download;
 mod endpoints;
+pub mod epoch;
 mod machines;
 mod metrics;
 mod operator;

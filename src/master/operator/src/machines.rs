@@ -100,6 +100,11 @@ impl KnownMachine {
         self.object.as_ref()?.status.observed.as_ref()
     }
 
+    /// Whether its report is from an earlier epoch, at whose end the release was removed from it.
+    pub(crate) fn has_outdated_report(&self) -> bool {
+        self.observed().is_some_and(|o| o.version.is_empty())
+    }
+
     /// Whether it is neither a master nor a node: it has left, or has not joined yet.
     pub(crate) fn is_absent(&self) -> bool {
         self.member.is_none() && self.node.is_none()
@@ -134,6 +139,12 @@ impl KnownMachine {
             _ => {}
         }
         let name = &self.name;
+        if self.has_outdated_report() {
+            let why = format!(
+                "{name} has not reported since the restore or recovery: it is off, lacks the address of a master, or has to join again"
+            );
+            return Some(("Unreachable", why));
+        }
         match readiness(self.node.as_ref()?) {
             ("True", _) => None,
             ("False", why) => Some(("NotReady", format!("the Node {name} is not ready: {why}"))),
@@ -173,7 +184,10 @@ impl KnownMachine {
             }),
             has_node: self.node.is_some(),
             is_available: self.is_available(),
-            observed: self.observed().cloned(),
+            observed: self
+                .observed()
+                .filter(|_| !self.has_outdated_report())
+                .cloned(),
             assigned: object.and_then(|m| m.status.assigned.clone()),
             own_options: object.map(|m| m.spec.options.clone()).unwrap_or_default(),
             retry: object

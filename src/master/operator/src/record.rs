@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::storage::store_error::store_api_error;
-use kontiki_cluster::{Login, Profile, Settings};
+use kontiki_cluster::{ClusterConfig, Login, Profile, RETRY_ANNOTATION, Settings};
 use kontiki_json::json;
 use kontiki_membership::cluster_version;
 use kontiki_pki::{ClusterKeys, WrappingKey};
@@ -141,6 +141,34 @@ pub(crate) struct StolenKeys {
     pub(crate) has_new_encryption_keys: bool,
 }
 
+/// What the ClusterConfig says about the release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UpgradeRequest {
+    pub(crate) version: String,
+    retry: Option<String>,
+}
+
+impl UpgradeRequest {
+    pub(crate) fn of(config: &ClusterConfig) -> Option<UpgradeRequest> {
+        Some(UpgradeRequest {
+            version: config.spec.version.clone()?,
+            retry: config.metadata.annotations.get(RETRY_ANNOTATION).cloned(),
+        })
+    }
+}
+
+/// The time since the last restore or recovery.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Epoch {
+    /// The revision at which it began.
+    pub(crate) revision: u64,
+    /// What was kept from the time after the restored state.
+    pub(crate) summary: String,
+    /// It is not rolled out until it is made again.
+    pub(crate) held_upgrade: Option<UpgradeRequest>,
+}
+
 /// The record. A field that a later release adds must not be needed before that release is
 /// finalized, as an earlier one drops it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -148,6 +176,7 @@ pub(crate) struct StolenKeys {
 pub(crate) struct Record {
     /// The ID of the store, which a restore changes.
     pub(crate) cluster: String,
+    pub(crate) epoch: Option<Epoch>,
     pub(crate) current: ClusterState,
     pub(crate) rollout: Option<Rollout>,
     pub(crate) failure: Option<Failure>,
@@ -184,15 +213,9 @@ impl Record {
         self.attempt += 1;
     }
 
-    /// Takes over a record from the snapshot of another cluster. That cluster may still have its
-    /// virtual IP, so this one has that of the restored master.
-    pub(crate) fn adopt_restored(&mut self, cluster: &str, own: &Settings) {
-        let mut state = self.current.clone();
-        let address = own.get("api.virtualIP").cloned();
-        state.settings.set("api.virtualIP", address);
-        self.current = ClusterState::new(state.version, state.settings, state.logins, state.keys);
-        cluster.clone_into(&mut self.cluster);
-        self.set_rollout(None);
+    /// The release that the spec has asked for since before the last restore.
+    pub(crate) fn held_upgrade(&self) -> Option<&UpgradeRequest> {
+        self.epoch.as_ref()?.held_upgrade.as_ref()
     }
 }
 
@@ -204,15 +227,15 @@ pub struct RecordStore {
 }
 
 impl RecordStore {
-    /// The record in this store, for a master with these keys.
+    /// The record in this store, for a master with the keys of these peer CAs.
     ///
     /// # Errors
     /// The keys are not usable.
     pub fn new(
         store: Arc<RaftStore>,
-        keys: &ClusterKeys,
+        peer_ca_keys_pem: &[String],
     ) -> Result<RecordStore, kontiki_pki::Error> {
-        let key = WrappingKey::derive(&keys.peer_ca_keys_pem(), PURPOSE)?;
+        let key = WrappingKey::derive(peer_ca_keys_pem, PURPOSE)?;
         Ok(RecordStore { store, key })
     }
 
@@ -282,20 +305,14 @@ impl RecordStore {
         found.ok_or_else(|| refusal(Reason::NotFound, format!("the profile {id} is not in use")))
     }
 
-    /// The profile for a machine that has none yet. `own` has the settings from the flags of a
-    /// master, and is `None` for a worker.
+    /// The profile for a machine that has none yet.
     ///
     /// # Errors
     /// The store is unavailable.
-    pub async fn first_profile(
-        &self,
-        own: Option<&Settings>,
-    ) -> Result<Option<Profile>, CallError> {
-        Ok(self.read().await?.map(|mut record| {
-            if let Some(own) = own.filter(|_| record.cluster != self.store.cluster_id()) {
-                record.adopt_restored(self.store.cluster_id(), own);
-            }
-            record.current.profile(own.is_some())
-        }))
+    pub async fn first_profile(&self, is_master: bool) -> Result<Option<Profile>, CallError> {
+        Ok(self
+            .read()
+            .await?
+            .map(|record| record.current.profile(is_master)))
     }
 }

@@ -24,6 +24,21 @@ pub(crate) fn up_to_date(state: (&str, String), now: Timestamp) -> Condition {
     condition(UP_TO_DATE, reason::UP_TO_DATE, state, now)
 }
 
+/// The condition of a cluster that was restored or recovered.
+pub(crate) fn restored(summary: &str, lost_images: &[String], now: Timestamp) -> Condition {
+    let state = match lost_images {
+        [] => ("Complete", summary.to_owned()),
+        names => (
+            "ImagesMissing",
+            format!(
+                "no master has the layers of {}: run `kontiki image push` again, or `kontiki image remove-pushed`; {summary}",
+                some_of(names, ", ")
+            ),
+        ),
+    };
+    condition("Restored", "Complete", state, now)
+}
+
 /// What is in the way of a machine; `None` if it runs what it should.
 pub(crate) fn obstacle(progress: &Progress) -> Option<(&'static str, String)> {
     let (reason, message) = match progress {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use kontiki_backup::{SnapshotName, Upload, blocking_reader};
+use kontiki_membership::cluster_version;
 use kontiki_pki::encryption::KeyId;
 use kontiki_raft::backup::{self, BackupHeader, BackupReader, BackupSummary, Restored};
 use kontiki_raft::{Member, Revision};
@@ -47,6 +48,8 @@ pub struct VerifiedSnapshot {
     pub summary: BackupSummary,
     /// The cluster's keys and settings.
     pub section: KeysAndSettingsSection,
+    /// The oldest release that reads it; `None` if its cluster had no version.
+    pub cluster_version: Option<String>,
     /// The key that has authenticated it; `None` if its content is not authenticated.
     pub authenticated_by: Option<KeyId>,
 }
@@ -86,8 +89,15 @@ pub async fn verify(
 ) -> Result<VerifiedSnapshot> {
     read_blocking(chunks, move |input| {
         let backup = open_backup(input, &keys)?;
+        let mut version = None;
+        let summary = backup.reader.for_each(|key, value| {
+            if key == cluster_version::KEY.as_bytes() {
+                version = Some(String::from_utf8_lossy(value).into_owned());
+            }
+        })?;
         Ok(VerifiedSnapshot {
-            summary: backup.reader.verify()?,
+            summary,
+            cluster_version: version,
             section: backup.section,
             authenticated_by: backup.authenticated_by,
         })

@@ -159,6 +159,7 @@ async fn read_cluster_config(api: &Client, out: &mut Lines) {
         let label = match (field("type"), field("reason")) {
             ("UpToDate", _) => "rollout",
             ("OptionsAgree", _) => "options",
+            ("Restored", _) => "restore",
             ("BackedUp", "Failing" | "Outdated") => "backups",
             _ => continue,
         };

@@ -12,6 +12,7 @@ use kontiki_tests::lifecycle::{Administrator, LATER_VERSION, Step, Traffic};
 use kontiki_vm::print_line;
 
 use crate::ha_lab::declared::{CONFIG, STATE, refused};
+use crate::ha_lab::restore::{restore, save};
 
 #[test]
 fn no_write_is_lost_when_machines_are_killed_during_upgrades_and_a_rotation() -> Result<()> {
@@ -266,4 +267,41 @@ fn an_upgrade_a_rotation_and_a_setting_that_are_asked_for_at_once_all_arrive() -
             "42",
         )
         .map(drop)
+}
+
+#[test]
+fn the_snapshot_before_an_upgrade_is_a_way_back() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.push_release(LATER_VERSION)?;
+    admin.take(Step::Upgrade)?;
+    admin.take(Step::Finalize)?;
+    let snapshot = admin.kubectl(&format!("get {CONFIG} -o jsonpath={{.status.snapshot}}"))?;
+    restore(&lab, &admin, &snapshot)?;
+    // Another change of the spec is no request to upgrade.
+    admin.patch_spec(CONFIG, &json!({"machineDefaults": {"maxPods": 42}}))?;
+    admin.wait_for(
+        "get node worker-1 -o jsonpath={.status.capacity.pods}",
+        "42",
+    )?;
+    let message = admin.wait_for_state("Blocked")?;
+    ensure!(message.contains("kontiki upgrade resume"), "{message}");
+    admin.until("all have returned", || {
+        admin.check_version(program_version())
+    })?;
+    admin.kontiki("upgrade resume")?;
+    admin.check_version(LATER_VERSION)
+}
+
+#[test]
+fn a_restored_master_starts_with_the_finalized_release_on_its_disk() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &[])?;
+    let admin = Administrator::new(&lab)?;
+    admin.push_release(LATER_VERSION)?;
+    admin.take(Step::Upgrade)?;
+    admin.take(Step::Finalize)?;
+    save(&lab, "/var/saved")?;
+    restore(&lab, &admin, "/var/saved")?;
+    admin.wait_for_state("UpToDate")?;
+    admin.check_version(LATER_VERSION)
 }

@@ -1,19 +1,23 @@
 //! `kontiki snapshot restore`: creates the first master of a new cluster from a snapshot.
 
 use std::io::Write;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_model::discovery_v1::EndpointSlice;
+use kontiki_operator::epoch::{NOTHING_KEPT, may_be_stolen, rotation_step};
 use kontiki_pki::{ClusterKeys, encryption};
-use kontiki_raft::backup::check_data_dir_is_empty;
+use kontiki_raft::backup::{StoppedStore, check_data_dir_is_empty};
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
 use kontiki_raft::{Member, Revision};
 use kontiki_snapshot::export::{self, ExportOptions};
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::{RecoveryKeys, transfer};
+use kontiki_updater::epoch::{PendingEpoch, choose_release};
 
 use super::find_snapshot;
 use crate::args;
@@ -48,8 +52,20 @@ pub(crate) async fn restore(
             conflicts.join("; ")
         );
     }
+    let updater = config.updater_dirs();
+    let available = updater.startable_releases();
+    let program = &verified.summary.header.program;
+    let taken_by = program.rsplit("+kontiki").next().unwrap_or_default();
+    let needed = verified.cluster_version.unwrap_or_default();
+    let Some(release) = choose_release(&available, taken_by, &needed) else {
+        bail!(
+            "the snapshot is in the formats of Kontiki {needed}, and this machine has only {}: install {taken_by} or a later release first",
+            available.join(" and ")
+        );
+    };
     let dir = config.dirs().pki();
-    match ClusterKeys::load(&dir)? {
+    let own_keys = ClusterKeys::load(&dir)?;
+    match &own_keys {
         Some(keys) if !keys.is_same_cluster(&section.keys) => bail!(
             "{} holds the keys of another cluster; move it away, or name another --config-dir",
             dir.display()
@@ -63,8 +79,27 @@ pub(crate) async fn restore(
         Revision::ZERO
     };
     ensure_former_masters_are_down(&location, &keys, &section.keys.ca_cert_pem).await?;
-    config.updater_dirs().begin_membership()?;
-    section.keys.install(&dir)?;
+    let mut pending = PendingEpoch {
+        keys: vec![section.keys.clone()],
+        ..PendingEpoch::default()
+    };
+    if let Some(own) = &own_keys {
+        pending.keys.push(own.clone());
+        if replaces_store {
+            let path = store.clone();
+            let record = tokio::task::spawn_blocking(move || read_token_keys(&path)).await?;
+            pending.token_key_records.extend(record);
+        }
+    } else {
+        updater.begin_membership()?;
+    }
+    updater.add_pending_epoch(pending)?;
+    // Workers and clients have the later CAs, and a retired one must stay retired.
+    let kept_keys = own_keys
+        .as_ref()
+        .filter(|own| rotation_step(own) >= rotation_step(&section.keys))
+        .unwrap_or(&section.keys);
+    kept_keys.install(&dir)?;
     encryption::add_to_file(&config.dirs().recovery_file(), keys.keys())?;
     // The membership record is written before the store, so that the next start after an
     // interrupted restore reports a lost store.
@@ -92,6 +127,7 @@ pub(crate) async fn restore(
         })?;
     }
     let restored = restored.with_context(|| location.to_string())?;
+    updater.discard_assignments(release)?;
     let mut out = crate::commands::output::stdout();
     if replaces_store {
         writeln!(out, "the former store is kept in {}", kept.display())?;
@@ -116,6 +152,32 @@ pub(crate) async fn restore(
         restored.cluster,
         restored.revision
     )?;
+    writeln!(
+        out,
+        "this master starts with Kontiki {release}, and all machines return to the release and the settings of the snapshot"
+    )?;
+    if updater.revocations().exists() {
+        writeln!(
+            out,
+            "the CAs, revocations and pushed images that this master has got since the snapshot are kept"
+        )?;
+    } else if own_keys.is_some() {
+        writeln!(
+            out,
+            "warning: this master has no copy of the revocations: repeat those since the snapshot"
+        )?;
+    } else {
+        writeln!(
+            out,
+            "warning: {NOTHING_KEPT}. Pushed images are not in a snapshot: push them again"
+        )?;
+    }
+    if may_be_stolen(&section.keys, kept_keys) {
+        writeln!(
+            out,
+            "warning: the snapshot has keys and bootstrap tokens that may be stolen. The master replaces them in its first minutes: let only your own machines reach it meanwhile, and then save the new recovery file"
+        )?;
+    }
     if config::is_node_image() {
         return Ok(());
     }
@@ -125,6 +187,25 @@ pub(crate) async fn restore(
          `kontiki token create --role server --print-join-command`. Do not start masters of the old cluster again."
     )?;
     Ok(())
+}
+
+/// The record of the keys of service account tokens in a store, if they were ever rotated.
+fn read_token_keys(store: &Path) -> Option<String> {
+    let mut record = None;
+    let is_read = StoppedStore::open(store).is_ok_and(|store| {
+        let read = store.for_each(|key, value| {
+            if key == ServiceAccountKeys::STORAGE_KEY {
+                record = String::from_utf8(value.to_vec()).ok();
+            }
+        });
+        read.is_ok()
+    });
+    if !is_read {
+        tracing::warn!(
+            "the former store cannot be read: if the key of service accounts was rotated since the snapshot, repeat that"
+        );
+    }
+    record
 }
 
 /// Refuses if the other members of this master's store have a quorum, and returns its revision. A

@@ -102,6 +102,9 @@ impl std::fmt::Debug for ServiceAccountKeys {
 }
 
 impl ServiceAccountKeys {
+    /// The key of their record in the store.
+    pub const STORAGE_KEY: &[u8] = keys::SERVICE_ACCOUNT_KEYS;
+
     /// The keys in this store.
     ///
     /// # Errors
@@ -247,6 +250,27 @@ impl ServiceAccountKeys {
                         .map_err(ApiError::internal)?,
                 )?;
             }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Adds the keys and retirements from the record of a store that a restore has replaced.
+    ///
+    /// # Errors
+    /// That record cannot be decrypted, or the store is unavailable.
+    pub async fn merge_record(&self, former: &[u8]) -> Result<(), ApiError> {
+        self.update_record(|record| {
+            for key in parse(former).map_err(ApiError::internal)?.keys {
+                let key = key
+                    .decrypt(&self.key_encryption_key)
+                    .map_err(ApiError::internal)?;
+                match record.keys.iter().position(|k| k.created == key.created) {
+                    Some(index) => record.keys[index].retires_earlier |= key.retires_earlier,
+                    None => record.keys.push(self.encrypt(&key)?),
+                }
+            }
+            record.keys.sort_by_key(|key| key.created);
             Ok(())
         })
         .await

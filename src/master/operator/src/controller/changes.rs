@@ -98,7 +98,10 @@ impl ClusterController {
             };
             logins.insert(name, login);
         }
-        let version = config.spec.version.as_ref().unwrap_or(&current.version);
+        let asked = config.spec.version.as_ref();
+        let version = asked
+            .filter(|_| record.held_upgrade().is_none())
+            .unwrap_or(&current.version);
         let state = ClusterState::new(version.clone(), settings, logins, current.keys.clone());
         Ok(Ok(state))
     }
