@@ -129,6 +129,8 @@ impl<V: View> Informer<V> {
             limit: LIST_PAGE_OBJECTS,
             continue_token: String::new(),
         };
+        // The list has all earlier writes, unless a restore has undone them.
+        self.0.progress.lock().own_writes.clear();
         let (mut observed, mut existing) = (Vec::new(), BTreeSet::new());
         let revision = loop {
             let page = api.list(resource, params.clone()).await?;
@@ -162,6 +164,11 @@ impl<V: View> Informer<V> {
             .cloned()
             .collect();
         let list_revision = revision.parse().unwrap_or(0);
+        // Revisions go back if a master gets an earlier copy of its disk.
+        {
+            let mut progress = self.0.progress.lock();
+            progress.observed_revision = progress.observed_revision.min(list_revision);
+        }
         // While the resource was not served, every revision counted as delivered.
         self.0.delivered_revision.send_if_modified(|delivered| {
             let was_absent = *delivered == u64::MAX;

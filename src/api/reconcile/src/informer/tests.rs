@@ -269,3 +269,27 @@ async fn an_informer_that_delivers_nothing_delays_its_callers_once() {
     };
     assert!(tokio::join!(informer.wait_for_revision_at_most(6, limit), later).0);
 }
+
+#[tokio::test]
+async fn a_list_replaces_own_writes_that_a_restore_has_undone() {
+    let (fake, tasks) = (crate::fake::FakeApi::default(), Tasks::default());
+    let r = kontiki_api::catalogue::known::configmaps();
+    fake.put(
+        r,
+        json!({"metadata": {"namespace": "a", "name": "x"}, "count": 1}),
+    );
+    let informer = Informer::<Thing>::default();
+    let write = |count: u32, revision: u64| {
+        let metadata = with_revision(thing("a", "x", "1"), revision).metadata;
+        informer.cache_write_response(&json!({"metadata": metadata, "count": count}));
+    };
+    let count = || informer.get("a", "x").map(|t| t.count);
+    informer.advance_to(900_000);
+    write(2, 900_001);
+    informer.run(&tasks, &fake.api(), r, Selection::default());
+    informer.wait_for_sync().await;
+    assert_eq!(count(), Some(1));
+    write(3, 800_000);
+    assert_eq!(count(), Some(3));
+    tasks.stop().await;
+}
