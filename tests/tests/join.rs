@@ -1,6 +1,7 @@
 //! Cluster tests of joining and leaving with the documented `kontiki` commands, and their shared
 //! helpers. Masters and workers are real processes in a network namespace.
 
+mod hosts;
 mod masters;
 mod refusals;
 mod workers;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::local_volumes::is_volume_or_snapshot_name;
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::PersistentVolumeClaimCondition;
@@ -85,6 +86,28 @@ fn check_volume_mode(pod: &Pod, volume: &Volume, is_block: bool) -> Result<(), V
 }
 
 impl Volumes {
+    /// Reads a claim and its volume. A provisioned volume gets the path that its directory has now:
+    /// the one in the object is immutable, and the data directory may have moved.
+    async fn bound_claim(
+        &self,
+        pod: &Pod,
+        name: &str,
+        is_ephemeral: bool,
+    ) -> Result<BoundClaim, VolumeError> {
+        let mut bound = claims::get_bound_claim(&self.client, pod, name, is_ephemeral).await?;
+        let provisioned = bound.volume.provisioned_source();
+        let current = provisioned
+            .and_then(|local| local.path.file_name()?.to_str())
+            .filter(|directory| is_volume_or_snapshot_name(directory))
+            .map(|directory| self.local_volumes_dir.join(directory))
+            // An empty directory must not take the place of data that was left behind.
+            .filter(|path| path.is_dir());
+        if let (Some(local), Some(path)) = (&mut bound.volume.spec.local, current) {
+            local.path = path;
+        }
+        Ok(bound)
+    }
+
     /// Sets up a volume that has a claim.
     pub(super) async fn set_up_claim(
         &self,
@@ -95,9 +118,9 @@ impl Volumes {
             let message = format!("volume {:?} has no claim", pod_volume.name);
             return Err(VolumeError::Invalid(message));
         };
-        let bound =
-            claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
-                .await?;
+        let bound = self
+            .bound_claim(context.pod, &source.claim_name, is_ephemeral)
+            .await?;
         let volume = &bound.volume;
         self.metrics
             .resolve_claim(&context.pod.metadata.uid, &pod_volume.name, &volume.spec);
@@ -175,7 +198,7 @@ impl Volumes {
             let provisioned = volume.provisioned_source();
             if provisioned.is_some() && local.path.parent() != Some(own) {
                 return Err(VolumeError::Invalid(format!(
-                    "{} is not in {}, the directory of this node's volumes",
+                    "{} is not in {}, the directory of this node's volumes: if the data directory has moved, move the volume's directory there too, or create it there to start with an empty volume",
                     local.path.display(),
                     own.display()
                 )));
@@ -259,9 +282,9 @@ impl Volumes {
         let Some((source, is_ephemeral)) = claim_of(context.pod, volume) else {
             return Ok(());
         };
-        let bound =
-            claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
-                .await?;
+        let bound = self
+            .bound_claim(context.pod, &source.claim_name, is_ephemeral)
+            .await?;
         if let Some(csi) = bound.volume.csi_volume(source.read_only) {
             self.csi.refresh(context, &csi).await?;
         }

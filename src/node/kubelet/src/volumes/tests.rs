@@ -286,6 +286,14 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     assert!(!path.exists());
     fs::create_dir_all(&path).expect("restored");
     set_up().await.expect("the directory is back");
+
+    // The volume is from before a move of the data directory.
+    let mut volume = api.object(volumes, "", "pvc-1").expect("there");
+    let former = dir.path().join("former/local-volumes/pvc-1");
+    volume["spec"]["local"]["path"] = json!(former);
+    api.put(volumes, volume);
+    set_up().await.expect("it is found by its name");
+    assert!(!former.exists());
 }
 
 #[tokio::test]

@@ -1,0 +1,60 @@
+//! Cluster tests: what administrators do to the hosts of a cluster.
+
+use anyhow::{Result, ensure};
+use kontiki_json::json;
+use kontiki_tests::host::TestHost;
+use kontiki_tests::master::TestMaster;
+use kontiki_tests::process;
+use kontiki_tests::worker::TestWorker;
+
+use super::{as_strs, join_args, start_master};
+
+/// Runs a pod with a local volume, adds a letter to a file in the pod's mount, and deletes the pod.
+/// Returns the content of the file.
+fn append_to_volume(master: &TestMaster, data_dir: &std::path::Path) -> Result<String> {
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
+    });
+    let image = kontiki_containerd::pause::IMAGE;
+    let mount = json!({"name": "data", "mountPath": "/data"});
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"},
+        "spec": {
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{"name": "c", "image": image, "imagePullPolicy": "Never", "volumeMounts": [mount]}],
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
+        },
+    });
+    let manifest = master.path("db.json").display().to_string();
+    std::fs::write(&manifest, format!("{claim}\n{pod}"))?;
+    master.kubectl(&["apply", "-f", &manifest])?;
+    master.kubectl(&["wait", "--for=condition=Ready", "--timeout=40s", "pod/db"])?;
+    let uid = master.kubectl(&["get", "pod/db", "-o", "jsonpath={.metadata.uid}"])?;
+    let volume = master.kubectl(&["get", "pvc/data", "-o", "jsonpath={.spec.volumeName}"])?;
+    let file = data_dir.join(format!(
+        "kubelet/pods/{uid}/volumes/kubernetes.io~local-volume/{volume}/file"
+    ));
+    let content = std::fs::read_to_string(&file).unwrap_or_default() + "x";
+    std::fs::write(file, &content)?;
+    master.kubectl(&["delete", "pod/db"])?;
+    Ok(content)
+}
+
+#[test]
+fn local_volumes_move_with_the_data_directory() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let server = start_master(1, &[])?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    let former = worker.path("former").display().to_string();
+    let mut line = join_args(&server, "worker")?;
+    line.extend(["--data-dir".to_owned(), former.clone()]);
+    worker.start(&as_strs(&line), &server)?;
+    append_to_volume(&server, &worker.path("former"))?;
+    worker.stop()?;
+    worker.run(&["down", "--data-dir", &former])?;
+    std::fs::rename(former, worker.path("data"))?;
+    worker.start(&["agent"], &server)?;
+    ensure!(append_to_volume(&server, &worker.path("data"))? == "xx");
+    Ok(())
+}
