@@ -58,3 +58,21 @@ fn local_volumes_move_with_the_data_directory() -> Result<()> {
     ensure!(append_to_volume(&server, &worker.path("data"))? == "xx");
     Ok(())
 }
+
+#[test]
+fn a_worker_that_has_missed_a_ca_rotation_joins_again_with_its_volumes() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let server = start_master(1, &[])?;
+    let line = join_args(&server, "worker")?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    worker.start(&as_strs(&line), &server)?;
+    append_to_volume(&server, &worker.path("data"))?;
+    worker.stop()?;
+    // The worker knows only a CA that the cluster does not have.
+    let former = kontiki_pki::Ca::create("kubernetes")?;
+    std::fs::write(worker.path("config/pki/ca.crt"), former.cert_pem())?;
+    server.kubectl(&["delete", "node", "w1"])?;
+    worker.start(&as_strs(&line), &server)?;
+    ensure!(append_to_volume(&server, &worker.path("data"))? == "xx");
+    Ok(())
+}

@@ -35,7 +35,7 @@ pub(crate) struct JoinedWorker {
     /// The most recent list of masters that the cluster published.
     published_masters: Vec<String>,
     /// The id of the cluster for API clients.
-    cluster_id: Option<String>,
+    pub(crate) cluster_id: Option<String>,
     /// The cluster's CA.
     pub(crate) ca_pem: String,
     /// The client certificate; `None` if it is missing, or was issued for another name.

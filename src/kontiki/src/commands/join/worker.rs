@@ -32,23 +32,25 @@ use crate::worker::agent::{self, JoinedWorker};
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Joins the cluster, and returns the configuration with the cluster's settings. A worker that has
-/// already joined only learns the addresses, unless its certificate has expired.
+/// already joined only learns the addresses, unless it needs a new certificate.
 ///
 /// # Errors
-/// The cluster refuses, or has another CA; the disk is left unchanged.
+/// The cluster refuses, or is another one; the disk is left unchanged.
 pub(crate) async fn join(
     target: &JoinTarget,
     options: Options,
     mut config: KontikiConfig,
 ) -> Result<KontikiConfig> {
-    if let Some(joined) = JoinedWorker::read(&config)? {
-        check_cluster(target, &joined.ca_pem, &config)?;
-        if joined.has_valid_certificate() {
+    let joined = JoinedWorker::read(&config)?;
+    if let Some(joined) = &joined {
+        if target.matches_ca(&joined.ca_pem, &config) && joined.has_valid_certificate() {
             tracing::info!("this machine has joined already");
             agent::add_masters(&config, &target.masters)?;
             return Ok(config);
         }
-        tracing::info!("the certificate of this worker has expired, requesting a new one");
+        tracing::info!(
+            "the certificate of this worker has expired, is missing or is of another CA"
+        );
     } else {
         check_disk(target, &config)?;
     }
@@ -85,6 +87,12 @@ pub(crate) async fn join(
         }
         Err(e) => return Err(e.into()),
     };
+    // The id stays when the CA is replaced while this worker is off.
+    if let Some(joined) = &joined
+        && (joined.cluster_id.is_none() || joined.cluster_id != remote.cluster_id())
+    {
+        check_cluster(target, &joined.ca_pem, &config)?;
+    }
     let conflicts = settings.conflicts(&config.cluster_settings().explicitly_set(&options));
     if !conflicts.is_empty() {
         bail!(
