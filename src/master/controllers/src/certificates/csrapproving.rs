@@ -65,10 +65,18 @@ pub fn start(
             InformerEvent::Updated { old, new } => old.status.addresses != new.status.addresses,
             InformerEvent::Deleted(_) => false,
         };
-        if has_addresses_changed {
+        // Another node may have got the former address of this one, as by DHCP.
+        let has_freed_addresses = match e {
+            InformerEvent::Added(_) => false,
+            InformerEvent::Updated { old, .. } => {
+                has_addresses_changed && !old.status.addresses.is_empty()
+            }
+            InformerEvent::Deleted(_) => true,
+        };
+        if has_addresses_changed || has_freed_addresses {
             let user = format!("{NODE_USER_PREFIX}{}", e.object().metadata.name);
             let waiting = |c: &&Arc<CertificateSigningRequest>| {
-                c.spec.username == user && c.state() == CsrState::Pending
+                (has_freed_addresses || c.spec.username == user) && c.state() == CsrState::Pending
             };
             for csr in r.list().iter().filter(waiting) {
                 q.add(csr.metadata.name.clone());
@@ -425,6 +433,44 @@ mod tests {
         ) -> Result<WatchStream, CallError> {
             self.0.watch(resource, params).await
         }
+    }
+
+    #[tokio::test]
+    async fn a_serving_certificate_is_approved_once_its_address_is_free() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let put_node = |name: &str, ip: &str| {
+            let addresses = json!([{"type": "InternalIP", "address": ip}]);
+            api.put(
+                known::nodes(),
+                json!({"metadata": {"name": name}, "status": {"addresses": addresses}}),
+            );
+        };
+        put_node("a", "192.0.2.1");
+        put_node("b", "192.0.2.1");
+        let informers = api.informers(&tasks);
+        let context =
+            ControllerContext::new(&informers, api.api(), tasks.clone(), Arc::new(SystemClock));
+        start(&context, SubjectAltNames::default(), None);
+        let user = "system:node:a";
+        let profile = CertificateProfile {
+            organization: Some("system:nodes".to_owned()),
+            ..CertificateProfile::server(user, &[], &[[192, 0, 2, 1].into()])
+        };
+        let usages = ["digital signature", "server auth"];
+        let spec = csr("kubelet-serving", user, &profile, &usages).spec;
+        let request = json!({
+            "metadata": {"name": "a"},
+            "spec": {"request": spec.request, "signerName": spec.signer_name, "usages": usages, "username": user, "groups": ["system:nodes"]},
+        });
+        let r = known::certificatesigningrequests();
+        api.put(r, request);
+        let exist = |all: &[Value]| !all.is_empty();
+        api.wait_for(known::events(), "report the conflict", exist)
+            .await;
+        put_node("b", "192.0.2.2");
+        let is_approved = |all: &[Value]| all[0].to_string().contains("AutoApproved");
+        api.wait_for(r, "are approved", is_approved).await;
+        tasks.stop().await;
     }
 
     #[tokio::test]
