@@ -3,7 +3,7 @@
 
 mod report;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use kontiki_updater::{Applied, NodeState, UpdaterDirs};
 use crate::config::documents::{Documents, read_file};
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
+use crate::host_record::HostRecord;
 
 pub(crate) use report::{MasterParts, NodeParts};
 
@@ -202,6 +203,18 @@ impl DeclaredNode {
             local,
             host,
         }))
+    }
+
+    /// The host on which the node has started.
+    pub(crate) fn host_record(&self) -> HostRecord {
+        HostRecord::current(&self.config, &self.host)
+    }
+
+    /// Stops the node because another host runs as it. The next start stops the pods, and fails
+    /// with the remedy.
+    pub(crate) fn stop_as_duplicate(&self, other: IpAddr) {
+        self.host_record().mark_as_duplicate(other, &self.config);
+        self.state.restart.cancel();
     }
 
     /// Whether the node has just joined, and should ask for the cluster's profile before it serves.

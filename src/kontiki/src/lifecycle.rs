@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use futures::FutureExt;
 use kontiki_base::{CancellationToken, Tasks};
 use kontiki_kubelet::Kubelet;
+use kontiki_kubelet::runtime::teardown;
 use kontiki_raft::Store;
 use kontiki_updater::launcher;
 use rustix::process::Signal;
@@ -16,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::config::KontikiConfig;
 use crate::declared_node::{DeclaredNode, NodeParts, RestartRequested};
 use crate::file_limit::raise_file_limit;
+use crate::host_record::HostRecord;
 use crate::master;
 use crate::master::{GracefulShutdown, Master, StoreFailed};
 use crate::metrics::new_registry;
@@ -40,6 +42,7 @@ struct RunningComponents {
 /// A component has failed, or the node has to start again: [`RestartRequested`].
 pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
     raise_file_limit();
+    Box::pin(refuse_copy(node)).await?;
     let mut terminated = signal(SignalKind::terminate())?;
     let (tasks, running) = tasks_until_signal(&node.config, &node.state.restart);
     let state = node.state.clone();
@@ -58,6 +61,25 @@ pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
     }
 }
 
+/// Fails, and stops the pods, if this machine is the copy of another.
+async fn refuse_copy(node: &DeclaredNode) -> Result<()> {
+    let config = &node.config;
+    let Some(last) = HostRecord::read(config) else {
+        return Ok(());
+    };
+    let current = node.host_record();
+    let checked = last.check(&current, config);
+    let socket = worker::containerd_config(config).socket;
+    if checked.is_err()
+        && node.role.runs_pods()
+        && tokio::net::UnixStream::connect(&socket).await.is_ok()
+        && let Err(error) = teardown::remove_pods(&socket).await
+    {
+        tracing::error!(%error, "pods may run twice; `kontiki down` stops those of this host");
+    }
+    checked
+}
+
 async fn start(
     node: &Arc<DeclaredNode>,
     tasks: &Tasks,
@@ -73,6 +95,10 @@ async fn start(
     }
     let master = master::start(node, &new_registry(), tasks).await?;
     running.master.set(master.shutdown.clone()).ok();
+    // A start that was cut short may have marked the record.
+    if !node.state.restart.is_cancelled() {
+        node.host_record().save(&node.config);
+    }
     let certificates = &master.certificates;
     if node.role.runs_pods() {
         let tls = worker::KubeletTls::for_master(certificates, &node.revocations);

@@ -15,6 +15,7 @@ mod diagnostics;
 // Raises `RLIMIT_NOFILE`.
 mod file_limit;
 mod host_check;
+mod host_record;
 // `kontiki init`: process 1 of the node image (Kontiki's bootable OS).
 mod init;
 // Runs a master, a worker or both until a signal or a failed task stops the process.

@@ -11,6 +11,7 @@ mod listening_ports;
 pub(crate) mod machine_stop;
 
 pub(crate) mod network_policies;
+mod node_claim;
 mod pushed_images;
 
 use std::net::SocketAddr;
@@ -249,6 +250,8 @@ pub(crate) struct Worker {
     pub(crate) tunnel_destinations: AddressFilter,
     /// The node's kubelet.
     pub(crate) kubelet: Kubelet,
+    /// The informers that its components share.
+    pub(crate) informers: SharedInformerFactory,
 }
 
 /// Starts a worker. When this returns, packets to unknown Services are rejected and the kubelet
@@ -382,5 +385,6 @@ pub(crate) async fn start(
             node_ips.into_iter().any(|own| own == ip) || pods.has_pod_with_ip(ip)
         }),
         kubelet,
+        informers,
     })
 }

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use kontiki_json::json;
 use kontiki_tests::host::TestHost;
+use kontiki_tests::machine::TestMachine;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
 use kontiki_tests::worker::TestWorker;
@@ -74,5 +75,38 @@ fn a_worker_that_has_missed_a_ca_rotation_joins_again_with_its_volumes() -> Resu
     server.kubectl(&["delete", "node", "w1"])?;
     worker.start(&as_strs(&line), &server)?;
     ensure!(append_to_volume(&server, &worker.path("data"))? == "xx");
+    Ok(())
+}
+
+/// Copies the disk of a stopped machine.
+fn copy_disk(from: &TestMachine, to: &TestMachine) -> Result<()> {
+    let paths = [from.path("config"), from.path("data"), to.path("")];
+    let [config, data, target] = paths.map(|path| path.display().to_string());
+    process::run("cp", &["-a", &config, &data, &target]).map(drop)
+}
+
+#[test]
+fn the_copy_of_a_worker_does_not_take_over_its_node() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let server = start_master(1, &[])?;
+    let mut original = TestWorker::new(&program, 1)?;
+    original.start(&as_strs(&join_args(&server, "worker")?), &server)?;
+    original.stop()?;
+    let copy = TestWorker::new(&program, 2)?;
+    copy_disk(&original, &copy)?;
+    original.start(&["agent"], &server)?;
+    let is_refused = |command: &[&str]| -> Result<()> {
+        let text = copy.run_failing(&[command, &["--node-name", "w1"]].concat())?;
+        ensure!(text.contains("a copy of w1"), "{text}");
+        Ok(())
+    };
+    is_refused(&["agent"])?;
+    is_refused(&["leave", "--yes"])?;
+    // Nor does it take over while the original reboots.
+    original.stop()?;
+    is_refused(&["agent"])?;
+    let node = server.kubectl(&["get", "node", "w1", "-o", "wide"])?;
+    ensure!(node.contains(&original.address().to_string()), "{node}");
     Ok(())
 }

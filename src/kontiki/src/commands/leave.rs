@@ -11,6 +11,8 @@ use kontiki_membership::DiskState;
 use crate::args;
 use crate::commands::down::{self, KeptFiles};
 use crate::config::KontikiConfig;
+use crate::config::host_facts::HostFacts;
+use crate::host_record::HostRecord;
 use crate::run_dir_lock::RunDirLock;
 use crate::worker::agent::JoinedWorker;
 
@@ -36,6 +38,15 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &KontikiConfig) -> Res
             config.data_dir.display()
         );
     };
+    let host = HostFacts::read(Some(&config.pod_bridge)).await;
+    if HostRecord::read(config)
+        .is_some_and(|last| last.duplicate_of.is_some() || !host.has_address(last.address))
+    {
+        bail!(
+            "this machine may be a copy of {}, and would remove the original from the cluster: `kontiki reset` empties only this one. If just its address has changed, restart it first",
+            config.node_name
+        );
+    }
     args.confirmation
         .ask("this worker's pods are evicted, and its data is deleted")?;
     let remote = joined.rest_client(ConnectionTimeouts::default())?;

@@ -72,6 +72,11 @@ impl HostFacts {
         }
     }
 
+    /// Whether a link of the host has this address.
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        self.networks.iter().any(|net| net.addr() == address)
+    }
+
     /// The facts of a host in tests.
     #[cfg(test)]
     pub(crate) fn fake() -> HostFacts {

@@ -24,6 +24,7 @@ use crate::config::KontikiConfig;
 use crate::declared_node::{DeclaredNode, NodeParts};
 use crate::diagnostics::MachineDiagnostics;
 use crate::worker;
+use crate::worker::node_claim::NodeClaim;
 
 /// How long a worker that has just joined waits for the cluster's settings.
 const FIRST_PROFILE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -188,6 +189,13 @@ pub(crate) async fn start(
         node.state.running().profile.trust.generation,
         tasks,
     )?;
+    let claim = NodeClaim::new(api, &config.node_name, node.host_record().address);
+    let api: Arc<dyn Api> = claim.clone();
+    let (own_node, own_claim) = (node.clone(), claim.clone());
+    tasks.spawn_transient_until_cancelled("node-claim", async move {
+        let other = own_claim.maintain().await;
+        own_node.stop_as_duplicate(other);
+    });
     let diagnostics = Arc::new(MachineDiagnostics::new(node, &remote, metrics));
     let worker = worker::start(
         config,
@@ -199,9 +207,17 @@ pub(crate) async fn start(
         tasks,
     )
     .await?;
-    // Opens the reverse tunnels through which the masters reach the addresses of this node and its
-    // pods.
-    remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
+    claim.follow(&worker.informers.own_node(&config.node_name, tasks));
+    let (own_node, client, group) = (node.clone(), remote.clone(), tasks.clone());
+    let destinations = worker.tunnel_destinations;
+    tasks.spawn_transient_until_cancelled("node-claim-held", async move {
+        claim.wait_until_held().await;
+        own_node.host_record().save(&own_node.config);
+        // Opens the reverse tunnels through which the masters reach the addresses of this node and
+        // its pods.
+        let api: Arc<dyn Api> = claim;
+        client.maintain_tunnels(&api, destinations, &group);
+    });
     let parts = NodeParts {
         api,
         own_client: remote.clone(),
