@@ -64,10 +64,18 @@ pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
 /// Fails, and stops the pods, if this machine is the copy of another.
 async fn refuse_copy(node: &DeclaredNode) -> Result<()> {
     let config = &node.config;
-    let Some(last) = HostRecord::read(config) else {
+    let Some(mut last) = HostRecord::read(config) else {
         return Ok(());
     };
     let current = node.host_record();
+    // Once its store is open, a copy votes as the original, and announces its own address.
+    if node.role.is_master()
+        && last.duplicate_of.is_none()
+        && (last.address, last.peer_address) != (current.address, current.peer_address)
+        && master::duplicate::runs_at(config, last.peer_address).await
+    {
+        last.mark_as_duplicate(last.peer_address.ip(), config);
+    }
     let checked = last.check(&current, config);
     let socket = worker::containerd_config(config).socket;
     if checked.is_err()

@@ -4,6 +4,7 @@
 pub(crate) mod bootstrap_objects;
 pub(crate) mod control_plane;
 pub(crate) mod controller_runtime;
+pub(crate) mod duplicate;
 mod epoch;
 pub(crate) mod store;
 
@@ -194,10 +195,15 @@ fn check_cluster_version(store: &RaftStore) -> Result<()> {
 ///
 /// # Errors
 /// A component does not start; the message has its name and the reason.
-pub(crate) async fn start(node: &DeclaredNode, metrics: &Metrics, tasks: &Tasks) -> Result<Master> {
+pub(crate) async fn start(
+    node: &Arc<DeclaredNode>,
+    metrics: &Metrics,
+    tasks: &Tasks,
+) -> Result<Master> {
     let documents = Documents::read(&node.config, &read_file)?;
     let opened = store::open(&node.config, &node.revocations, tasks.token()).await?;
     let store = opened.store.clone();
+    duplicate::stop_if_displaced(node, &store, tasks);
     // When the store fails, whatever else fails is a consequence.
     let started = tokio::select! {
         started = start_components(node, opened, documents, metrics, tasks) => started,

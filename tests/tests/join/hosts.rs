@@ -110,3 +110,30 @@ fn the_copy_of_a_worker_does_not_take_over_its_node() -> Result<()> {
     ensure!(node.contains(&original.address().to_string()), "{node}");
     Ok(())
 }
+
+#[test]
+fn only_one_of_a_master_and_its_copies_runs() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let m1 = start_master(1, &[])?;
+    let mut original = TestMaster::new(&program, 2)?;
+    original.start(&as_strs(&join_args(&m1, "server")?))?;
+    m1.wait_members(&["m1 voter", "m2 learner"])?;
+    original.stop()?;
+    let copy = TestMaster::new(&program, 3)?;
+    copy_disk(&original, &copy)?;
+    let as_m2 = ["server", "--node-name", "m2"];
+    original.start(&as_m2)?;
+    let text = copy.run_failing(&as_m2)?;
+    ensure!(text.contains("a copy of m2"), "{text}");
+    original.kubectl(&["create", "configmap", "before"])?;
+
+    // The disk moves to another host, and the former one is switched on again.
+    original.stop()?;
+    let mut moved = TestMaster::new(&program, 4)?;
+    copy_disk(&original, &moved)?;
+    moved.start(&as_m2)?;
+    let text = original.run_failing(&as_m2)?;
+    ensure!(text.contains("found running at 192.0.2.104"), "{text}");
+    moved.kubectl(&["create", "configmap", "after"]).map(drop)
+}

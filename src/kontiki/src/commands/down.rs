@@ -41,7 +41,7 @@ pub(crate) async fn reset(args: &ResetArgs, config: &KontikiConfig) -> Result<()
     if record.is_some_and(|r| r.stage == MembershipStage::Member) {
         args.confirmation.ask(
             "this is a master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
-             first with `kontiki members remove`, or the others count it as failed",
+             first with `kontiki members remove`, or the others count it as failed. If it is the copy of a master, remove no member",
         )?;
     }
     if args.delete_snapshots {

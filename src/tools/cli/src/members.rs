@@ -60,6 +60,17 @@ pub async fn summarize(client: &RestClient) -> Result<MembersSummary> {
     })
 }
 
+/// The address at which the other masters reach the one of this name; `None` if it is no member.
+///
+/// # Errors
+/// The masters cannot be listed.
+pub async fn peer_address(client: &RestClient, name: &str) -> Result<Option<String>> {
+    let response = crate::raw::get(client, PATH).await?;
+    let list: MemberList = serde_json::from_slice(&response.body)?;
+    let found = list.members.into_iter().find(|m| m.name == name);
+    Ok(found.map(|m| m.address))
+}
+
 /// A master, as the endpoint returns it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
