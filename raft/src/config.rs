@@ -95,6 +95,9 @@ pub struct StoreConfig {
     pub election_timeout_max: Duration,
     /// Addresses, each `HOST:PORT`, at which other members may be found after they have moved.
     pub peer_hints: Vec<String>,
+    /// A file outside the data directory, in which the store keeps the members. With it, a member
+    /// whose directory is lost is repaired like a damaged one.
+    pub peers_copy: Option<PathBuf>,
     /// The size of all keys and values above which [`Store::growth_refusal`](crate::Store) has a
     /// reason.
     pub quota_bytes: u64,
@@ -121,6 +124,7 @@ impl StoreConfig {
             heartbeat: HEARTBEAT,
             election_timeout_max: ELECTION_TIMEOUT_MAX,
             peer_hints: Vec::new(),
+            peers_copy: None,
             quota_bytes: QUOTA_BYTES,
             scrub_interval: SCRUB_INTERVAL,
             fsync: true,

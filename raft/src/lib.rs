@@ -62,6 +62,7 @@ mod types;
 
 pub use config::{Bootstrap, PEER_SERVER_NAME, PeerConfig, StoreConfig};
 pub use consensus::wire::{DecodedMessage, MessageType};
+pub use datadir::peers::can_replace_lost_directory;
 pub use datadir::{DirectoryOwner, directory_owner};
 pub use error::{OpenError, StoreError, StoreFailure, WriteCertainty};
 pub use members::{

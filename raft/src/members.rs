@@ -129,8 +129,8 @@ pub enum MemberProblem {
 pub struct Repair {
     /// What was wrong with the database.
     pub reason: String,
-    /// The directory that keeps it.
-    pub set_aside: PathBuf,
+    /// The directory that keeps it; `None` if it was lost.
+    pub set_aside: Option<PathBuf>,
 }
 
 /// The leadership, as this master knows it.

@@ -269,7 +269,7 @@ impl OpenedFiles {
             return Err(OpenError::CorruptDatabase { path, reason });
         }
         if data_dir.is_rejoining() {
-            let peers = Peers::read(data_dir.path());
+            let peers = Peers::read_either(&config, &identity.cluster);
             let seeds = peers.map(|peers| repair::seeds(&peers, &config));
             config.bootstrap = Bootstrap::Join(seeds.unwrap_or_else(|| config.peer_hints.clone()));
         }

@@ -114,7 +114,7 @@ impl RaftNode {
                 () = announce_address_change(member, hints, &leader, &membership) => {}
                 () = stop_when_not_member(&leader, member) => {}
                 () = log.persist_sync_count() => {}
-                () = upkeep::save_peers(&leader) => {}
+                () = upkeep::save_peers(&leader, config.peers_copy.as_deref()) => {}
                 // The port also closes when the store stops, perhaps before its last write is
                 // answered.
                 reason = peers.closed() => if !self.stop.is_cancelled() {

@@ -17,7 +17,7 @@ use crate::consensus::transport::{
     MemberReport, PeerRequest, PeerResponse, PeerTransport, REMOVED_MEMBER_MESSAGE, call_leader,
 };
 use crate::datadir::peers::Peers;
-use crate::datadir::set_aside::set_aside;
+use crate::datadir::set_aside::{begin_rejoin, set_aside};
 use crate::datadir::sync_count::SyncCountFile;
 use crate::datadir::{DataDir, MemberIdentity};
 use crate::error::database_error;
@@ -57,8 +57,8 @@ pub(crate) fn check_synced_writes(data_dir: &DataDir, db: &Db) -> Result<(), Ope
     }
 }
 
-/// Handles an error of opening a store: if it reports damage, waits for a quorum of the other
-/// members, and sets the data aside.
+/// Handles an error of opening a store: if it reports damage or loss, waits for a quorum of the
+/// other members, and sets the data aside.
 ///
 /// # Errors
 /// `error` itself if it is no damage, or if the others can be no quorum.
@@ -68,17 +68,10 @@ pub(crate) async fn set_aside_if_damaged(
     connector: &dyn PeerConnector,
 ) -> Result<Repair, OpenError> {
     let data_dir = config.data_dir.clone();
-    let (Some(reason), Some(peers), Ok(Some(owner))) = (
-        error.damage().map(str::to_owned),
-        Peers::read(&data_dir),
-        directory_owner(&data_dir),
-    ) else {
+    let Some((reason, identity, peers)) = find_damage(&error, config) else {
         return Err(error);
     };
-    let identity = MemberIdentity {
-        cluster: owner.cluster,
-        node_id: owner.node_id,
-    };
+    let is_lost = matches!(error, OpenError::Empty { .. });
     let transport = connector.transport(identity.clone(), Arc::new(Timing::new(config)));
     let others = seeds(&peers, config);
     let mut next_log = Instant::now();
@@ -97,14 +90,40 @@ pub(crate) async fn set_aside_if_damaged(
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     let work = move || {
-        let set_aside = set_aside(&data_dir, &identity, &reason)?;
+        let set_aside = if is_lost {
+            begin_rejoin(&data_dir, &identity)?;
+            None
+        } else {
+            Some(set_aside(&data_dir, &identity, &reason)?)
+        };
         tracing::warn!(
-            reason, set_aside = %set_aside.display(),
-            "the store is damaged or outdated: its data was set aside, and this master joins again"
+            reason,
+            ?set_aside,
+            "the store is damaged, outdated or lost: this master joins again"
         );
         Ok(Repair { reason, set_aside })
     };
     platform::spawn_blocking(work).await.unwrap_or(Err(error))
+}
+
+/// The damage that an error of opening reports, the member that has it, and its peers.
+fn find_damage(error: &OpenError, config: &StoreConfig) -> Option<(String, MemberIdentity, Peers)> {
+    if let OpenError::Empty { .. } = error {
+        let peers = Peers::read_copy(config)?;
+        return Some((
+            "its directory was lost".to_owned(),
+            peers.owner.clone(),
+            peers,
+        ));
+    }
+    let reason = error.damage()?.to_owned();
+    let owner = directory_owner(&config.data_dir).ok()??;
+    let peers = Peers::read_either(config, &owner.cluster)?;
+    let identity = MemberIdentity {
+        cluster: owner.cluster,
+        node_id: owner.node_id,
+    };
+    Some((reason, identity, peers))
 }
 
 /// The addresses through which a repaired member joins again.

@@ -1,6 +1,7 @@
 //! The background work of a member on its own files: the scrub, the copy of the membership, and
 //! giving space back to a full disk.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +14,9 @@ use super::leader_client::LeaderClient;
 use super::propose::propose_locally;
 use super::store_core::StoreCore;
 use crate::command::RaftCommand;
+use crate::datadir::directory_owner;
 use crate::datadir::peers::Peers;
+use crate::error::corruption_error;
 use crate::platform;
 use crate::storage::ColumnFamily;
 use crate::storage::scrub::SCRUB_STEP_BYTES;
@@ -41,7 +44,13 @@ pub(super) async fn scrub(core: &Arc<StoreCore>, interval: Duration) {
             std::thread::park_timeout(step);
             !dropped.is_cancelled()
         };
-        if let Ok(Err(error)) = platform::spawn_blocking(move || db.scrub(continues)).await {
+        let data_dir = core.data_dir.clone();
+        let check = move || match directory_owner(&data_dir) {
+            // RocksDB goes on reading and writing the deleted files that it has open.
+            Ok(None) => Err(corruption_error("the store's directory", &"it was deleted")),
+            _ => db.scrub(continues),
+        };
+        if let Ok(Err(error)) = platform::spawn_blocking(check).await {
             tracing::warn!(%error, "a scrub has failed");
             core.health.note_read_error(&error);
         }
@@ -50,15 +59,16 @@ pub(super) async fn scrub(core: &Arc<StoreCore>, interval: Duration) {
     }
 }
 
-/// Keeps the file `PEERS` equal to the membership. Runs until dropped.
-pub(super) async fn save_peers(member: &LeaderClient) {
+/// Keeps the file `PEERS` and its copy equal to the membership. Runs until dropped.
+pub(super) async fn save_peers(member: &LeaderClient, copy: Option<&Path>) {
     let mut metrics = member.raft.server_metrics();
     let mut saved = None;
     loop {
         // A member that replaces another keeps the old file until it is in the membership itself.
         if let Some(peers) = current_peers(member).filter(|peers| saved.as_ref() != Some(peers)) {
             let data_dir = member.core.data_dir.clone();
-            let write = move || peers.write(&data_dir).map(|()| peers);
+            let copy = copy.map(Path::to_path_buf);
+            let write = move || peers.write(&data_dir, copy.as_deref()).map(|()| peers);
             match platform::spawn_blocking(write).await {
                 Ok(Ok(peers)) => saved = Some(peers),
                 failed => {

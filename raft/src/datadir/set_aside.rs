@@ -53,12 +53,18 @@ pub(crate) fn set_aside(
     move_database(data_dir, &store).map_err(failed)?;
     let (owner, stage) = (old.clone(), InitializationStage::Ready);
     Marker { owner, stage }.write(&store)?;
-    let owner = MemberIdentity::new(Some(&old.cluster));
-    let stage = InitializationStage::Rejoining;
-    Marker { owner, stage }.write(data_dir)?;
+    begin_rejoin(data_dir, old)?;
     fs::rename(data_dir.join(DAMAGE_FILE), aside.join(DAMAGE_FILE)).map_err(failed)?;
     remove_oldest(data_dir, &aside).map_err(failed)?;
     Ok(aside)
+}
+
+/// Gives a directory without a database to the member that replaces `old`.
+pub(crate) fn begin_rejoin(data_dir: &Path, old: &MemberIdentity) -> Result<(), OpenError> {
+    private_dir::create_dir(data_dir).map_err(|error| io_error("create", data_dir, error))?;
+    let owner = MemberIdentity::new(Some(&old.cluster));
+    let stage = InitializationStage::Rejoining;
+    Marker { owner, stage }.write(data_dir).map(drop)
 }
 
 fn move_database(data_dir: &Path, to: &Path) -> io::Result<()> {

@@ -203,6 +203,45 @@ fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
 }
 
 #[test]
+fn a_master_whose_store_or_record_is_lost_repairs_itself_unless_it_was_removed() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let m1 = start_master(1, &["--cluster-domain", "example.test"])?;
+    let mut m2 = TestMaster::new(&program, 2)?;
+    let mut m3 = TestMaster::new(&program, 3)?;
+    m2.start(&as_strs(&join_args(&m1, "server")?))?;
+    m3.start(&as_strs(&join_args(&m1, "server")?))?;
+    let voters = ["m1 voter", "m2 voter", "m3 voter"];
+    m1.wait_members(&voters)?;
+    m1.kubectl(&["create", "secret", "generic", "a", "--from-literal=k=v"])?;
+    let store = m3.path("data/store");
+    let record = m3.path("data/cluster.json");
+    let settings = std::fs::read_to_string(&record)?;
+
+    m3.stop()?;
+    std::fs::write(&record, "")?;
+    m3.start(&["server"])?;
+    assert_eq!(std::fs::read_to_string(&record)?, settings);
+
+    let old = member_id(&m1, "m3")?;
+    m3.stop()?;
+    std::fs::remove_dir_all(&store)?;
+    std::fs::remove_file(&record)?;
+    m3.start(&["server"])?;
+    m1.wait_members(&voters)?;
+    assert_ne!(member_id(&m1, "m3")?, old, "it has forgotten its votes");
+    assert_eq!(std::fs::read_to_string(&record)?, settings);
+    m3.kubectl(&["get", "secret", "a"])?;
+
+    m3.stop()?;
+    m1.run_kontiki(&["members", "remove", "--yes", "m3"])?;
+    std::fs::remove_dir_all(&store)?;
+    let text = m3.run_failing(&["server"])?;
+    assert!(text.contains("does not admit this master"), "{text}");
+    Ok(())
+}
+
+#[test]
 fn without_a_ca_hash_the_token_authenticates_the_cluster() -> Result<()> {
     let program = process::kontiki_path()?;
     let _host = TestHost::enter_new_network_namespace()?;

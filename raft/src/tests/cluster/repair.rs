@@ -81,7 +81,7 @@ async fn wait_for_repair(cluster: &mut TestCluster, index: usize, old_id: u64) {
     }
     let store = cluster.store(index);
     assert_ne!(store.node_id(), old_id);
-    assert!(store.repair().unwrap().set_aside.is_dir());
+    assert!(store.repair().unwrap().set_aside.as_ref().unwrap().is_dir());
     WAIT.until("the new member has replaced the old one", async || {
         let members = store.members().await.ok()?;
         (members.len() == 3
@@ -120,6 +120,21 @@ async fn a_follower_with_a_damaged_file_repairs_itself() {
             "{file}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_finds_that_the_directory_was_deleted() {
+    let mut cluster = TestCluster::with_voters(3).await;
+    let follower = (cluster.wait_for_leader().await + 1) % 3;
+    cluster.stop(follower).await;
+    cluster.config_mut(follower).scrub_interval = Duration::from_millis(100);
+    cluster.restart(follower).await;
+    let dir = cluster.data_dir(follower);
+    WAIT.until("the member stops acknowledging writes", async || {
+        let _gone_already = fs::remove_dir_all(&dir);
+        cluster.store(follower).failure()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,8 +217,8 @@ async fn a_member_with_writes_that_the_majority_has_lost_stops_and_keeps_them_as
     wait_for_repair(&mut cluster, a, id).await;
     assert_eq!(cluster.read(a, "lost0").await, None);
     assert!(cluster.read(a, "kept0").await.is_some());
-    let set_aside = cluster.store(a).repair().unwrap().set_aside.join("store");
-    let old = Recovery::open_accepting_data_loss(&set_aside).unwrap();
+    let set_aside = cluster.store(a).repair().unwrap().set_aside.clone();
+    let old = Recovery::open_accepting_data_loss(&set_aside.unwrap().join("store")).unwrap();
     assert_eq!(old.node_id(), id);
     assert!(old.revision() >= lost_revision);
 }

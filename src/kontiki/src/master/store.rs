@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use futures::TryFutureExt;
 use kontiki_base::{CancellationToken, error_chain};
-use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
+use kontiki_membership::{
+    ClusterSettings, DiskState, MembershipError, MembershipRecord, MembershipStage, OpenMode,
+};
 use kontiki_pki::{ClusterKeys, Pki, RevocationList};
 use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, StoreConfig};
 use kontiki_snapshot::RecoveryKeys;
@@ -43,12 +45,16 @@ pub(crate) async fn open(
         .await
 }
 
-/// Names the snapshot to restore, if the error is damage that no other master can repair.
+/// Names the snapshot to restore, if the error is damage or loss that no other master can repair.
 async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> anyhow::Error {
     let mut causes = error
         .chain()
         .filter_map(|cause| cause.downcast_ref::<OpenError>());
-    if !causes.any(|cause| cause.damage().is_some()) {
+    let is_lost = matches!(
+        error.downcast_ref::<MembershipError>(),
+        Some(MembershipError::StoreLost(_))
+    );
+    if !is_lost && !causes.any(|cause| cause.damage().is_some()) {
         return error;
     }
     let search = tokio::time::timeout(SNAPSHOT_SEARCH_TIME_MAX, newest_whole_snapshot(config));
@@ -125,6 +131,7 @@ async fn open_undiagnosed(
             config.peer_socket_address().to_string(),
         ),
         peers: (config.peer_port != 0).then_some(peer_config(config, &certificates.pki)?),
+        peers_copy: Some(config.dirs().store_peers()),
         // The empty cluster id is a placeholder, which the field `cluster` above replaces.
         ..config.store.apply(
             StoreConfig::new(config.dirs().store(), ""),
@@ -136,8 +143,12 @@ async fn open_undiagnosed(
         () = stop.cancelled() => bail!("stopped before the store was open; the next start continues"),
     };
     let member = MembershipRecord::new(MembershipStage::Member, config.cluster_settings());
-    if disk.membership.as_ref() != Some(&member) {
-        member.write(&config.data_dir)?;
+    match member.write(&config.data_dir) {
+        // One of its files is whole, so a full disk does not prevent the start.
+        Err(e) if disk.membership.as_ref() == Some(&member) => {
+            tracing::warn!(error = error_chain(&e), "cluster.json has no second copy");
+        }
+        written => written?,
     }
     // A full disk must not prevent the start: both are written again at the next one.
     let copied = certificates.pki.keys().save_copy(&pki_dir);

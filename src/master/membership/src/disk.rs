@@ -27,6 +27,11 @@ impl NodeDirs {
         self.data.join("store")
     }
 
+    /// The store's list of the masters, which outlasts the loss of its directory.
+    pub fn store_peers(&self) -> PathBuf {
+        self.data.join("masters")
+    }
+
     /// The directory of the cluster's keys and of this node's certificates.
     pub fn pki(&self) -> PathBuf {
         self.config.join("pki")
@@ -96,11 +101,23 @@ impl DiskState {
             && !is_joining
     }
 
+    /// Whether this is a master whose store is lost, and is replaced by that of the others when it
+    /// is opened.
+    pub fn repairs_lost_store(&self, dirs: &NodeDirs) -> bool {
+        self.stored_member.is_none()
+            && self.pki.is_some()
+            && self.stage() == Some(&MembershipStage::Member)
+            && kontiki_raft::can_replace_lost_directory(&dirs.store_peers())
+    }
+
     /// How a master with this disk opens its store.
     ///
     /// # Errors
     /// The store, the keys and the record do not fit together.
     pub fn open_mode(&self, dirs: &NodeDirs) -> Result<OpenMode, MembershipError> {
+        if self.repairs_lost_store(dirs) {
+            return Ok(OpenMode::Existing);
+        }
         let store = self.stored_member.as_ref();
         open_mode(
             store,
@@ -124,7 +141,7 @@ pub enum OpenMode {
         /// The peer addresses of its masters.
         seeds: Vec<String>,
     },
-    /// As the member that it holds.
+    /// As the member that it holds, or as the replacement of that member.
     Existing,
 }
 

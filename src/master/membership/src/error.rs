@@ -44,8 +44,8 @@ pub enum MembershipError {
     )]
     JoinWithoutKeys(PathBuf),
     #[error(
-        "{0} belonged to a member of a cluster, and its store is gone. If other masters run, move the directory away and \
-         join again with `kontiki join`; if this was the only one, restore a snapshot with `kontiki snapshot restore`"
+        "{0} belonged to a member of a cluster, and its store is gone. If the other masters are a quorum, join again with \
+         `kontiki join`; if they are not, run `kontiki recover` on one of them; if this was the only one, restore a snapshot with `kontiki snapshot restore`"
     )]
     StoreLost(PathBuf),
     #[error(

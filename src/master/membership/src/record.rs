@@ -2,7 +2,7 @@
 //! worker, and of which cluster.
 //!
 //! It is written before the keys and the store, so that a start can distinguish an interrupted join
-//! from a lost disk.
+//! from a lost disk. A master has a copy, which counts while the file is damaged or missing.
 
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,10 @@ const VERSION: u32 = 1;
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("cluster.json")
+}
+
+fn copy_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("cluster.copy.json")
 }
 
 /// The file with the name of a master, which outlasts changes of the host name.
@@ -96,11 +100,26 @@ impl MembershipRecord {
     /// # Errors
     /// The file cannot be read, or has another format version.
     pub fn read(data_dir: &Path) -> Result<Option<MembershipRecord>, MembershipError> {
+        let found = MembershipRecord::read_file(path(data_dir));
+        let is_lost = match &found {
+            Ok(None) | Err(MembershipError::DamagedRecord { .. }) => true,
+            Err(MembershipError::Pki(error)) => error.is_damage(),
+            _ => false,
+        };
+        if is_lost && let Ok(Some(copy)) = MembershipRecord::read_file(copy_path(data_dir)) {
+            tracing::warn!(
+                "cluster.json is damaged or missing; the master restores it from its copy"
+            );
+            return Ok(Some(copy));
+        }
+        found
+    }
+
+    fn read_file(path: PathBuf) -> Result<Option<MembershipRecord>, MembershipError> {
         #[derive(Deserialize)]
         struct Versioned {
             version: u32,
         }
-        let path = path(data_dir);
         let Some(text) = files::read(&path)? else {
             return Ok(None);
         };
@@ -124,8 +143,13 @@ impl MembershipRecord {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, data_dir: &Path) -> Result<(), MembershipError> {
-        let text = serde_json::to_string_pretty(self).expect("plain data");
-        files::write(&path(data_dir), &format!("{text}\n"), ReadableBy::Everyone)?;
+        let text = serde_json::to_string_pretty(self).expect("plain data") + "\n";
+        files::write(&path(data_dir), &text, ReadableBy::Everyone)?;
+        let copy = copy_path(data_dir);
+        // A copy must not outlast the stage that it has.
+        if self.stage == MembershipStage::Member || copy.exists() {
+            files::write(&copy, &text, ReadableBy::Everyone)?;
+        }
         Ok(())
     }
 
@@ -216,6 +240,27 @@ mod tests {
         assert!(
             e.to_string().contains("use the version that wrote it"),
             "{e}"
+        );
+    }
+
+    #[test]
+    fn the_copy_of_a_master_replaces_a_damaged_or_missing_record() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let read = || MembershipRecord::read(dir.path()).expect("readable");
+        for stage in [MembershipStage::Member, MembershipStage::New] {
+            let record = MembershipRecord::new(stage, ClusterSettings::fake());
+            record.write(dir.path()).expect("written");
+            for damaged in [&b""[..], b"{\"version\": 1}", b"\xff"] {
+                std::fs::write(path(dir.path()), damaged).expect("written");
+                assert_eq!(read().as_ref(), Some(&record));
+            }
+            std::fs::remove_file(path(dir.path())).expect("removed");
+            assert_eq!(read(), Some(record));
+        }
+        std::fs::write(path(dir.path()), "{\"version\": 2}").expect("written");
+        assert!(
+            MembershipRecord::read(dir.path()).is_err(),
+            "a newer format is no damage"
         );
     }
 }

@@ -38,10 +38,12 @@ impl Monitor {
     pub fn start(self, metrics: &Metrics, tasks: &Tasks) {
         let exporter = Exporter::new(metrics, &self.store.metrics());
         if let Some(repair) = self.store.repair() {
+            let kept = repair.set_aside.as_ref();
+            let kept = kept.map(|dir| format!("; the old one is kept in {}", dir.display()));
             let message = format!(
-                "the store of this master was replaced by that of the others, because {}; the old one is kept in {}",
+                "the store of this master was replaced by that of the others, because {}{}",
                 repair.reason,
-                repair.set_aside.display()
+                kept.unwrap_or_default()
             );
             self.events.warning("MasterRepaired", message);
         }

@@ -27,8 +27,11 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// run.
 const MOUNT_ATTEMPTS_MAX: u32 = 50;
 const MOUNT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The file in which the program records its cluster membership. A node that has it needs no token.
-const MEMBERSHIP_RECORD: &str = "/var/lib/kontiki/cluster.json";
+/// The files in which the program records its cluster membership. A node with one needs no token.
+const MEMBERSHIP_RECORDS: [&str; 2] = [
+    "/var/lib/kontiki/cluster.json",
+    "/var/lib/kontiki/cluster.copy.json",
+];
 /// The message of the init process after it has mounted the file systems.
 pub(crate) const MOUNTED_MESSAGE: &str = "mounted";
 /// The message of the supervisor after it has connected the network link.
@@ -81,7 +84,7 @@ pub fn run_node() -> Result<(), Error> {
     configure_links(&spec)?;
     let mut was_member = false;
     loop {
-        let is_member = Path::new(MEMBERSHIP_RECORD).exists();
+        let is_member = MEMBERSHIP_RECORDS.iter().any(|f| Path::new(f).exists());
         if was_member && !is_member {
             // After `kontiki leave` or `kontiki reset` the program is not restarted.
             writeln!(

@@ -45,7 +45,9 @@ pub(crate) async fn join(
     // Masters of the node image join with `--wait`. `kontiki machine bootstrap` may have begun to
     // create the cluster on this one, and been interrupted.
     let is_new_cluster = disk.stage() == Some(&MembershipStage::New);
-    if disk.is_joined_master() || target.waits_for_master && is_new_cluster {
+    // They also join at every boot, with a token that may have expired. A repair needs none.
+    let needs_no_token = is_new_cluster || disk.repairs_lost_store(&config.dirs());
+    if disk.is_joined_master() || target.waits_for_master && needs_no_token {
         return check_same_cluster(target, &disk, config);
     }
     if config.peer_port == 0 {
