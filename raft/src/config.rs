@@ -99,7 +99,7 @@ pub struct StoreConfig {
     /// whose directory is lost is repaired like a damaged one.
     pub peers_copy: Option<PathBuf>,
     /// The size of all keys and values above which [`Store::growth_refusal`](crate::Store) has a
-    /// reason.
+    /// reason. A small disk lowers it.
     pub quota_bytes: u64,
     /// The shortest time between two scrubs, each of which reads the whole database.
     pub scrub_interval: Duration,

@@ -7,6 +7,7 @@
 //! and is activated by renaming a small file. Inactive databases remain only after a crash, and are
 //! removed at the next start.
 
+pub(crate) mod budget;
 pub(crate) mod peers;
 pub(crate) mod set_aside;
 pub(crate) mod space;

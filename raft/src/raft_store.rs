@@ -479,12 +479,19 @@ impl Store for RaftStore {
     }
 
     fn growth_refusal(&self) -> Option<String> {
-        let (bytes, quota) = (self.core.hashes.summary().bytes, self.core.quota_bytes);
+        let (bytes, quota) = (
+            self.core.hashes.summary().bytes,
+            self.core.effective_quota_bytes(),
+        );
         if bytes >= quota {
+            let remedy = if quota < self.core.quota_bytes {
+                "enlarge the disks of the masters, which limit the quota"
+            } else {
+                "raise --store-quota"
+            };
             let [bytes, quota] = [bytes, quota].map(|bytes| bytes.div_ceil(1 << 20));
             return Some(format!(
-                "the store has {bytes} MiB, and its quota is {quota} MiB: delete objects, or raise \
-                 --store-quota"
+                "the store has {bytes} MiB, and its quota is {quota} MiB: delete objects, or {remedy}"
             ));
         }
         let remedy = "the disks of the masters are full: free space on them, or delete objects";
@@ -502,7 +509,7 @@ impl Store for RaftStore {
             overloaded_total: counters.overloaded.load(Ordering::Relaxed),
             expired_total: counters.expired.load(Ordering::Relaxed),
             state_bytes: self.core.hashes.summary().bytes,
-            quota_bytes: self.core.quota_bytes,
+            quota_bytes: self.core.effective_quota_bytes(),
             disk_free_bytes: self.core.disk.measure().free_bytes,
             leader_changes_total: counters.leader_changes.load(Ordering::Relaxed),
             hash_checks_total: counters.hash_checks.load(Ordering::Relaxed),

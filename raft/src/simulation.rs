@@ -47,8 +47,8 @@ const EPOCH_MS: u64 = 1_700_000_000_000;
 /// Limits on bytes are divided by this, so that logs are purged and snapshots sent in runs of
 /// seconds.
 const BYTES_SCALE: u64 = 4096;
-/// The size of a disk, which decides that of the real file with its reserve.
-const DISK_BYTES: u64 = 128 * 1024;
+/// The size of a disk. It is large enough to lower no limit.
+const DISK_BYTES: u64 = 1 << 40;
 /// Finished tasks are removed from a machine's list after this many new tasks.
 const TASKS_BETWEEN_SWEEPS: usize = 256;
 

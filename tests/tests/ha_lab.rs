@@ -264,7 +264,7 @@ fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
     lab.run_subcommand("fill-disk", &["master-1"])?;
     ensure!(lab.node("master-1")?.faults == ["full disk"]);
     // The store gives up its reserve, which is smaller than this.
-    let probe = "head -c 50000000 /dev/zero > /var/lib/kontiki/probe";
+    let probe = "head -c 100000000 /dev/zero > /var/lib/kontiki/probe";
     let store = ["master-1", "--", "sh", "-c", probe];
     let full = lab
         .run_subcommand("exec", &store)

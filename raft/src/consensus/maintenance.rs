@@ -23,8 +23,8 @@ use super::{Raft, propose};
 use crate::command::RaftCommand;
 use crate::consensus::type_config::LogId;
 use crate::limits::{
-    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_BYTES_DURING_SNAPSHOT_MAX,
-    LOG_EXTENT_AGE_MAX, LOG_RETENTION_SILENCE_MAX,
+    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_EXTENT_AGE_MAX,
+    LOG_RETENTION_SILENCE_MAX,
 };
 use crate::platform::{self, byte_limit_scaled_in_simulation};
 use crate::{Revision, StoreError};
@@ -84,8 +84,9 @@ impl Maintenance {
             }
             let is_leader = raft.is_leader();
             let now = Instant::now();
-            let compact = now >= due.compact_at;
+            let compact = now >= due.compact_at || self.core.is_history_over_budget();
             if compact {
+                signals.interval_bytes.store(0, Ordering::Relaxed);
                 due.compact_at = now + self.compaction_interval;
             }
             let round = MaintenanceRound {
@@ -183,7 +184,7 @@ impl Maintenance {
         let metrics = metrics.borrow_watched();
         let has_other_members = has_other_members(&metrics.membership_config);
         let bytes_max = if self.core.snapshots.is_log_needed_after_sent_snapshot() {
-            byte_limit_scaled_in_simulation(LOG_BYTES_DURING_SNAPSHOT_MAX)
+            byte_limit_scaled_in_simulation(self.core.disk.budget().log_bytes_during_snapshot())
         } else {
             log_bytes_max(&self.core, has_other_members)
         };

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::ClientWriteResult;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -23,9 +24,10 @@ use super::store_core::StoreCore;
 use super::transport::{PeerRequest, PeerResponse};
 use crate::command::{CommandResult, RaftCommand};
 use crate::consensus::type_config::{CallbackResponder, TypeConfig};
+use crate::datadir::budget::WritePacer;
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_TXNS_MAX, ENTRIES_IN_FLIGHT_MAX, LEADER_RETRY_INTERVAL, QUEUE_KIB_MAX,
-    QUEUE_TXNS_MAX, QUEUE_WAIT_MAX, WRITE_TIMEOUT, check_txn,
+    BATCH_BYTES_MAX, BATCH_TXNS_MAX, ENTRIES_IN_FLIGHT_MAX, LEADER_RETRY_INTERVAL, QUEUE_TXNS_MAX,
+    QUEUE_WAIT_MAX, WRITE_TIMEOUT, check_txn,
 };
 use crate::{StoreError, Txn, TxnOutcome};
 
@@ -46,6 +48,7 @@ pub(crate) struct WriteQueue {
     queue: mpsc::Sender<QueuedTxn>,
     /// Limits the size of the queued transactions: one permit for each KiB.
     kib_permits: Arc<Semaphore>,
+    pacer: Mutex<WritePacer>,
 }
 
 /// The proposer's end of the queue.
@@ -55,9 +58,10 @@ impl WriteQueue {
     pub(crate) fn new(core: Arc<StoreCore>) -> (WriteQueue, QueuedTxns) {
         let (queue, txns) = mpsc::channel(QUEUE_TXNS_MAX);
         let writes = WriteQueue {
+            kib_permits: Arc::new(Semaphore::new(core.disk.budget().queue_kib())),
+            pacer: Mutex::default(),
             core,
             queue,
-            kib_permits: Arc::new(Semaphore::new(QUEUE_KIB_MAX)),
         };
         (writes, txns)
     }
@@ -71,6 +75,7 @@ impl WriteQueue {
         }
         self.core.counters.txns.fetch_add(1, Ordering::Relaxed);
         let permit = self.reserve(bytes).await?;
+        self.pace_if_disk_is_full(bytes).await?;
         let (result, outcome) = oneshot::channel();
         let queued = QueuedTxn {
             txn,
@@ -104,6 +109,21 @@ impl WriteQueue {
             Ok(Err(_)) => Err(StoreError::Closed),
             Err(_) => Err(self.overloaded_error()),
         }
+    }
+
+    async fn pace_if_disk_is_full(&self, bytes: usize) -> Result<(), StoreError> {
+        let core = &self.core;
+        let is_full = core.disk.was_full() || core.findings.borrow().are_disks_full;
+        if !is_full {
+            return Ok(());
+        }
+        let free_bytes = core.disk.measure().free_bytes;
+        let delay = self.pacer.lock().admit(bytes, free_bytes, Instant::now());
+        let delay = delay.ok_or_else(|| self.overloaded_error())?;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(())
     }
 
     fn overloaded_error(&self) -> StoreError {

@@ -181,6 +181,8 @@ impl Applier {
             compacted,
             ..
         } = self.applied.progress;
+        let interval_bytes = &self.core.maintenance.interval_bytes;
+        interval_bytes.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
         // Observers parse the values, and a slow disk blocks writes: heartbeats must not wait for
         // either. For small batches, waking another thread would cost more than the work.
         let may_take_long =
@@ -273,7 +275,8 @@ impl Applier {
                     .next_expiry_ms
                     .fetch_min(earliest_expiry_ms, Ordering::AcqRel)
         });
-        let long_history = revision.0 - compacted.0 > signals.history_revisions_max;
+        let long_history = revision.0 - compacted.0 > signals.history_revisions_max
+            || self.core.is_history_over_budget();
         if sooner || long_history || long_log {
             signals.wake.notify_one();
         }
@@ -287,13 +290,14 @@ pub(super) fn has_other_members(membership: &StoredMembership) -> bool {
 
 /// How big the log may become.
 pub(super) fn log_bytes_max(core: &StoreCore, has_other_members: bool) -> u64 {
-    if core.disk.was_full() {
-        platform::byte_limit_scaled_in_simulation(LOG_BYTES_ON_FULL_DISK_MAX)
+    let bytes = if core.disk.was_full() {
+        LOG_BYTES_ON_FULL_DISK_MAX
     } else if has_other_members {
-        platform::byte_limit_scaled_in_simulation(LOG_BYTES_MAX)
+        LOG_BYTES_MAX
     } else {
-        platform::byte_limit_scaled_in_simulation(LOG_BYTES_SINGLE_MEMBER_MAX)
-    }
+        LOG_BYTES_SINGLE_MEMBER_MAX
+    };
+    platform::byte_limit_scaled_in_simulation(bytes.min(core.disk.budget().log_bytes()))
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

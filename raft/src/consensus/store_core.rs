@@ -83,6 +83,7 @@ impl StoreCore {
                 wake: Notify::new(),
                 next_expiry_ms: AtomicU64::new(deadline_ms.unwrap_or(u64::MAX)),
                 history_revisions_max: config.history_revisions_max,
+                interval_bytes: AtomicU64::new(0),
             },
             counters: Counters::default(),
             data_dir,
@@ -127,6 +128,17 @@ impl StoreCore {
         damage
             .map(MemberProblem::Damaged)
             .or(is_full.then_some(MemberProblem::DiskFull))
+    }
+
+    /// The quota, as far as this member's disk has room for it.
+    pub(crate) fn effective_quota_bytes(&self) -> u64 {
+        self.quota_bytes.min(self.disk.budget().state_bytes())
+    }
+
+    /// Whether the history has to be compacted before its interval has passed.
+    pub(crate) fn is_history_over_budget(&self) -> bool {
+        self.maintenance.interval_bytes.load(Ordering::Relaxed)
+            > self.disk.budget().compaction_interval_bytes()
     }
 
     /// Whether a quorum needs a member whose disk is full.
@@ -214,6 +226,8 @@ pub(crate) struct MaintenanceSignals {
     pub(crate) next_expiry_ms: AtomicU64,
     /// With more revisions of history the maintenance is woken to compact it.
     pub(crate) history_revisions_max: u64,
+    /// The bytes that were applied in the current compaction interval.
+    pub(crate) interval_bytes: AtomicU64,
 }
 
 #[cfg(test)]

@@ -29,6 +29,8 @@ const SCRUB_PAUSE_FACTOR: u32 = 100;
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(5);
 /// Files are rewritten when the state has shrunk by this much.
 const REWRITE_AFTER_BYTES: u64 = 8 * 1024 * 1024;
+/// The room for rewriting the log and the history, of which a full disk keeps little.
+const REWRITE_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads the whole database again and again. Runs until dropped.
@@ -112,6 +114,7 @@ pub(super) async fn reclaim_space(member: &LeaderClient) {
             () = async { drop(findings.wait_for(|found| found.are_disks_full).await) } => {}
         }
         let mut rewritten_at_bytes = u64::MAX;
+        let full_since = core.observers.published_revision();
         while core.disk.measure().is_full || core.are_disks_full() {
             let (to, bytes) = (
                 core.observers.published_revision(),
@@ -126,14 +129,28 @@ pub(super) async fn reclaim_space(member: &LeaderClient) {
                 tracing::debug!(%error, "the history is not compacted yet");
             }
             core.maintenance.wake.notify_one();
-            // The new files are written before the old ones are deleted.
+            // The new files are written before the old ones are deleted. Writes that go on leave
+            // deleted rows in the log and the history, even if the state keeps its size.
+            if core.disk.measure().free_bytes > REWRITE_FREE_BYTES_MIN {
+                rewrite_files(core, &[ColumnFamily::Log]).await;
+                if core.are_disks_full() && core.state.garbage_collected_revision() >= full_since {
+                    rewrite_files(core, &[ColumnFamily::Undo]).await;
+                }
+            }
             let disk = core.disk.measure();
             if disk.is_full
                 && bytes < disk.free_bytes / 2
                 && bytes + REWRITE_AFTER_BYTES < rewritten_at_bytes
             {
                 rewritten_at_bytes = bytes;
-                rewrite_files(core).await;
+                // Meanwhile the leader compacts the history of the last deletions, and each member
+                // removes it.
+                tokio::time::sleep(RECLAIM_INTERVAL).await;
+                rewrite_files(
+                    core,
+                    &[ColumnFamily::Current, ColumnFamily::Undo, ColumnFamily::Log],
+                )
+                .await;
             }
         }
         // The leader's findings follow a moment later.
@@ -141,12 +158,10 @@ pub(super) async fn reclaim_space(member: &LeaderClient) {
     }
 }
 
-async fn rewrite_files(core: &Arc<StoreCore>) {
-    // Meanwhile the leader compacts the history of the last deletions, and each member removes it.
-    tokio::time::sleep(RECLAIM_INTERVAL).await;
+async fn rewrite_files(core: &Arc<StoreCore>, families: &'static [ColumnFamily]) {
     let db = Arc::clone(&core.state.db);
     let rewrite = move || {
-        for family in [ColumnFamily::Current, ColumnFamily::Undo, ColumnFamily::Log] {
+        for &family in families {
             db.compact_files(family);
         }
     };

@@ -15,12 +15,14 @@ use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::budget::DiskBudget;
 use crate::platform::{self, FileSystemSpace};
 
 const RESERVE_FILE: &str = "RESERVE";
 const RESERVE_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// The reserve takes at most this part of a small file system.
-const RESERVE_DIVISOR: u64 = 32;
+/// The reserve takes at most this part of a small file system. That is twice the write-ahead log,
+/// which the database has to rewrite when it opens.
+const RESERVE_DIVISOR: u64 = 8;
 /// How long a measurement is used.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(50);
 
@@ -28,6 +30,7 @@ const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct DiskState {
     pub(crate) free_bytes: u64,
+    total_bytes: u64,
     /// Whether the free space is too small for the state to grow. The reserve is released then.
     pub(crate) is_full: bool,
 }
@@ -48,6 +51,7 @@ impl DiskSpace {
         }
         let state = DiskState {
             free_bytes: 0,
+            total_bytes: 0,
             is_full: true,
         };
         let space = DiskSpace {
@@ -78,6 +82,11 @@ impl DiskSpace {
         self.state.borrow().is_full
     }
 
+    /// The limits for the size that the last measurement has found.
+    pub(crate) fn budget(&self) -> DiskBudget {
+        DiskBudget::new(self.state.borrow().total_bytes)
+    }
+
     /// Returns when a measurement has found the file system full.
     pub(crate) async fn became_full(&self) {
         drop(self.state.subscribe().wait_for(|state| state.is_full).await);
@@ -88,11 +97,13 @@ impl DiskSpace {
             free_bytes,
             total_bytes,
         } = platform::file_system_space(&self.data_dir)?;
-        let reserve_bytes = RESERVE_BYTES_MAX.min(total_bytes / RESERVE_DIVISOR);
+        let reserve_bytes = platform::byte_limit_scaled_in_simulation(RESERVE_BYTES_MAX)
+            .min(total_bytes / RESERVE_DIVISOR);
         let was_full = self.was_full();
         let is_full = is_full(was_full, free_bytes, reserve_bytes);
         self.state.send_replace(DiskState {
             free_bytes,
+            total_bytes,
             is_full,
         });
         match (was_full, is_full) {

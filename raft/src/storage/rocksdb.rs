@@ -10,7 +10,8 @@ use rocksdb::{
 };
 
 use super::engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
-use crate::datadir;
+use crate::datadir::budget::DiskBudget;
+use crate::{datadir, platform};
 
 /// Memory for blocks read from files, shared by all column families.
 const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
@@ -21,11 +22,6 @@ const ROWS_MEMTABLE_BYTES: usize = 1024 * 1024;
 /// Full memtables that may wait to be flushed. With RocksDB's default of two, a busy disk stalls
 /// all writers including the Raft thread, and followers miss heartbeats.
 const MEMTABLES_MAX: i32 = 6;
-/// The write-ahead log is cut at this size; opening after a crash reads at most this much.
-const WAL_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// Files in level 0 that start a compaction. More of them mean fewer compactions, and more files
-/// for each read (past a Bloom filter).
-const LEVEL_ZERO_FILES_MAX: i32 = 10;
 /// Threads that flush and compact.
 const BACKGROUND_JOBS_MAX: i32 = 2;
 /// Read-ahead of a scan.
@@ -83,7 +79,7 @@ impl StorageEngine for RocksDb {
     type View<'a> = RocksView<'a>;
 
     fn open(path: &Path, if_missing: IfMissing) -> Result<RocksDb, DbError> {
-        let (mut options, families) = database_options();
+        let (mut options, families) = database_options(path);
         let create = if_missing == IfMissing::Create;
         options.create_if_missing(create);
         options.create_missing_column_families(create);
@@ -92,7 +88,7 @@ impl StorageEngine for RocksDb {
     }
 
     fn open_damaged(path: &Path) -> Result<RocksDb, DbError> {
-        let (mut options, families) = database_options();
+        let (mut options, families) = database_options(path);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_track_and_verify_wals_in_manifest(false);
         // `false`: the database may have a write-ahead log.
@@ -290,7 +286,10 @@ fn log_message(level: LogLevel, message: &str) {
     }
 }
 
-fn database_options() -> (Options, [ColumnFamilyDescriptor; ColumnFamily::ALL.len()]) {
+fn database_options(path: &Path) -> (Options, [ColumnFamilyDescriptor; ColumnFamily::ALL.len()]) {
+    // The database's own directory may not exist yet.
+    let space = platform::file_system_space(path.parent().unwrap_or(path));
+    let budget = DiskBudget::new(space.map_or(0, |space| space.total_bytes));
     let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
     let mut options = Options::default();
     // A crash leaves a torn tail. Damage anywhere else is refused, not skipped: skipping would
@@ -298,7 +297,7 @@ fn database_options() -> (Options, [ColumnFamilyDescriptor; ColumnFamily::ALL.le
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // Only the newest write-ahead log can have a torn tail. Older ones must be complete.
     options.set_track_and_verify_wals_in_manifest(true);
-    options.set_max_total_wal_size(WAL_BYTES_MAX);
+    options.set_max_total_wal_size(budget.wal_bytes());
     options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
     // Open files are not limited. A limit is divided among 64 shards: with 256, the fifth file
     // in a shard would be reopened and its index decoded for every read.
@@ -322,13 +321,18 @@ fn database_options() -> (Options, [ColumnFamilyDescriptor; ColumnFamily::ALL.le
                 (ROWS_MEMTABLE_BYTES, DBCompressionType::Lz4)
             }
         };
-        let options = family_options(&cache, memtable_bytes, compression);
+        let options = family_options(&cache, budget, memtable_bytes, compression);
         ColumnFamilyDescriptor::new(name(family), options)
     });
     (options, families)
 }
 
-fn family_options(cache: &Cache, memtable_bytes: usize, compression: DBCompressionType) -> Options {
+fn family_options(
+    cache: &Cache,
+    budget: DiskBudget,
+    memtable_bytes: usize,
+    compression: DBCompressionType,
+) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     // Ten bits for each key; `false` selects one filter for each file instead of one for each
@@ -337,9 +341,9 @@ fn family_options(cache: &Cache, memtable_bytes: usize, compression: DBCompressi
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(memtable_bytes);
-    options.set_max_write_buffer_number(MEMTABLES_MAX);
+    options.set_max_write_buffer_number(MEMTABLES_MAX.min(budget.level_zero_files()));
     options.set_compression_type(compression);
-    options.set_level_zero_file_num_compaction_trigger(LEVEL_ZERO_FILES_MAX);
+    options.set_level_zero_file_num_compaction_trigger(budget.level_zero_files());
     options.set_level_compaction_dynamic_level_bytes(true);
     options
 }

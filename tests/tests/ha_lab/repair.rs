@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_json::json;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait;
 
@@ -117,4 +120,42 @@ fn a_sole_master_survives_a_full_disk_and_refuses_to_start_after_losing_writes()
         kontiki(&lab, "master-1", &["recover", "--accept-data-loss"])
     })?;
     lab.wait_ready()
+}
+
+/// Creates or replaces a ConfigMap with 1 MB that does not compress.
+fn write_megabyte(lab: &TestLab, verb: &str, name: &str) -> Result<String> {
+    let mut random = vec![0_u8; 750_000];
+    rand::fill(&mut random[..]);
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": STANDARD.encode(random)}});
+    let file = lab.path().join("large.json").display().to_string();
+    std::fs::write(&file, object.to_string())?;
+    lab.kubectl(&[
+        verb,
+        "--validate=false",
+        "--request-timeout=30s",
+        "-f",
+        &file,
+    ])
+}
+
+#[test]
+fn the_store_does_not_fill_a_small_disk_by_growth_or_by_updates() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "0", "--disk-size", "300"])?;
+    let refusal = (0..300).find_map(|n| write_megabyte(&lab, "create", &format!("c{n}")).err());
+    let refusal = refusal.context("growth is not refused")?.to_string();
+    ensure!(
+        refusal.contains("there is no room for more data"),
+        "{refusal}"
+    );
+    // A full store accepts these, and each adds to the log and to the history.
+    for n in 0..200 {
+        write_megabyte(&lab, "replace", &format!("c{}", n % 10)).with_context(|| lab.logs())?;
+    }
+    lab.run_subcommand("kill", &["master-1"])?;
+    lab.lab().start("master-1")?;
+    wait_for_output(&lab, "master-1", &["get", "configmap", "c0"], "c0")?;
+    lab.kubectl(&["delete", "configmap", "c0", "c1", "c2", "c3"])?;
+    wait::until("there is room again", DEADLINE, || {
+        write_megabyte(&lab, "create", "after").map(drop)
+    })
 }
