@@ -23,6 +23,9 @@ const CERTIFICATE_DAYS: i64 = 365;
 /// CA, so that neither a clock that is ahead when they are issued, nor one that is behind when they
 /// are used, makes them invalid.
 const CA_NOT_BEFORE: i64 = 24 * 3600;
+/// For how long a CA vouches for what it signs near or after its end. A cluster that was off when
+/// its CA expired has this time to move its machines to a new one.
+pub(crate) const EXPIRED_CA_GRACE: jiff::SignedDuration = jiff::SignedDuration::from_hours(30 * 24);
 /// 2026-01-01. A clock that shows an earlier time has not been set.
 const EARLIEST_TIME: i64 = 1_767_225_600;
 
@@ -297,12 +300,14 @@ impl Ca {
         Ca::create(&name_in_generation(base_name, self.generation() + 1))
     }
 
-    /// Certifies the key of a successor until this CA expires, so that clients of this CA accept
-    /// what the successor issues.
+    /// Certifies the key of a successor until this CA expires, and at least for
+    /// [`EXPIRED_CA_GRACE`], so that clients of this CA accept what the successor issues.
     pub(crate) fn cross_sign(&self, successor: &Ca) -> Result<String, Error> {
         let subject =
             with_certificate(&successor.cert_pem, |c| common_name(c.subject()).to_owned())?;
-        let mut params = ca_params(&subject, CA_NOT_BEFORE..not_after_seconds(&self.cert_pem)?);
+        let end =
+            not_after_seconds(&self.cert_pem)?.max(now_seconds() + EXPIRED_CA_GRACE.as_secs());
+        let mut params = ca_params(&subject, CA_NOT_BEFORE..end);
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(new_serial_number()?);
         let signed = params.signed_by(successor.issuer.key(), &self.issuer);

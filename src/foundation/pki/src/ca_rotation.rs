@@ -1,10 +1,12 @@
 //! The steps in which [`ClusterKeys`] replace their CAs, and what is trusted in between.
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::ca::{Ca, public_key_pins};
+use crate::ca::{Ca, EXPIRED_CA_GRACE, public_key_pins};
 use crate::cluster_keys::{CA_NAME, ClusterKeys, FormerCa, OtherCas, PEER_CA_NAME, RotationPhase};
+use crate::rotation::Validity;
 
 /// Each former CA adds a certificate to every handshake, and TLS libraries limit their number.
 const CROSS_CERTIFICATES_MAX: usize = 3;
@@ -81,6 +83,16 @@ impl ClusterKeys {
             Some(_) => {}
         }
         Ok(keys)
+    }
+
+    /// Whether the last CA was replaced so late that machines still have time to leave it after its
+    /// end. That time has a start too, so that a clock which was far ahead does not prolong it.
+    pub fn is_former_ca_in_grace(&self, now: Timestamp) -> bool {
+        let newest = self.rotated.former.first();
+        let cross = newest.and_then(|f| Validity::from_pem(f.cross_cert_pem.as_deref()?).ok());
+        let remaining = cross.map(|validity| validity.not_after.duration_since(now));
+        // Twice the time, as the next leader's clock may be behind.
+        remaining.is_some_and(|time| !time.is_negative() && time < EXPIRED_CA_GRACE * 2)
     }
 
     fn keep_cross_certificates(&mut self, count: usize) {
@@ -260,5 +272,22 @@ mod tests {
                 Some(keys)
             );
         }
+    }
+
+    #[test]
+    fn an_expired_ca_vouches_for_its_successor_for_a_limited_time() -> Result<(), Error> {
+        let key = crate::ca::generate_key().expect("a key");
+        let expired = Ca::self_signed(CA_NAME, &key, 100_000..200_000)?;
+        let mut keys = ClusterKeys::create()?;
+        keys.ca_cert_pem = expired.cert_pem().into();
+        keys.ca_key_pem = expired.key_pem().into();
+        let keys = keys.in_next_phase(false)?.in_next_phase(false)?;
+        let issued = keys.ca()?.issue(&CertificateProfile::client("u", "g"))?;
+        assert!(is_valid(&issued.cert_pem, expired.cert_pem()));
+        let now = Timestamp::from_second(crate::ca::now_seconds()).expect("a time");
+        let after = |days: i64| now + jiff::SignedDuration::from_hours(24 * days);
+        let in_grace = [-400, -1, 29, 31].map(|days| keys.is_former_ca_in_grace(after(days)));
+        assert_eq!(in_grace, [false, true, true, false]);
+        Ok(())
     }
 }

@@ -11,13 +11,13 @@ use crate::{CertificateSummary, ClusterKeys, Error, RevocationList, files, tls};
 /// A certificate is reissued when it is loaded and expires within this time.
 const RENEW_BEFORE_SECONDS: i64 = 90 * 24 * 3600;
 
-/// Whether a certificate expires soon, or was issued under a clock that was ahead. A time at which
-/// the CA is not valid comes from a wrong clock, and no new certificate would be better.
+/// Whether a certificate expires soon, or was issued under a clock that was ahead. A time before
+/// the start of the CA comes from a wrong clock, and no new certificate would be better. After its
+/// end, a master needs certificates in order to replace it.
 fn is_due(certificate: Validity, ca: Validity, now_seconds: i64) -> bool {
-    let seconds = |v: Validity| (v.not_before.as_second(), v.not_after.as_second());
-    let ((start, end), (ca_start, ca_end)) = (seconds(certificate), seconds(ca));
-    (ca_start..ca_end).contains(&now_seconds)
-        && !(start..end - RENEW_BEFORE_SECONDS).contains(&now_seconds)
+    let start = certificate.not_before.as_second();
+    let renewal = certificate.not_after.as_second() - RENEW_BEFORE_SECONDS;
+    now_seconds >= ca.not_before.as_second() && !(start..renewal).contains(&now_seconds)
 }
 
 /// The files of a master under `<config>/pki`.
@@ -169,7 +169,7 @@ mod tests {
         };
         let (ca, certificate) = (days(100, 3750), days(500, 865));
         let due = [50, 200, 600, 800, 900, 4000].map(|day| is_due(certificate, ca, day * DAY));
-        assert_eq!(due, [false, true, false, true, true, false]);
+        assert_eq!(due, [false, true, false, true, true, true]);
     }
 
     #[test]

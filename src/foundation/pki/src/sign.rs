@@ -10,7 +10,7 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
-use crate::ca::new_serial_number;
+use crate::ca::{EXPIRED_CA_GRACE, new_serial_number};
 use crate::pem::encode_pem;
 use crate::rotation::Validity;
 use crate::{Ca, Error, csr};
@@ -63,7 +63,7 @@ pub struct SigningPolicy {
     pub usages: Vec<CertificateUsage>,
     /// The start of the validity.
     pub not_before: Timestamp,
-    /// The end of the validity. It is capped at the expiry of the CA.
+    /// The end of the validity. It is capped at the expiry of the CA, but not below 30 days.
     pub not_after: Timestamp,
 }
 
@@ -72,7 +72,7 @@ impl Ca {
     /// extensions of the request are ignored.
     ///
     /// # Errors
-    /// The request or its signature is invalid, or the CA has expired.
+    /// The request or its signature is invalid.
     pub fn sign(&self, request_pem: &[u8], policy: &SigningPolicy) -> Result<String, Error> {
         let request = csr::Pkcs10Request::from_pem(request_pem)?;
         let issue = |source| Error::Issue {
@@ -84,13 +84,9 @@ impl Ca {
             why,
         };
         let ca_not_after = Validity::from_pem(self.cert_pem())?.not_after;
-        if ca_not_after <= policy.not_before {
-            return Err(Error::Parse {
-                what: "CA",
-                why: format!("it expired at {ca_not_after}"),
-            });
-        }
-        let mut params = self.template(policy, ca_not_after)?;
+        let grace_end = policy.not_before.checked_add(EXPIRED_CA_GRACE);
+        let not_after_max = grace_end.map_or(ca_not_after, |end| end.max(ca_not_after));
+        let mut params = self.template(policy, not_after_max)?;
         params.subject_alt_names = subject_alt_names(&request).map_err(issue)?;
         let template = params
             .signed_by(self.issuer().key(), self.issuer())
@@ -113,7 +109,7 @@ impl Ca {
     fn template(
         &self,
         policy: &SigningPolicy,
-        ca_not_after: Timestamp,
+        not_after_max: Timestamp,
     ) -> Result<CertificateParams, Error> {
         let mut params = CertificateParams::default();
         params.serial_number = Some(new_serial_number()?);
@@ -121,7 +117,7 @@ impl Ca {
             std::time::SystemTime::try_from(time).expect("Linux counts seconds in 64 bits")
         };
         params.not_before = system_time(policy.not_before).into();
-        params.not_after = system_time(policy.not_after.min(ca_not_after)).into();
+        params.not_after = system_time(policy.not_after.min(not_after_max)).into();
         params.use_authority_key_identifier_extension = true;
         for usage in &policy.usages {
             match usage {
@@ -302,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_expire_with_their_ca() {
+    fn certificates_expire_with_their_ca_or_after_its_grace() {
         let ca = Ca::create("kubernetes").expect("a CA");
         let pending = generate_request(&CertificateProfile::client("u", "g")).expect("a request");
         let mut policy = policy(&[CertificateUsage::ClientAuth]);
@@ -314,6 +310,8 @@ mod tests {
         let issued = Validity::from_pem(&cert_pem).expect("a validity");
         assert_eq!(issued.not_after, ca_validity.not_after);
         policy.not_before = ca_validity.not_after;
-        assert!(ca.sign(pending.request_pem.as_bytes(), &policy).is_err());
+        let late = ca.sign(pending.request_pem.as_bytes(), &policy);
+        let late = Validity::from_pem(&late.expect("signed")).expect("a validity");
+        assert_eq!(late.not_after, policy.not_before + EXPIRED_CA_GRACE);
     }
 }

@@ -30,15 +30,27 @@ pub(crate) fn automatic_request(keys: &ClusterKeys, now: Timestamp) -> Option<Ro
     let remaining = validity.not_after.duration_since(now);
     let lifetime = validity.not_after.duration_since(validity.not_before);
     let retires = match keys.rotation_phase() {
-        // Far beyond the end, it is the clock that is wrong.
-        _ if remaining < -ROTATE_BEFORE => return None,
         None if remaining < ROTATE_BEFORE.min(lifetime / 5) => false,
-        Some(RotationPhase::Issuing) if remaining.is_negative() => true,
+        Some(RotationPhase::Issuing)
+            if remaining.is_negative() && !keys.is_former_ca_in_grace(now) =>
+        {
+            true
+        }
         _ => return None,
     };
     Some(RotationRequest {
         retires,
         ..RotationRequest::default()
+    })
+}
+
+/// Why clients refuse the cluster, if the CA that issues has expired.
+pub(crate) fn expiry_problem(keys: &ClusterKeys, now: Timestamp) -> Option<String> {
+    let end = Validity::from_pem(&keys.ca_cert_pem).ok()?.not_after;
+    (end < now).then(|| {
+        format!(
+            "the CA expired at {end}, so kubectl and pods refuse the API until it is replaced. That needs all masters, and a rollout that is not paused: see `kontiki certs list`"
+        )
     })
 }
 
@@ -123,5 +135,12 @@ mod tests {
             [retires(&issuing, 3600), retires(&issuing, 3700)],
             [None, Some(true)]
         );
+        // The cluster was off for years.
+        assert_eq!(
+            [retires(&first, 6000), retires(&issuing, 6000)],
+            [Some(false), Some(true)]
+        );
+        assert_eq!(expiry_problem(&first, Timestamp::now()), None);
+        assert!(expiry_problem(&first, Timestamp::MAX).is_some());
     }
 }

@@ -455,6 +455,7 @@ impl ClusterController {
         let is_quiet = record.rollout.is_none() && self.leads_since.elapsed() > IDLE_INTERVAL;
         let store_problem = self.operator.parts.records.store.growth_refusal();
         let problem = store_problem.or_else(|| virtual_ip_problem(record).filter(|_| is_quiet));
+        let problem = problem.or_else(|| ca_rotation::expiry_problem(keys, now));
         let mut restored = None;
         if let Some(epoch) = &record.epoch {
             let members = Vec::from_iter(known.iter().filter_map(|m| Some(m.member.as_ref()?.id)));

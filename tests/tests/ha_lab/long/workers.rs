@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use kontiki_tests::lab::TestLab;
 
 use super::{kubectl, wait_for, wait_for_values};
+use crate::ha_lab::declared::refused;
 
 fn run_pod(lab: &TestLab, name: &str, node: &str) -> Result<()> {
     let image = kontiki_containerd::pause::IMAGE;
@@ -47,6 +48,47 @@ fn a_worker_whose_certificate_has_expired_or_is_from_the_future_gets_a_new_one()
     lab.run_subcommand("heal", &[])?;
     run_pod(&lab, "after", "worker-1")?;
     wait_for(&lab, "logs after", |_| true).map(drop)
+}
+
+#[test]
+fn a_cluster_that_starts_after_its_ca_has_expired_comes_back_with_all_workers() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    run_pod(&lab, "before", "worker-2")?;
+    // The lab replaces its own kubeconfig when the master has a new one.
+    let expired = lab.path().join("expired");
+    std::fs::copy(lab.lab().kubeconfig(), &expired)?;
+    // Setting a clock restarts the node's process. One worker misses the whole rotation.
+    lab.run_subcommand("pause", &["worker-2"])?;
+    for node in ["worker-1", "worker-2", "master-1"] {
+        lab.run_subcommand("set-clock", &[node, "--offset", "4100d"])?;
+    }
+    let wait_in_master = |line: &str, expected: &str| {
+        let command =
+            format!("master-1 -- kubectl --kubeconfig /etc/kontiki/admin.kubeconfig {line}");
+        kontiki_tests::wait::until(line, super::DEADLINE, || {
+            std::thread::park_timeout(super::POLL_INTERVAL);
+            let output = lab.run_subcommand("exec", &Vec::from_iter(command.split(' ')))?;
+            ensure!(output.contains(expected), "{output}");
+            Ok(())
+        })
+    };
+    wait_in_master(
+        "get clusterconfig cluster -o jsonpath={.status.ca.generation}",
+        "2",
+    )?;
+    lab.run_subcommand("resume", &["worker-2"])?;
+    let image = kontiki_containerd::pause::IMAGE;
+    for node in ["worker-1", "worker-2"] {
+        wait_in_master(&format!("wait machine/{node} --for=condition=UpToDate"), "")?;
+        let overrides = format!(r#"{{"spec":{{"nodeName":"{node}"}}}}"#);
+        let run =
+            format!("run {node} --image={image} --image-pull-policy=Never --overrides={overrides}");
+        wait_in_master(&run, "created")?;
+        wait_in_master(&format!("get pod {node}"), "Running")?;
+        wait_in_master(&format!("logs {node}"), "")?;
+    }
+    let line = format!("--kubeconfig={} get nodes", expired.display());
+    refused(kubectl(&lab, &line), "logged in")
 }
 
 #[test]
