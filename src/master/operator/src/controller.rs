@@ -498,7 +498,13 @@ impl ClusterController {
             let (client, resource) = (&self.client, kontiki_cluster::revocations());
             let all: Vec<RevocationObject> = client.list(resource, ListParams::default()).await?;
             for RevocationObject { metadata, spec } in all {
-                if spec.expires.is_some_and(|time| time < Timestamp::now()) {
+                // While a later Node of that name is off, an expired certificate could be renewed.
+                let node = spec
+                    .user
+                    .as_deref()
+                    .and_then(|u| u.strip_prefix("system:node:"));
+                let is_name_reused = node.is_some_and(|name| self.nodes.get("", name).is_some());
+                if !is_name_reused && spec.expires.is_some_and(|time| time < Timestamp::now()) {
                     let options = DeleteOptions::for_uid(&metadata.uid);
                     client
                         .delete(resource, "", &metadata.name, &options)
