@@ -66,6 +66,10 @@ pub enum SnapshotError {
     NotAFile(PathBuf),
     #[error("{0} has no whole snapshot that the recovery file opens")]
     NoneWhole(String),
+    #[error(
+        "it would take the disk space that the store needs: free space, delete old snapshots, or choose a destination on another disk"
+    )]
+    NoRoom,
     #[error("an old snapshot cannot be removed")]
     Retention(#[source] kontiki_backup::Error),
     #[error(transparent)]

@@ -3,7 +3,8 @@
 //! With a local destination every master takes its own snapshots, so that they survive the loss of
 //! a machine. With a bucket only the leader takes them.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -33,6 +34,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// So many times more snapshots are kept while trial restores show damage, as an old one may be the
 /// last without it.
 const DAMAGE_RETENTION_FACTOR: usize = 10;
+/// What snapshots leave free on the disk of the store, unless a quarter of it is less.
+const STORE_FREE_BYTES: u64 = 256 << 20;
 
 /// Where and how often snapshots are taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +69,23 @@ impl SnapshotConfig {
         self.interval
             .map_or(Ok(()), |_| self.open_destination().map(drop))
     }
+}
+
+/// Whether `bytes` more in `destination` would take the room that the store needs on the file
+/// system of `beside_store`. Neither directory has to exist yet.
+fn takes_room_of_store(destination: &Path, beside_store: &Path, bytes: u64) -> bool {
+    let device = |path: &Path| {
+        path.ancestors()
+            .find_map(|p| Some(p.metadata().ok()?.dev()))
+    };
+    let disk = destination
+        .ancestors()
+        .find_map(|p| rustix::fs::statvfs(p).ok());
+    device(destination) == device(beside_store)
+        && disk.is_some_and(|disk| {
+            let kept = STORE_FREE_BYTES.min(disk.f_blocks * disk.f_frsize / 4);
+            (disk.f_bavail * disk.f_frsize).saturating_sub(bytes) < kept
+        })
 }
 
 #[derive(Clone)]
@@ -223,6 +243,12 @@ impl SnapshotSchedule {
     /// Takes, verifies and restores a snapshot, and only then removes old ones.
     async fn take_snapshot(&self, destination: &BackupDestination) -> Result<SnapshotName> {
         let _turn = self.turn.lock().await;
+        let dir = Path::new(&self.config.destination);
+        if destination.is_local()
+            && takes_room_of_store(dir, &self.config.trial_dir, self.source.state_bytes())
+        {
+            return Err(SnapshotError::NoRoom);
+        }
         let stream = self.source.start_snapshot()?;
         let header = stream
             .header
@@ -331,5 +357,23 @@ impl SnapshotSchedule {
         self.status.lock().problem = Some(message.clone());
         self.events.warning("SnapshotFailed", message);
         tracing::error!(error, %destination, "a scheduled snapshot failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_snapshot_on_the_disk_of_the_store_has_to_leave_room() {
+        let data = std::env::temp_dir().join("not-created-yet");
+        let snapshots = data.join("snapshots");
+        assert!(!takes_room_of_store(&snapshots, &data, 0));
+        assert!(takes_room_of_store(&snapshots, &data, u64::MAX));
+        assert!(!takes_room_of_store(
+            &snapshots,
+            Path::new("/proc"),
+            u64::MAX
+        ));
     }
 }

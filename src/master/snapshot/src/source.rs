@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_backup::{ChunkStream, PipeWriter, pipe};
 use kontiki_pki::EncryptionKey;
-use kontiki_raft::RaftStore;
 use kontiki_raft::backup::{BackupError, BackupHeader, BackupOptions, BackupSummary};
+use kontiki_raft::{RaftStore, Store};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::envelope::EnvelopeWriter;
@@ -57,6 +57,11 @@ impl SnapshotSource {
     /// The cluster's id.
     pub fn cluster_id(&self) -> &str {
         self.store.cluster_id()
+    }
+
+    /// The size of the keys and values, which a snapshot has if they do not compress.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.store.metrics().state_bytes
     }
 
     /// Starts a snapshot.
