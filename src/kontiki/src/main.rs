@@ -22,6 +22,7 @@ mod init;
 mod lifecycle;
 mod master;
 mod metrics;
+mod network_probes;
 mod run_dir_lock;
 mod service;
 mod version;

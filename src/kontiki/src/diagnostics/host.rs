@@ -2,22 +2,21 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::{Name, RecordType};
-use kontiki_base::{CancellationToken, HasIpFamily, Tasks, error_chain};
+use hickory_proto::rr::RecordType;
+use kontiki_base::{CancellationToken, Tasks, error_chain};
 use kontiki_host::HostNetwork;
 use kontiki_host::command::HostProgram;
 use kontiki_machine::MachineRole;
 use kontiki_network::{NetworkMode, host_firewall};
-use tokio::net::UdpSocket;
 
 use super::Severity::Failed;
 use super::{Check, Found, failure, warning};
 use crate::config::KontikiConfig;
+use crate::network_probes::query;
 use crate::{host_check, version, worker};
 
 const KERNEL_MIN: (u32, u32) = (5, 10);
@@ -27,7 +26,6 @@ const FSYNC_TIME_MAX: Duration = Duration::from_secs(3);
 const FSYNC_SLOW: Duration = Duration::from_millis(25);
 /// Nodes evict pods, and masters refuse objects, not far below this.
 const FREE_PERCENT_MIN: u64 = 15;
-const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `is_installed` leaves out what holds only before the node's first start.
 pub(crate) async fn check(
@@ -225,22 +223,6 @@ async fn mtu(config: &KontikiConfig) -> Found {
         kontiki_network::pod_mtu_bytes(&worker::pod_network_config(config), &*host.links).await;
     mtu.map(|bytes| format!("{bytes} bytes for pods"))
         .map_err(|e| (Failed, error_chain(&e)))
-}
-
-/// Whether a name server has a record.
-///
-/// # Errors
-/// It does not answer.
-pub(super) async fn query(server: IpAddr, name: &str, kind: RecordType) -> anyhow::Result<bool> {
-    let mut request = Message::query();
-    request.metadata.recursion_desired = true;
-    request.add_query(Query::query(Name::from_ascii(name)?, kind));
-    let socket = UdpSocket::bind((server.family().unspecified(), 0)).await?;
-    let mut response = [0; 1500];
-    socket.connect(SocketAddr::new(server, 53)).await?;
-    socket.send(&request.to_vec()?).await?;
-    let length = tokio::time::timeout(DNS_TIMEOUT, socket.recv(&mut response)).await??;
-    Ok(!Message::from_vec(&response[..length])?.answers.is_empty())
 }
 
 async fn upstream_dns(resolv_conf: &Path) -> Found {
