@@ -51,6 +51,11 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations: {summary: "The machine {{ $labels.machine }} does not work."}
+  - alert: KontikiChecksFail
+    expr: min by (reason) (kontiki_cluster_condition{type="Healthy", reason=~"ChecksFailed|NotRefreshed"}) == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations: {summary: "A node fails its health checks, or they do not run: {{ $labels.reason }}."}
   - alert: KontikiRolloutStuck
     expr: min by (reason) (kontiki_cluster_condition{type="UpToDate", reason=~"Blocked|RolledBack|MachinesBehind"}) == 0
     for: 15m

@@ -108,6 +108,7 @@ async fn start(
         node.host_record().save(&node.config);
     }
     let certificates = &master.certificates;
+    let mut checks = None;
     if node.role.runs_pods() {
         let tls = worker::KubeletTls::for_master(certificates, &node.revocations);
         let masters = &certificates.all_masters_client;
@@ -123,6 +124,7 @@ async fn start(
         )
         .await?;
         running.kubelet.set(worker.kubelet).ok();
+        checks = Some(worker.checks);
         // Other masters may not have a route to this node and its pods, so the node opens reverse
         // tunnels to them. The destinations are the addresses that masters may reach through one.
         certificates
@@ -134,6 +136,7 @@ async fn start(
         own_client: certificates.node_client.clone(),
         masters: certificates.all_masters_client.clone(),
         master: Some(master.parts.clone()),
+        checks,
     };
     node.start_updater(parts, tasks);
     Ok(Some(master))

@@ -6,6 +6,7 @@ mod attached_pods;
 mod cloud;
 pub(crate) mod dns;
 pub(crate) mod gateway;
+mod health;
 pub(crate) mod kubelet_dir;
 mod listening_ports;
 pub(crate) mod machine_stop;
@@ -26,6 +27,7 @@ use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
 use kontiki_containerd::{Containerd, ContainerdConfig};
 use kontiki_host::HostNetwork;
+use kontiki_kubelet::config::Diagnostics;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
@@ -33,13 +35,13 @@ use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork, cni};
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
 use kontiki_pushedimages::ImageClient;
-use kontiki_reconcile::{Api, NodeComponents};
+use kontiki_reconcile::{Api, Client, NodeComponents};
 use kontiki_tunnel::AddressFilter;
 
 use crate::certificate_metrics::KubeletCertificateMetrics;
 use crate::certificates::MasterCertificates;
 use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
-
+use crate::network_probes::has_tunnel;
 use crate::version::VERSION;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
@@ -125,6 +127,7 @@ struct NetworkContext {
     config: Arc<KontikiConfig>,
     informers: SharedInformerFactory,
     host: HostNetwork,
+    gateway_ports: gateway::GatewayPorts,
     metrics: Metrics,
     tasks: Tasks,
 }
@@ -221,7 +224,12 @@ impl NetworkContext {
     }
 
     async fn start_gateway(self) -> Result<()> {
-        gateway::start(&self.config, &self.informers, &self.tasks)
+        gateway::start(
+            &self.config,
+            &self.informers,
+            self.gateway_ports,
+            &self.tasks,
+        )
     }
 }
 
@@ -252,6 +260,8 @@ pub(crate) struct Worker {
     pub(crate) kubelet: Kubelet,
     /// The informers that its components share.
     pub(crate) informers: SharedInformerFactory,
+    /// Runs the node's health checks.
+    pub(crate) checks: Arc<dyn Diagnostics>,
 }
 
 /// Starts a worker. When this returns, packets to unknown Services are rejected and the kubelet
@@ -262,7 +272,7 @@ pub(crate) struct Worker {
 /// tried again, and gives the Node a condition.
 pub(crate) async fn start(
     config: &KontikiConfig,
-    diagnostics: Option<Arc<dyn kontiki_kubelet::config::Diagnostics>>,
+    diagnostics: Option<Arc<dyn Diagnostics>>,
     api: &Arc<dyn Api>,
     masters: &RestClient,
     tls: KubeletTls,
@@ -276,6 +286,7 @@ pub(crate) async fn start(
         config: Arc::new(config.clone()),
         informers: informers.clone(),
         host: host.clone(),
+        gateway_ports: Arc::default(),
         metrics: metrics.clone(),
         tasks: tasks.clone(),
     };
@@ -308,6 +319,14 @@ pub(crate) async fn start(
     let archives = config.data_dir.join("images");
     kontiki_containerd::images::import_directory(&runtime, &archives).await;
 
+    let checks: Arc<dyn Diagnostics> = Arc::new(health::NodeChecks {
+        config: network.config.clone(),
+        client: Client::new(api.clone(), "kontiki"),
+        own_node: informers.own_node(&config.node_name, tasks),
+        peers: has_tunnel(config).then(|| informers.peer_nodes(tasks)),
+        gateway_ports: network.gateway_ports.clone(),
+        others: diagnostics,
+    });
     tls.metrics.register(metrics);
     let server = tls::server_with_reloadable_cert(
         &tls.certificate,
@@ -362,7 +381,7 @@ pub(crate) async fn start(
             config.updater_dirs().registry_credentials(),
         ],
         revocations: tls.revocations,
-        diagnostics,
+        diagnostics: Some(checks.clone()),
         listen: SocketAddr::new(config.bind_address, config.kubelet_port),
         version: (*VERSION).to_owned(),
         // Delays the start of a pod's containers until its NetworkPolicies are enforced.
@@ -386,5 +405,6 @@ pub(crate) async fn start(
         }),
         kubelet,
         informers,
+        checks,
     })
 }

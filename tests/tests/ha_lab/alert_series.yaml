@@ -22,6 +22,8 @@ KontikiControllersNotRunning:
   'leader_election_master_status{job="apiserver",name="n"}': '0x30'
 KontikiMachineNotReady:
   'kontiki_machine_ready{machine="m"}': '0x30'
+KontikiChecksFail:
+  'kontiki_cluster_condition{type="Healthy",reason="ChecksFailed"}': '0x30'
 KontikiRolloutStuck:
   'kontiki_cluster_condition{type="UpToDate",reason="Blocked"}': '0x30'
 KontikiBackupFails:

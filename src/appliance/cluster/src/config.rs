@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, reason = "the fields are those of the definition")]
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -11,6 +12,7 @@ use kontiki_json::Value;
 use kontiki_pki::RotationPhase;
 use serde::{Deserialize, Serialize};
 
+use crate::checks::HealthCheck;
 use crate::settings::Settings;
 
 /// The condition that says whether the machines run what the spec says.
@@ -58,6 +60,8 @@ pub struct RolloutSpec {
     pub paused: bool,
     pub max_unavailable: Value,
     pub trial_seconds: u32,
+    pub soak_seconds: u32,
+    pub ignored_checks: BTreeSet<HealthCheck>,
     pub drain_timeout_seconds: u32,
 }
 
@@ -67,6 +71,8 @@ impl Default for RolloutSpec {
             paused: false,
             max_unavailable: "10%".into(),
             trial_seconds: 60,
+            soak_seconds: 30,
+            ignored_checks: BTreeSet::new(),
             drain_timeout_seconds: 600,
         }
     }
@@ -88,6 +94,10 @@ impl RolloutSpec {
             .or(number)
             .unwrap_or(1)
             .max(1)
+    }
+
+    pub fn soak_time(&self) -> Duration {
+        Duration::from_secs(self.soak_seconds.into())
     }
 
     pub fn trial_time(&self) -> Duration {

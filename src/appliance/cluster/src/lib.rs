@@ -3,15 +3,19 @@
 //!
 //! Entry points: [`ClusterConfig`], [`Machine`], [`Addon`] and [`RevocationObject`] are views of
 //! the kinds, and [`definitions::bundle`] has their schemas. [`Settings`] turns a spec into the
-//! options of a node. [`rollout::plan`] decides which machine changes next.
+//! options of a node. [`rollout::plan`] decides which machine changes next, and [`gate`] whether
+//! the measured [`health`] allows that.
 //!
 //! Invariants: this crate does no I/O. A new version, a new setting and a phase of a CA rotation
 //! reach a machine in the same way: as an [`Assignment`], which the machine tries and confirms.
 
 mod addon;
 pub mod admission;
+pub mod checks;
 mod config;
 pub mod definitions;
+pub mod gate;
+pub mod health;
 mod machine;
 mod profile;
 mod revocation;

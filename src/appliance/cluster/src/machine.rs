@@ -2,6 +2,8 @@
 
 #![allow(missing_docs, reason = "the fields are those of the definition")]
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
@@ -9,6 +11,8 @@ use kontiki_json::{Map, Value};
 use kontiki_machine::MachineRole;
 use kontiki_pki::CertificateSummary;
 use serde::{Deserialize, Serialize};
+
+use crate::checks::HealthCheck;
 
 /// The deletion of a Machine removes its machine only if this annotation is `true`.
 pub const REMOVE_ANNOTATION: &str = "kontiki.dev/remove";
@@ -35,6 +39,7 @@ pub struct MachineStatus {
     pub assigned: Option<Assignment>,
     pub stage: Option<StageRequest>,
     pub finalized_version: String,
+    pub ignored_checks: BTreeSet<HealthCheck>,
     pub raft: Option<RaftStatus>,
     pub conditions: Vec<Condition>,
 }
@@ -161,7 +166,7 @@ impl SeenClient {
     pub fn newest_of(all: impl IntoIterator<Item = SeenClient>) -> Vec<SeenClient> {
         let mut all = Vec::from_iter(all);
         all.sort_by_key(|c| std::cmp::Reverse((c.last_seen, c.certificate.ca_generation)));
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         all.retain(|c| seen.insert((c.certificate.user.clone(), c.address.clone())));
         all
     }

@@ -241,7 +241,7 @@ fn attempt_of(goal: &Goal, machine: &MachineState) -> String {
     format!("{}/{}", goal.attempt, machine.retry)
 }
 
-fn has_attempt(goal: &Goal, machine: &MachineState) -> bool {
+pub(crate) fn has_attempt(goal: &Goal, machine: &MachineState) -> bool {
     machine
         .assigned
         .as_ref()
@@ -249,7 +249,7 @@ fn has_attempt(goal: &Goal, machine: &MachineState) -> bool {
 }
 
 /// Whether a machine runs the part of the goal that is the cluster's.
-fn has_goal(goal: &Goal, machine: &MachineState) -> bool {
+pub(crate) fn has_goal(goal: &Goal, machine: &MachineState) -> bool {
     machine.observed.as_ref().is_some_and(|o| {
         o.profile == profile_of(goal, machine) && (o.version == goal.version || !goal.is_upgrade)
     })
@@ -358,7 +358,7 @@ fn assess(goal: &Goal, machine: &MachineState) -> MachinePlan {
     plan
 }
 
-/// The health gate of a machine that has its assignment.
+/// Whether a machine that has its assignment has confirmed it in time.
 fn follow(
     goal: &Goal,
     machine: &MachineState,

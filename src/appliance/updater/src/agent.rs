@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
     API_VERSION, Assignment, AssignmentFailure, DiskReport, Machine, Observed, Profile,
     RevocationObject, StageFailure, is_older, machines, revocations,
@@ -33,6 +34,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const TRIAL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node has to stay healthy before it confirms a change.
 const HEALTHY_TIME: Duration = Duration::from_secs(1);
+/// The same for its own options, after which no soak follows. It fits into the shortest trial.
+const OPTIONS_HEALTHY_TIME: Duration = Duration::from_secs(3);
 /// For this long, crashes of a confirmed release return the machine to the one before.
 const PROBATION_TIME: Duration = Duration::from_mins(10);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(50);
@@ -61,6 +64,9 @@ pub trait RunningNode: Send + Sync + 'static {
     /// Whether the node works: `Ok(None)` if it does, and `Ok(Some(why))` if it only reaches the
     /// cluster.
     async fn check_health(&self) -> Result<Option<String>, CallError>;
+
+    /// Runs the health checks that need no other node.
+    async fn failed_checks(&self) -> Result<Vec<CheckFailure>, CallError>;
 
     /// Adds certificates, clients and snapshots to the report. `last` is the one in the Machine.
     fn describe(&self, report: &mut Observed, last: Option<&Observed>);
@@ -267,9 +273,16 @@ impl Agent {
             .check_health()
             .await?
             .filter(|_| running.was_healthy);
-        let problem = problem.or_else(|| {
+        let mut problem = problem.or_else(|| {
             kontiki_os::bootloader::is_on_trial().then(|| "the boot is not committed".to_owned())
         });
+        let mut healthy_time = HEALTHY_TIME;
+        if let Some(excused) = &running.excused_checks {
+            let failures = self.updater.node.failed_checks().await?;
+            let regression = failures.iter().find(|f| !excused.contains(&f.check));
+            problem = problem.or(regression.map(ToString::to_string));
+            healthy_time = OPTIONS_HEALTHY_TIME;
+        }
         if let Some(problem) = problem {
             memory.healthy_since = None;
             state.note_trial_problem(problem);
@@ -277,7 +290,7 @@ impl Agent {
             .healthy_since
             .get_or_insert_with(Instant::now)
             .elapsed()
-            >= HEALTHY_TIME
+            >= healthy_time
         {
             match state.confirm() {
                 Ok(()) => tracing::info!(
@@ -323,6 +336,12 @@ impl Agent {
             _ => {}
         }
         applied.was_healthy = node.check_health().await?.is_none();
+        if !is_new_program && assigned.profile == state.running().profile.id {
+            let failures = node.failed_checks().await?;
+            let mut excused = machine.status.ignored_checks.clone();
+            excused.extend(failures.iter().map(|f| f.check));
+            applied.excused_checks = Some(excused);
+        }
         // Otherwise the leader could not tell a machine that cuts itself off from one that is off.
         self.report(machine, true, memory).await?;
         let reboots = is_new_program && state.dirs.is_image;

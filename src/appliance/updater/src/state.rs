@@ -1,9 +1,11 @@
 //! [`NodeState`]: the assignment that a node runs with, and its trial.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 use kontiki_base::CancellationToken;
+use kontiki_cluster::checks::HealthCheck;
 use kontiki_cluster::{Assignment, Profile};
 use kontiki_machine::release::program_version;
 use parking_lot::Mutex;
@@ -22,6 +24,9 @@ pub struct Applied {
     pub profile: Profile,
     /// Whether the node was healthy before it, and so has to be healthy with it.
     pub(crate) was_healthy: bool,
+    /// For a change of the machine's own options, which no gate of the leader undoes: the checks
+    /// that failed before it or are ignored. All others have to pass.
+    pub(crate) excused_checks: Option<BTreeSet<HealthCheck>>,
     /// The boot that has asked for a reboot into it.
     pub(crate) reboot_from: Option<String>,
 }

@@ -82,7 +82,7 @@ pub(super) async fn check_cluster(client: &RestClient) -> Result<Checks> {
     for condition in configs.into_iter().flat_map(|c| c.status.conditions) {
         let found = match (&*condition.status, &*condition.kind) {
             ("True", _) => Ok(condition.message),
-            (_, "Healthy") => failure(condition.message),
+            ("False", "Healthy") => failure(condition.message),
             _ => warning(condition.message),
         };
         of_cluster.push(Check::new(&condition.kind, found));

@@ -9,7 +9,9 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_base::Tasks;
 use kontiki_cli::raw;
 use kontiki_client::RestClient;
+use kontiki_cluster::checks::{CheckFailure, HealthReport};
 use kontiki_cluster::{BackupReport, MachineCertificate, Observed, Profile, SeenClient};
+use kontiki_kubelet::config::Diagnostics;
 use kontiki_operator::RecordStore;
 use kontiki_pki::{CertificateSummary, files};
 use kontiki_pushedimages::ImageClient;
@@ -52,6 +54,8 @@ pub(crate) struct NodeParts {
     /// The same for all masters.
     pub(crate) masters: RestClient,
     pub(crate) master: Option<MasterParts>,
+    /// Runs the health checks, if the node runs pods.
+    pub(crate) checks: Option<Arc<dyn Diagnostics>>,
 }
 
 /// Those of a master.
@@ -194,6 +198,18 @@ impl RunningNode for ReportingNode {
         let client = Client::new(self.1.api.clone(), "kontiki");
         kontiki_cli::status::node_problem(&client, &config.node_name, config.pod_network.is_some())
             .await
+    }
+
+    async fn failed_checks(&self) -> Result<Vec<CheckFailure>, CallError> {
+        let Some(checks) = &self.1.checks else {
+            return Ok(Vec::new());
+        };
+        let part = HealthReport::part(&[]);
+        let report = checks.part(&part).await.map_err(CallError::Refused)?;
+        let report = kontiki_json::from_value::<HealthReport>(report);
+        Ok(report
+            .map_err(|e| CallError::Malformed(e.to_string()))?
+            .failures)
     }
 
     fn describe(&self, report: &mut Observed, last: Option<&Observed>) {

@@ -223,6 +223,7 @@ pub(crate) async fn start(
         own_client: remote.clone(),
         masters: remote,
         master: None,
+        checks: Some(worker.checks),
     };
     node.start_updater(parts, tasks);
     Ok(worker.kubelet)

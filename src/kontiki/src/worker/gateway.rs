@@ -1,13 +1,19 @@
 //! Starts the node's built-in gateway, which serves Ingresses and the Gateway API through a
 //! separate proxy process.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Result;
+use async_trait::async_trait;
 use kontiki_base::Tasks;
-use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy, GatewayProxyOptions};
+use kontiki_gateway::config::ListenerProtocol;
+use kontiki_gateway::{
+    ConfigReceiver, Gateway, GatewayConfig, GatewayOptions, GatewayProxy, GatewayProxyOptions,
+};
 use kontiki_reconcile::SharedInformerFactory;
+use parking_lot::Mutex;
 
 use crate::config::KontikiConfig;
 
@@ -15,10 +21,38 @@ use crate::config::KontikiConfig;
 const METRICS_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
 
+/// The ports of the proxy's last configuration.
+#[derive(Clone, Debug)]
+pub(super) struct AppliedPorts {
+    pub(super) http: BTreeSet<u16>,
+    pub(super) unbound: BTreeSet<u16>,
+}
+
+/// `None` until the proxy has a configuration.
+pub(super) type GatewayPorts = Arc<Mutex<Option<AppliedPorts>>>;
+
+/// Records the ports of a proxy for the node's health checks.
+struct RecordingProxy(GatewayProxy, GatewayPorts);
+
+#[async_trait]
+impl ConfigReceiver for RecordingProxy {
+    async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
+        let mut listeners = config.listeners.clone();
+        listeners.retain(|_, protocol| *protocol == ListenerProtocol::Http);
+        let unbound = self.0.apply(config).await;
+        *self.1.lock() = Some(AppliedPorts {
+            http: listeners.into_keys().collect(),
+            unbound: unbound.clone(),
+        });
+        unbound
+    }
+}
+
 /// Starts the gateway. If the gateway is turned off, removes what an earlier run has left instead.
-pub(crate) fn start(
+pub(super) fn start(
     config: &KontikiConfig,
     informers: &SharedInformerFactory,
+    ports: GatewayPorts,
     tasks: &Tasks,
 ) -> Result<()> {
     let Some(gateway) = config.gateway else {
@@ -34,7 +68,7 @@ pub(crate) fn start(
     if gateway.has_access_log {
         options = options.with_access_log();
     }
-    let proxy = GatewayProxy::start(options, tasks);
+    let proxy = RecordingProxy(GatewayProxy::start(options, tasks), ports);
     let options = GatewayOptions {
         node_name: config.node_name.clone(),
         http_port: gateway.http_port,

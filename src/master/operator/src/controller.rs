@@ -12,9 +12,8 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
-use kontiki_cluster::rollout::{
-    self, DrainState, Goal, MachinePlan, MachineState, Outcome, Progress,
-};
+use kontiki_cluster::gate::{self, Verdict};
+use kontiki_cluster::rollout::{DrainState, Goal, MachinePlan, MachineState, Outcome, Progress};
 use kontiki_cluster::{
     API_VERSION, Assignment, CLUSTER_NAME, CaStatus, ClusterConfig, ClusterStatus, Machine,
     MachineStatus, RevocationObject, Settings, cluster_configs, definitions, is_older, reason,
@@ -34,11 +33,13 @@ use kontiki_reconcile::{
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::health_monitor::HealthMonitor;
 use crate::machines::{self, FINALIZER, KnownMachine, merge_patch, set_finalizer};
 use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
+use crate::probe_pod::PodProber;
 use crate::record::{ClusterState, Record, internal};
-use crate::{ca_rotation, epoch, status};
+use crate::{ca_rotation, epoch, staleness, status};
 
 /// The time between two passes while nothing changes, and while a machine does.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,7 +58,12 @@ pub(crate) struct ClusterController {
     operator: Arc<Operator>,
     client: Client,
     events: EventRecorder,
-    metrics: ClusterMetrics,
+    metrics: Arc<ClusterMetrics>,
+    health: HealthMonitor,
+    /// On the clock of `health`, while a rollout has no baseline yet.
+    measures_baseline_since: Option<Duration>,
+    /// Notified when the status of the ClusterConfig is up to date.
+    refreshed: Arc<Notify>,
     configs: Informer<ClusterConfig>,
     machines: Informer<Machine>,
     nodes: Informer<Node>,
@@ -94,6 +100,7 @@ async fn initialize(
                 operator.parts.keys.clone(),
             ),
             rollout: None,
+            baseline: None,
             failure: None,
             rotation: None,
             stolen_keys: None,
@@ -141,15 +148,24 @@ impl ClusterController {
         let node = &operator.parts.node_name;
         let clock = Arc::new(SystemClock);
         let all = Selection::default;
+        let changed = Arc::new(Notify::new());
+        let prober = PodProber {
+            client: client.clone(),
+            pods: informers.get(known::pods(), all(), tasks.token()),
+            nodes: informers.get(known::nodes(), all(), tasks.token()),
+        };
         let controller = ClusterController {
             events: EventRecorder::start(tasks, client.clone(), COMPONENT, node, clock),
             configs: Informer::start(tasks, api, cluster_configs(), all()),
             machines: Informer::start(tasks, api, kontiki_cluster::machines(), all()),
-            nodes: informers.get(known::nodes(), all(), tasks.token()),
-            metrics: ClusterMetrics::new(&operator.parts.metrics),
+            nodes: prober.nodes.clone(),
+            metrics: Arc::new(ClusterMetrics::new(&operator.parts.metrics)),
+            health: HealthMonitor::new(prober, changed.clone(), tasks.clone()),
+            measures_baseline_since: None,
+            refreshed: Arc::default(),
             operator,
             client,
-            changed: Arc::default(),
+            changed,
             gates: HashMap::new(),
             blocked: None,
             is_settled: false,
@@ -169,6 +185,13 @@ impl ClusterController {
                 on_node.notify_one();
             }
         });
+        let staleness = staleness::run(
+            controller.client.clone(),
+            controller.configs.clone(),
+            controller.metrics.clone(),
+            controller.refreshed.clone(),
+        );
+        tasks.spawn_transient_until_cancelled("staleness", staleness);
         tokio::join!(
             controller.configs.wait_for_sync(),
             controller.machines.wait_for_sync(),
@@ -220,6 +243,7 @@ impl ClusterController {
             |name| self.nodes.get("", name),
             &self.operator.members().await?,
         );
+        self.health.observe(&known, &config.spec.rollout);
         let stolen = self.replace_stolen_keys(&mut record, &config).await?;
         let blocked = self
             .choose_goal(&mut record, &config, &known)
@@ -227,7 +251,11 @@ impl ClusterController {
             .or(stolen);
         let taking_part: Vec<&KnownMachine> = known.iter().filter(|m| m.takes_part()).collect();
         let states = self.states(&taking_part).await;
-        let (plans, mut outcome) = rollout::plan(&goal(&record, &config), &states);
+        let goal = goal(&record, &config);
+        let verdict = self.verdict(&mut record, &goal, &states).await?;
+        self.health.start_checks(&known, &verdict);
+        self.health.start_probe(&goal.limits, &verdict);
+        let (plans, mut outcome) = gate::plan(&goal, &states, &verdict);
         if let Some(why) = virtual_ip_problem(&record)
             .filter(|_| outcome == Outcome::Reached && record.changes_virtual_ip())
         {
@@ -252,7 +280,7 @@ impl ClusterController {
         for machine in &known {
             let plan = by_name.get(&*machine.name).copied();
             // One Machine that cannot be written does not hold up the others.
-            match self.update_machine(machine, plan, &record).await {
+            match self.update_machine(machine, plan, &record, &config).await {
                 Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
                 Err(e) => tracing::warn!(
                     machine = machine.name,
@@ -273,6 +301,7 @@ impl ClusterController {
             .iter()
             .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining));
         Ok(is_changing
+            || verdict != Verdict::Open
             || record.rotation.is_some() && record.rollout.is_some()
             || known.iter().any(KnownMachine::is_deleting))
     }
@@ -351,6 +380,7 @@ impl ClusterController {
         machine: &KnownMachine,
         plan: Option<&MachinePlan>,
         record: &Record,
+        config: &ClusterConfig,
     ) -> Result<(), CallError> {
         let Some(object) = &machine.object else {
             return Ok(());
@@ -401,6 +431,7 @@ impl ClusterController {
         }
         let mut new = MachineStatus {
             finalized_version: record.finalized.clone(),
+            ignored_checks: config.spec.rollout.ignored_checks.clone(),
             raft: machine.raft_status(),
             ..object.status.clone()
         };
@@ -413,6 +444,13 @@ impl ClusterController {
             .into_iter();
         if let Some((_, why)) = failure.filter(|_| all.nth(1) == Some(true)) {
             self.events.warning(about(), "ChangeFailed", why);
+        }
+        let health = status::health_of(machine, self.health.state(name), now);
+        let failed = (health.reason == status::CHECKS_FAILED).then(|| health.message.clone());
+        if conditions::set(&mut new.conditions, health)
+            && let Some(why) = failed
+        {
+            self.events.warning(about(), status::CHECKS_FAILED, why);
         }
         if new != object.status {
             let fields = json!(new).as_object().cloned().unwrap_or_default();
@@ -465,8 +503,15 @@ impl ClusterController {
                 .map_err(CallError::Refused)?;
             restored = Some(status::restored(&epoch.summary, &lost, now));
         }
-        for mut condition in status::of_cluster(known, problem, now)
+        let measured = Vec::from_iter(known.iter().filter_map(|m| {
+            let state = self.health.state(&m.name)?;
+            Some(status::health_of(m, Some(state), now))
+        }));
+        let ignored = &config.spec.rollout.ignored_checks;
+        let healthy = status::cluster_health(known, &measured, ignored, problem, now);
+        for mut condition in [healthy]
             .into_iter()
+            .chain(status::of_cluster(known, now))
             .chain(restored)
             .chain([status::up_to_date(state, now)])
         {
@@ -489,6 +534,7 @@ impl ClusterController {
             );
             self.configs.cache_write_response(&patched.await?);
         }
+        self.refreshed.notify_one();
         Ok(())
     }
 

@@ -109,6 +109,7 @@ pub(crate) fn plan(
     // Machines remember failed attempts, so no number may be used again.
     record.attempt = record.attempt.max(store.revision);
     record.set_rollout(None);
+    record.baseline = None;
 
     let stored = Vec::from_iter(store.revocations.iter().map(RevocationObject::revocation));
     let remembered = master.revocations.iter().flatten();

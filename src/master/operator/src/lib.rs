@@ -1,5 +1,5 @@
 //! The controllers of the kinds of `kontiki.dev`, which run on the leader: they roll changes out,
-//! upgrade the cluster, rotate its CAs, remove machines and apply addons.
+//! upgrade the cluster, rotate its CAs, measure its health, remove machines and apply addons.
 //!
 //! Entry points: [`Operator`] has the parts of a master that they need, and serves their endpoints;
 //! [`start`] runs them. [`RecordStore`] gives a master its profile. [`epoch`] follows a restore.
@@ -15,10 +15,13 @@ mod controller;
 mod download;
 mod endpoints;
 pub mod epoch;
+mod health_monitor;
 mod machines;
 mod metrics;
 mod operator;
+mod probe_pod;
 mod record;
+mod staleness;
 mod status;
 mod upgrade;
 

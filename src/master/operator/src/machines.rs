@@ -122,6 +122,15 @@ impl KnownMachine {
             || !self.is_deleting() && self.node.is_some() && self.observed().is_some()
     }
 
+    /// Whether the leader asks it for its health checks.
+    pub(crate) fn is_measured(&self) -> bool {
+        let role = self.observed().and_then(|o| o.role);
+        role.is_some_and(kontiki_machine::MachineRole::runs_pods)
+            && self.node.is_some()
+            && self.takes_part()
+            && self.is_available()
+    }
+
     /// The reason and the message of its condition `Ready`, unless it is ready.
     pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
         let role = self.observed().and_then(|o| o.role);

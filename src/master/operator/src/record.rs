@@ -8,6 +8,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::storage::store_error::store_api_error;
+use kontiki_cluster::gate::Baseline;
 use kontiki_cluster::{ClusterConfig, Login, Profile, RETRY_ANNOTATION, Settings};
 use kontiki_json::json;
 use kontiki_membership::cluster_version;
@@ -179,6 +180,9 @@ pub(crate) struct Record {
     pub(crate) epoch: Option<Epoch>,
     pub(crate) current: ClusterState,
     pub(crate) rollout: Option<Rollout>,
+    /// The health before the rollout. It stays until all machines have the change or are back, so
+    /// that the damage of one attempt does not excuse the next.
+    pub(crate) baseline: Option<Baseline>,
     pub(crate) failure: Option<Failure>,
     pub(crate) rotation: Option<RotationRequest>,
     pub(crate) stolen_keys: Option<StolenKeys>,

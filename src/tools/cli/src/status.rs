@@ -133,7 +133,8 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
         let masters = crate::members::summarize(client).await?;
         problems = masters.problems;
         out.push(("masters", masters.state));
-        read_cluster_config(&api, out).await;
+        let health = read_cluster_config(&api, out).await;
+        problems.extend(health.filter(|_| checks.nodes));
     }
     if checks.nodes
         && let Err(e) = check_nodes(&api, out).await
@@ -145,8 +146,9 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
     ProblemFound::check(&problems)
 }
 
-/// Adds what the ClusterConfig finds amiss beyond readiness. A cluster may have none.
-async fn read_cluster_config(api: &Client, out: &mut Lines) {
+/// Adds what the ClusterConfig finds amiss beyond readiness. A cluster may have none. Returns why
+/// the nodes cannot be said to work.
+async fn read_cluster_config(api: &Client, out: &mut Lines) -> Option<String> {
     let resource = kontiki_api::interned::custom_resource(
         "kontiki.dev/v1",
         "clusterconfigs",
@@ -154,19 +156,26 @@ async fn read_cluster_config(api: &Client, out: &mut Lines) {
         false,
     );
     let config: kontiki_json::Value = api.get(resource, "", "cluster").await.unwrap_or_default();
+    let mut problem = None;
     for condition in kontiki_api::conditions::of(&config) {
         let field = |name| kontiki_api::object::text(condition, &[name]);
         let label = match (field("type"), field("reason")) {
+            ("Healthy", "ChecksFailed" | "NotRefreshed") => {
+                problem = Some(field("message").to_owned());
+                "health"
+            }
+            ("Healthy", _) => "health",
             ("UpToDate", _) => "rollout",
             ("OptionsAgree", _) => "options",
             ("Restored", _) => "restore",
             ("BackedUp", "Failing" | "Outdated") => "backups",
             _ => continue,
         };
-        if field("status") == "False" {
+        if field("status") != "True" {
             out.push((label, format!("{}: {}", field("reason"), field("message"))));
         }
     }
+    problem
 }
 
 /// Adds the nodes and the number of pods, and fails unless all nodes and their components are

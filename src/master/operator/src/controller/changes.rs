@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::own_kinds::AUTHOR_ANNOTATION;
 use kontiki_base::error_chain;
-use kontiki_cluster::rollout::Outcome;
+use kontiki_cluster::gate::{self, GateInput, Verdict};
+use kontiki_cluster::rollout::{Goal, MachineState, Outcome};
 use kontiki_cluster::{ClusterConfig, Login, RETRY_ANNOTATION, cluster_configs, is_older, reason};
 use kontiki_json::Value;
 use kontiki_model::core_v1::Secret;
@@ -365,6 +366,41 @@ impl ClusterController {
         self.save_new_keys().await.map(|()| None)
     }
 
+    /// The state of the health gate. A rollout first gets its baseline.
+    pub(super) async fn verdict(
+        &mut self,
+        record: &mut Record,
+        goal: &Goal,
+        machines: &[MachineState],
+    ) -> Result<Verdict, CallError> {
+        let now = self.health.now();
+        let since = self.measures_baseline_since.take().unwrap_or(now);
+        if !gate::applies_to(goal) {
+            return Ok(Verdict::Open);
+        }
+        let input = GateInput {
+            goal,
+            machines,
+            health: &self.health.nodes,
+            now,
+        };
+        if let Some(baseline) = &record.baseline {
+            return Ok(input.judge(baseline));
+        }
+        match input.baseline(since) {
+            Ok(baseline) => {
+                let verdict = input.judge(&baseline);
+                record.baseline = Some(baseline);
+                self.operator.parts.records.write(record).await?;
+                Ok(verdict)
+            }
+            Err(hold) => {
+                self.measures_baseline_since = Some(since);
+                Ok(Verdict::Held(hold))
+            }
+        }
+    }
+
     /// Completes or undoes the rollout if the plan says so. Returns whether it did.
     pub(super) async fn end_rollout(
         &self,
@@ -372,8 +408,12 @@ impl ClusterController {
         config: &ClusterConfig,
         outcome: &Outcome,
     ) -> Result<bool, CallError> {
-        let (Some(rollout), records) = (record.rollout.clone(), &self.operator.parts.records)
-        else {
+        let records = &self.operator.parts.records;
+        let ended_baseline = record.baseline.take_if(|_| *outcome == Outcome::Reached);
+        let Some(rollout) = record.rollout.clone() else {
+            if ended_baseline.is_some() {
+                records.write(record).await?;
+            }
             return Ok(false);
         };
         let (change, is_rotating) = (describe(record, &rollout.target), record.is_rotating());

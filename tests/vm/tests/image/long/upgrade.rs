@@ -34,7 +34,7 @@ fn a_patch_of_the_cluster_config_upgrades_the_image_and_rolls_it_back() -> Resul
             "created",
         )?;
         let patch = format!(
-            r#"patch clusterconfig cluster --type=merge -p {{"spec":{{"version":"{version}"}}}}"#
+            r#"patch clusterconfig cluster --type=merge -p {{"spec":{{"version":"{version}","rollout":{{"soakSeconds":2}}}}}}"#
         );
         until(&node, &patch, "patched")?;
         node.wait_for_reboot_and_ready()?;

@@ -1,0 +1,227 @@
+//! The health gate of a rollout. [`GateInput::baseline`] records what works before it,
+//! [`GateInput::judge`] requires that of the changed nodes at each step, and [`plan`] applies the
+//! verdict. What has failed before may go on failing, so a repair can always be rolled out.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::checks::{CheckFailure, HealthCheck};
+use crate::health::{ClusterHealth, NodeHealth, ProbeResult};
+use crate::rollout::{self, Goal, MachinePlan, MachineState, Outcome, Progress};
+
+/// How long a baseline waits for a failure to end, such as one from the restart before.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
+/// A worker that has lost its power looks available for up to this long, and fails no rollout.
+const NODE_LOSS_TIME: Duration = Duration::from_secs(60);
+
+/// The state before a rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Baseline {
+    /// The nodes that have reported, each with the checks that failed. No other node is judged.
+    pub failed_checks: BTreeMap<String, BTreeSet<HealthCheck>>,
+    /// The node on which a probe pod has started.
+    pub probe_node: Option<String>,
+}
+
+/// A check that has passed before the rollout, and fails with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Regression {
+    /// The node.
+    pub node: String,
+    /// The check.
+    pub failure: CheckFailure,
+}
+
+/// Why no further machine changes yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// The last change is too recent.
+    Soaking,
+    /// The checks of this node are awaited.
+    Checking(String),
+    /// A probe pod on this node is awaited.
+    Probing(String),
+    /// The check may still recover.
+    Regressed(Regression),
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Hold::Soaking => f.write_str("watching the changed machines (rollout.soakSeconds)"),
+            Hold::Checking(node) => write!(f, "waiting for the checks of {node}"),
+            Hold::Probing(node) => write!(f, "starting a probe pod on {node}"),
+            Hold::Regressed(r) => write!(f, "waiting for {}, where {}", r.node, r.failure),
+        }
+    }
+}
+
+/// The state of the gate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The rollout goes on.
+    Open,
+    /// It waits.
+    Held(Hold),
+    /// It has to be undone.
+    Failed(Regression),
+}
+
+/// Whether a goal is gated. Nothing may stop the way back, or the replacement of a stolen CA.
+pub fn applies_to(goal: &Goal) -> bool {
+    goal.is_rollout && !goal.is_urgent
+}
+
+/// What the gate decides from.
+#[derive(Clone, Copy, Debug)]
+pub struct GateInput<'a> {
+    /// The rollout.
+    pub goal: &'a Goal,
+    /// The machines, in the order of the plan.
+    pub machines: &'a [MachineState],
+    /// The measurements.
+    pub health: &'a ClusterHealth,
+    /// The time, on the clock of the measurements.
+    pub now: Duration,
+}
+
+impl GateInput<'_> {
+    fn nodes(&self) -> Vec<(&MachineState, &NodeHealth)> {
+        let available = self.machines.iter().filter(|m| m.is_available);
+        Vec::from_iter(available.filter_map(|m| Some((m, self.health.get(&m.name)?))))
+    }
+
+    fn uses_probes(&self) -> bool {
+        let ignored = &self.goal.limits.ignored_checks;
+        !ignored.contains(&HealthCheck::PodStart)
+    }
+
+    /// The baseline, from measurements that began `since` the rollout did.
+    ///
+    /// # Errors
+    /// What it still waits for.
+    pub fn baseline(&self, since: Duration) -> Result<Baseline, Hold> {
+        let mut baseline = Baseline::default();
+        let nodes = self.nodes();
+        for (machine, health) in &nodes {
+            let failed = BTreeSet::from_iter(health.failures().map(|(f, _)| f.check));
+            let due = match failed.is_empty() {
+                true => since,
+                false => since + RECOVERY_TIME,
+            };
+            if health.checked_at < Some(due) {
+                return Err(Hold::Checking(machine.name.clone()));
+            }
+            if health.has_report() {
+                baseline.failed_checks.insert(machine.name.clone(), failed);
+            }
+        }
+        // The first worker is the canary.
+        let candidate = nodes
+            .iter()
+            .filter(|(_, health)| self.uses_probes() && health.probe_image().is_some())
+            .min_by_key(|(machine, _)| machine.member.is_some());
+        if let Some((machine, health)) = candidate {
+            let name = machine.name.clone();
+            match health.probe.as_ref().filter(|(at, _)| *at >= since) {
+                None => return Err(Hold::Probing(name)),
+                Some((_, ProbeResult::Started)) => baseline.probe_node = Some(name),
+                Some(_) => {}
+            }
+        }
+        Ok(baseline)
+    }
+
+    /// Compares the nodes that run the goal with the baseline. A change of only the masters leaves
+    /// all workers at the goal, so its effect on them counts from the first master on.
+    pub fn judge(&self, baseline: &Baseline) -> Verdict {
+        let goal = self.goal;
+        let runs_goal = |m: &MachineState| {
+            m.is_available
+                && rollout::has_goal(goal, m)
+                && m.observed.as_ref().is_some_and(|o| !o.is_on_trial)
+        };
+        let changed = self
+            .machines
+            .iter()
+            .filter(|m| runs_goal(m) && rollout::has_attempt(goal, m));
+        let quiet_for = changed.map(|m| m.unchanged_for).min();
+        let Some(quiet_for) = quiet_for.filter(|_| !baseline.failed_checks.is_empty()) else {
+            return Verdict::Open;
+        };
+        let changed_at = self.now.saturating_sub(quiet_for);
+        let soaked_at = changed_at + goal.limits.soak_time();
+        let mut regressed = None;
+        let mut probing = None;
+        let mut checking = None;
+        for (machine, health) in self.nodes().into_iter().filter(|(m, _)| runs_goal(m)) {
+            let name = &machine.name;
+            let Some(failed_before) = baseline.failed_checks.get(name) else {
+                continue;
+            };
+            let is_probed = self.uses_probes()
+                && baseline.probe_node.as_ref() == Some(name)
+                && health.probe_image().is_some();
+            for (failure, time) in health.failures() {
+                let check = failure.check;
+                let limit = match check {
+                    HealthCheck::PodStart if !is_probed => continue,
+                    _ if failed_before.contains(&check) => continue,
+                    HealthCheck::Kubelet => goal.limits.trial_time() + NODE_LOSS_TIME,
+                    _ => goal.limits.trial_time(),
+                };
+                let node = name.clone();
+                if time.min(quiet_for) >= limit {
+                    return Verdict::Failed(Regression { node, failure });
+                }
+                if check != HealthCheck::PodStart && regressed.is_none() {
+                    regressed = Some(Hold::Regressed(Regression { node, failure }));
+                }
+            }
+            let lacks_probe = health.probe.as_ref().is_none_or(|(at, result)| {
+                *at < changed_at || matches!(result, ProbeResult::Failed(_))
+            });
+            if is_probed && lacks_probe {
+                probing = Some(Hold::Probing(name.clone()));
+            }
+            if health.checked_at < Some(soaked_at) && checking.is_none() {
+                checking = Some(Hold::Checking(name.clone()));
+            }
+        }
+        let soaking = (self.now < soaked_at).then_some(Hold::Soaking);
+        let hold = regressed.or(probing).or(soaking).or(checking);
+        hold.map_or(Verdict::Open, Verdict::Held)
+    }
+}
+
+/// [`rollout::plan`] behind the gate: unless that is open, no machine begins to change, and the
+/// goal is not reached.
+pub fn plan(
+    goal: &Goal,
+    machines: &[MachineState],
+    verdict: &Verdict,
+) -> (Vec<MachinePlan>, Outcome) {
+    let mut goal = goal.clone();
+    goal.limits.paused |= *verdict != Verdict::Open;
+    let (plans, outcome) = rollout::plan(&goal, machines);
+    let is_changing = plans
+        .iter()
+        .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining));
+    let outcome = match (verdict, outcome) {
+        (Verdict::Open, outcome) | (_, outcome @ Outcome::Failed(_)) => outcome,
+        (Verdict::Failed(Regression { node, failure }), _) => Outcome::Failed(format!(
+            "{node}: {failure}. It passed before; if that is intended, add {} to spec.rollout.ignoredChecks",
+            failure.check
+        )),
+        (Verdict::Held(_), outcome @ Outcome::Waiting(_)) if is_changing => outcome,
+        (Verdict::Held(hold), _) => Outcome::Waiting(hold.to_string()),
+    };
+    (plans, outcome)
+}

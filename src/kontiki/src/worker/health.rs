@@ -1,0 +1,242 @@
+//! [`NodeChecks`]: checks on this node what users depend on, whenever the leader or a trial asks.
+//! A run costs the same in a cluster of any size, and writes nothing.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all, select_ok};
+use kontiki_api::catalogue::known;
+use kontiki_api::{ApiError, Reason};
+use kontiki_cluster::checks::{CHECK_TIME_MAX, CheckFailure, HealthCheck, HealthReport};
+use kontiki_cluster::health::PEERS_MAX;
+use kontiki_json::{Value, json};
+use kontiki_kubelet::config::Diagnostics;
+use kontiki_proxy::ProxyMode;
+use kontiki_reconcile::pod::resources::Resources;
+use kontiki_reconcile::views::{NodeView, PeerNodeView};
+use kontiki_reconcile::{COMPONENT_FAILED, Client, Informer, OwnershipView};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::gateway::GatewayPorts;
+use crate::config::KontikiConfig;
+use crate::network_probes;
+
+const API_SERVICE_PORT: u16 = 443;
+/// The Service may still have the endpoint of a dead master, so further attempts follow.
+const CONNECT_ATTEMPTS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+const PRESSURES: [&str; 3] = ["MemoryPressure", "DiskPressure", "PIDPressure"];
+
+/// The error says what is wrong.
+type Checked = Result<(), String>;
+
+/// The checks of a node that runs pods.
+pub(super) struct NodeChecks {
+    pub(super) config: Arc<KontikiConfig>,
+    pub(super) client: Client,
+    pub(super) own_node: Informer<NodeView>,
+    /// `None` unless the pod network has a tunnel, whose ends answer whatever NetworkPolicies say.
+    pub(super) peers: Option<Informer<PeerNodeView>>,
+    pub(super) gateway_ports: GatewayPorts,
+    /// Answers the other parts.
+    pub(super) others: Option<Arc<dyn Diagnostics>>,
+}
+
+impl std::fmt::Debug for NodeChecks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeChecks").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl Diagnostics for NodeChecks {
+    async fn part(&self, name: &str) -> Result<Value, ApiError> {
+        match (HealthReport::peers_in(name), &self.others) {
+            (Some(peers), _) => {
+                let report = self.run(&peers).await;
+                Ok(json!(report))
+            }
+            (None, Some(others)) => others.part(name).await,
+            (None, None) => Err(ApiError::new(
+                Reason::NotFound,
+                format!("this kubelet has no {name:?}"),
+            )),
+        }
+    }
+}
+
+async fn in_time(check: HealthCheck, run: BoxFuture<'_, Checked>) -> Option<CheckFailure> {
+    let late = |_| Err("it has timed out; `kontiki doctor` checks the machine".to_owned());
+    let result = timeout(CHECK_TIME_MAX, run).await.unwrap_or_else(late);
+    result.err().map(|message| CheckFailure { check, message })
+}
+
+impl NodeChecks {
+    async fn run(&self, peers: &[&str]) -> HealthReport {
+        let results = join_all([
+            in_time(HealthCheck::Watch, self.watch().boxed()),
+            in_time(HealthCheck::PodNetwork, self.pod_network(peers).boxed()),
+            in_time(HealthCheck::Services, self.services().boxed()),
+            in_time(HealthCheck::Dns, self.dns().boxed()),
+            in_time(HealthCheck::Gateway, self.gateway().boxed()),
+        ])
+        .await;
+        let mut failures = Vec::from_iter(results.into_iter().flatten());
+        if let Some(node) = self.node() {
+            failures.extend(failures_in_status(&node, self.config.pod_network.is_some()));
+        }
+        HealthReport {
+            failures,
+            pause_image: kontiki_containerd::pause::IMAGE.to_owned(),
+        }
+    }
+
+    fn node(&self) -> Option<Arc<NodeView>> {
+        self.own_node.get("", &self.config.node_name)
+    }
+
+    fn watched_version(&self) -> Option<String> {
+        self.node().map(|n| n.metadata.resource_version.clone())
+    }
+
+    async fn watch(&self) -> Checked {
+        let name = &self.config.node_name;
+        let before = self.watched_version();
+        let stored = self
+            .client
+            .get::<OwnershipView>(known::nodes(), "", name)
+            .await;
+        let stored = stored.map_err(|e| format!("it cannot read its Node: {e}"))?;
+        if before == Some(stored.metadata.resource_version) {
+            return Ok(());
+        }
+        // The event may be on its way.
+        sleep(RETRY_DELAY).await;
+        match self.watched_version() == before {
+            true => Err("its watches deliver no changes; restart Kontiki on it".into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails only if no peer answers: otherwise the fault is the peer's.
+    async fn pod_network(&self, names: &[&str]) -> Checked {
+        let Some(nodes) = &self.peers else {
+            return Ok(());
+        };
+        let own = nodes.get("", &self.config.node_name);
+        let mut peers = Vec::new();
+        for name in names.iter().take(PEERS_MAX) {
+            peers.extend(nodes.get("", name));
+        }
+        let losses = network_probes::ping_nodes(&self.config, own.as_deref(), &peers).await;
+        let is_cut_off = losses.0.len() == peers.len();
+        let problem = losses.problem(&self.config).filter(|_| is_cut_off);
+        problem.map_or(Ok(()), Err)
+    }
+
+    async fn services(&self) -> Checked {
+        let address = SocketAddr::new(self.config.api_service_ip(), API_SERVICE_PORT);
+        let attempts = Vec::from_iter((0..CONNECT_ATTEMPTS).map(|attempt| {
+            async move {
+                sleep(RETRY_DELAY * attempt).await;
+                TcpStream::connect(address).await
+            }
+            .boxed()
+        }));
+        let remedy = match self.config.proxy_mode {
+            ProxyMode::None => "with proxyMode none, another service proxy has to run",
+            _ => "`kontiki doctor` checks the machine",
+        };
+        let connected = select_ok(attempts).await.map(drop);
+        connected
+            .map_err(|_| format!("the Service kubernetes does not answer at {address}; {remedy}"))
+    }
+
+    async fn dns(&self) -> Checked {
+        // Another proxy may drop the requests of the host, and pass those of pods.
+        if self.config.proxy_mode == ProxyMode::None {
+            return Ok(());
+        }
+        network_probes::cluster_dns(&self.config).await
+    }
+
+    /// Other ports than those of Ingresses are chosen by tenants, and say nothing about the node.
+    async fn gateway(&self) -> Checked {
+        // Without Ingresses and the definitions of the Gateway API, nothing is ever applied.
+        let ports = self.gateway_ports.lock().clone();
+        let Some((settings, ports)) = self.config.gateway.zip(ports) else {
+            return Ok(());
+        };
+        for port in [settings.http_port, settings.https_port] {
+            if ports.unbound.contains(&port) {
+                return Err(format!(
+                    "port {port} is in use by another process; stop that, or give Ingresses another port in spec.network"
+                ));
+            }
+        }
+        let port = settings.http_port;
+        if !ports.http.contains(&port) {
+            return Ok(());
+        }
+        // The kernel accepts a connection also for a process that hangs, but does not close it.
+        let exchange = async {
+            let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+            stream.shutdown().await?;
+            stream.read(&mut [0; 1]).await
+        };
+        let closed = exchange.await.map(drop);
+        closed.map_err(|e| format!("port {port} does not answer: {e}"))
+    }
+}
+
+/// Without `has_network`, a node is not ready until the administrator installs a CNI plugin.
+fn failures_in_status(node: &NodeView, has_network: bool) -> Vec<CheckFailure> {
+    let mut failures = Vec::new();
+    for c in &node.status.conditions {
+        let check = match (&*c.kind, &*c.status) {
+            ("Ready", "False") if has_network => HealthCheck::Capacity,
+            ("FirewallBlocksPods", "True") if has_network => HealthCheck::PodNetwork,
+            (kind, "True") if PRESSURES.contains(&kind) => HealthCheck::Capacity,
+            (_, "True") if c.reason == COMPONENT_FAILED => HealthCheck::Components,
+            _ => continue,
+        };
+        let message = format!("the Node has {}={}: {}", c.kind, c.status, c.message);
+        failures.push(CheckFailure { check, message });
+    }
+    let allocatable = Resources::from_list(&node.status.allocatable);
+    if allocatable.milli_cpu <= 0 || allocatable.memory_bytes <= 0 {
+        failures.push(CheckFailure {
+            check: HealthCheck::Capacity,
+            message: "no CPU or no memory is left for pods; lower kubeReserved, systemReserved or evictionHard".into(),
+        });
+    }
+    failures
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_takes_no_pods_fails_unless_it_waits_for_its_plugin() {
+        let failed = |kind: &str, status: &str, memory: &str, has_network: bool| {
+            let status = json!({"conditions": [{"type": kind, "status": status}], "allocatable": {"cpu": "1", "memory": memory}});
+            let node: NodeView =
+                kontiki_json::from_value(json!({"status": status})).expect("a Node");
+            failures_in_status(&node, has_network)
+                .pop()
+                .map(|f| f.check)
+        };
+        let capacity = Some(HealthCheck::Capacity);
+        assert_eq!(failed("Ready", "True", "1Gi", true), None);
+        assert_eq!(failed("Ready", "False", "1Gi", false), None);
+        assert_eq!(failed("Ready", "False", "1Gi", true), capacity);
+        assert_eq!(failed("Ready", "True", "0", true), capacity);
+        assert_eq!(failed("DiskPressure", "True", "1Gi", false), capacity);
+    }
+}

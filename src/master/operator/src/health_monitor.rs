@@ -1,0 +1,250 @@
+//! [`HealthMonitor`]: asks the nodes for their checks and runs probe pods, when
+//! `kontiki_cluster::health` says that they are due. The results stay in the leader's memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kontiki_base::Tasks;
+use kontiki_cluster::RolloutSpec;
+use kontiki_cluster::checks::{CHECK_TIME_MAX, HealthCheck, HealthReport};
+use kontiki_cluster::gate::{Hold, Verdict};
+use kontiki_cluster::health::{
+    CHECK_INTERVAL, ClusterHealth, HealthState, NodeAnswer, NodeHealth, ProbeResult, peers_of,
+};
+use kontiki_network::node_view::MODE_ANNOTATION;
+use kontiki_reconcile::{CallError, Client};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+
+use crate::machines::KnownMachine;
+use crate::probe_pod::{self, PodProber, UNSCHEDULED};
+
+/// Further requests wait.
+const CONCURRENT_CHECKS_MAX: usize = 64;
+/// While a gate waits, nodes are asked at this rate, and each at most once a second.
+const GATE_CHECKS_PER_SECOND: u64 = 100;
+/// A probe has the time of a trial, but at least this.
+const PROBE_TIME_MIN: Duration = Duration::from_secs(20);
+
+/// What a task has finished, with the node and the time at which it began.
+enum Finished {
+    Check(String, Duration, NodeAnswer),
+    Probe(String, Duration, ProbeResult),
+    CleanUp,
+}
+
+/// The measurements of one term.
+pub(crate) struct HealthMonitor {
+    pub(crate) nodes: ClusterHealth,
+    prober: PodProber,
+    tasks: Tasks,
+    changed: Arc<Notify>,
+    started: Instant,
+    permits: Arc<Semaphore>,
+    /// At most one entry for each node in `asked`, and one of the prober.
+    finished: Arc<Mutex<Vec<Finished>>>,
+    asked: BTreeSet<String>,
+    is_probing: bool,
+    late_pods: BTreeMap<String, Timestamp>,
+    next_pod_scan: Duration,
+}
+
+impl HealthMonitor {
+    /// `changed` is notified of results that may change a condition.
+    pub(crate) fn new(prober: PodProber, changed: Arc<Notify>, tasks: Tasks) -> HealthMonitor {
+        HealthMonitor {
+            nodes: ClusterHealth::new(),
+            prober,
+            tasks,
+            changed,
+            started: Instant::now(),
+            permits: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
+            finished: Arc::default(),
+            asked: BTreeSet::new(),
+            is_probing: false,
+            late_pods: BTreeMap::new(),
+            next_pod_scan: Duration::ZERO,
+        }
+    }
+
+    /// The clock of the measurements.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// `None` for a machine that is not measured.
+    pub(crate) fn state(&self, name: &str) -> Option<HealthState> {
+        self.nodes.get(name).map(|node| node.state(self.now()))
+    }
+
+    /// Records the results that have arrived, and follows the set of machines.
+    pub(crate) fn observe(&mut self, machines: &[KnownMachine], limits: &RolloutSpec) {
+        let now = self.now();
+        let mut before = std::mem::take(&mut self.nodes);
+        let finished = std::mem::take(&mut *self.finished.lock());
+        for result in finished {
+            match result {
+                Finished::Check(name, at, answer) => {
+                    self.asked.remove(&name);
+                    before
+                        .entry(name)
+                        .and_modify(|node| node.record_answer(at, answer));
+                }
+                Finished::Probe(name, at, result) => {
+                    self.is_probing = false;
+                    before
+                        .entry(name)
+                        .and_modify(|node| node.record_probe(at, result));
+                }
+                Finished::CleanUp => self.is_probing = false,
+            }
+        }
+        for machine in machines.iter().filter(|m| m.is_measured()) {
+            let node = before.remove(&machine.name);
+            let mut node = node.unwrap_or_else(|| NodeHealth::new(now));
+            node.ignore(&limits.ignored_checks);
+            if machine.observed().is_some_and(|o| o.is_on_trial) {
+                node.restart_streaks(now);
+            }
+            self.nodes.insert(machine.name.clone(), node);
+        }
+    }
+
+    /// Starts the checks that are due.
+    pub(crate) fn start_checks(&mut self, machines: &[KnownMachine], verdict: &Verdict) {
+        let now = self.now();
+        let interval = if *verdict == Verdict::Open {
+            CHECK_INTERVAL
+        } else {
+            let seconds = 1 + self.nodes.len() as u64 / GATE_CHECKS_PER_SECOND;
+            CHECK_INTERVAL.min(Duration::from_secs(seconds))
+        };
+        // While the mode changes, nodes with different modes need not reach one another.
+        let mut rings: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for machine in machines {
+            let node = self.nodes.get(&machine.name);
+            if let Some(mode) = network_mode(machine)
+                && node.is_some_and(NodeHealth::may_be_pinged)
+            {
+                rings.entry(mode).or_default().push(&machine.name);
+            }
+        }
+        for machine in machines {
+            let node = self.nodes.get(&machine.name);
+            if !node.is_some_and(|node| node.is_check_due(now, interval))
+                || !self.asked.insert(machine.name.clone())
+            {
+                continue;
+            }
+            let name = machine.name.clone();
+            let ring = network_mode(machine).and_then(|mode| rings.get(mode));
+            let peers = ring.map(|ring| peers_of(&name, ring)).unwrap_or_default();
+            let path = format!("/diagnostics/{}", HealthReport::part(&peers));
+            let client = self.prober.client.clone();
+            let permits = self.permits.clone();
+            let is_undecided = self.state(&name) == Some(HealthState::Undecided);
+            self.spawn(is_undecided, async move {
+                let _permit = permits.acquire().await;
+                let answer = ask(&client, &name, &path).await;
+                Finished::Check(name, now, answer)
+            });
+        }
+    }
+
+    /// Starts a probe pod if one is due, and none runs.
+    pub(crate) fn start_probe(&mut self, limits: &RolloutSpec, verdict: &Verdict) {
+        if self.is_probing {
+            return;
+        }
+        let now = self.now();
+        let prober = self.prober.clone();
+        if now >= self.next_pod_scan {
+            self.next_pod_scan = now + CHECK_INTERVAL;
+            // An earlier leader has left it.
+            if prober.has_pod() {
+                self.is_probing = true;
+                self.spawn(false, async move {
+                    prober.delete_pod().await;
+                    Finished::CleanUp
+                });
+                return;
+            }
+            self.late_pods = probe_pod::late_pods(&prober.pods.list(), Timestamp::now());
+        }
+        if !limits.ignored_checks.contains(&HealthCheck::PodStart)
+            && let Some((name, image)) = self.next_probe(now, verdict)
+        {
+            let limit = limits.trial_time().max(PROBE_TIME_MIN);
+            self.is_probing = true;
+            self.spawn(true, async move {
+                let result = prober.probe(&name, &image, limit).await;
+                Finished::Probe(name, now, result)
+            });
+        }
+    }
+
+    /// The node and the image. A gate has the prober to itself.
+    fn next_probe(&self, now: Duration, verdict: &Verdict) -> Option<(String, String)> {
+        let all = self.nodes.iter();
+        let usable = all.filter_map(|(name, node)| Some((name, node, node.probe_image()?)));
+        for (index, (name, node, image)) in usable.enumerate() {
+            let is_due = if let Verdict::Held(Hold::Probing(awaited)) = verdict {
+                awaited == name && node.is_probe_due(now, true, None)
+            } else {
+                // Any node serves to check the scheduler.
+                let unscheduled = self.late_pods.get(UNSCHEDULED).filter(|_| index == 0);
+                let since = self.late_pods.get(name).max(unscheduled);
+                let age = since.map(|since| probe_pod::age(*since, Timestamp::now()));
+                node.is_probe_due(now, false, age)
+            };
+            if is_due {
+                return Some((name.clone(), image.to_owned()));
+            }
+        }
+        None
+    }
+
+    /// Without `starts_pass`, the result waits for the next pass.
+    fn spawn(&self, starts_pass: bool, work: impl Future<Output = Finished> + Send + 'static) {
+        let finished = self.finished.clone();
+        let changed = self.changed.clone();
+        let task = async move {
+            let result = work.await;
+            finished.lock().push(result);
+            if starts_pass {
+                changed.notify_one();
+            }
+        };
+        self.tasks.spawn_transient_until_cancelled("health", task);
+    }
+}
+
+fn network_mode(machine: &KnownMachine) -> Option<&str> {
+    let annotations = &machine.node.as_ref()?.metadata.annotations;
+    annotations.get(MODE_ANNOTATION).map(String::as_str)
+}
+
+async fn ask(client: &Client, node: &str, path: &str) -> NodeAnswer {
+    let api = client.api();
+    let started = Instant::now();
+    let why = match api.get_from_kubelet(node, path).await {
+        Ok(body) => {
+            return match serde_json::from_slice(&body) {
+                Ok(report) => NodeAnswer::Report(report),
+                Err(_) => NodeAnswer::Silent("its report cannot be decoded".into()),
+            };
+        }
+        Err(CallError::Unavailable { reason, .. }) => reason,
+        Err(error) => error.to_string(),
+    };
+    // The kubelet of an earlier release refuses the path at once.
+    if started.elapsed() < CHECK_TIME_MAX && api.get_from_kubelet(node, "/healthz").await.is_ok() {
+        return NodeAnswer::Unsupported;
+    }
+    NodeAnswer::Silent(format!(
+        "the leader does not reach its kubelet, so `exec` and `logs` fail ({why})"
+    ))
+}
