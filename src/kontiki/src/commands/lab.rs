@@ -12,13 +12,21 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use kontiki_base::{DualStack, IpFamily, logging};
 use kontiki_cli::report::OutputFormat;
+use kontiki_client::{Kubeconfig, RestClient};
+use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, cluster_configs};
+use kontiki_json::json;
 use kontiki_lab::{DiskDamage, Lab, LabNodeStatus, LabStatus, TrafficDirection};
+use kontiki_reconcile::PatchKind;
+use tokio::time::{Instant, sleep};
 
 use crate::commands::fake_nodes::FakeNodesArgs;
 use crate::commands::output;
 
 /// How long `start` and `heal` wait for nodes to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A lab is for trying changes, so its rollouts are quick.
+const SOAK_SECONDS: u32 = 2;
 
 /// The subcommands of `lab`.
 #[derive(Debug, clap::Subcommand)]
@@ -219,7 +227,7 @@ fn latency(text: &str) -> Result<Duration, String> {
 /// The lab refuses the request, or the request fails.
 pub(crate) async fn run(command: LabCommand) -> Result<()> {
     match command {
-        LabCommand::Up(u) => up(&u),
+        LabCommand::Up(u) => up(&u).await,
         LabCommand::Demo(d) => demo::run(&d.dir).await,
         LabCommand::Status { dir, format } => {
             let status = Lab::open(&dir.dir)?.status()?;
@@ -269,7 +277,7 @@ fn open_lab(args: &NodeArgs) -> Result<Lab> {
     Ok(Lab::open(&args.dir.dir)?)
 }
 
-fn up(args: &UpArgs) -> Result<()> {
+async fn up(args: &UpArgs) -> Result<()> {
     let options = kontiki_lab::LabOptions {
         dir: args.dir.dir.clone(),
         masters: args.masters,
@@ -281,12 +289,13 @@ fn up(args: &UpArgs) -> Result<()> {
         load_balancer_pool: args.load_balancer_pool,
         ip_families: args.ip_families,
     };
-    let mut out = output::stdout();
     let status = kontiki_lab::up(&options, &mut |line| {
         // The lab is started even if the output is closed.
         let _closed = writeln!(output::stdout(), "{line}");
     })?;
     chown_to_sudo_user(&status.kubeconfig);
+    shorten_soak(&status.kubeconfig).await?;
+    let mut out = output::stdout();
     write!(out, "{}", node_table(&status))?;
     let dir = match args.dir.dir.to_str() {
         Some(kontiki_lab::DEFAULT_DIR) | None => String::new(),
@@ -303,6 +312,33 @@ fn up(args: &UpArgs) -> Result<()> {
         status.kubeconfig
     )?;
     Ok(())
+}
+
+/// Sets `rollout.soakSeconds`, unless the ClusterConfig has been edited.
+async fn shorten_soak(kubeconfig: &str) -> Result<()> {
+    let kubeconfig = Kubeconfig::read(kubeconfig.as_ref())?;
+    let client = kontiki_cli::api_client(&RestClient::new(&kubeconfig.into())?);
+    let patch = json!({"spec": {"rollout": {"soakSeconds": SOAK_SECONDS}}});
+    let resource = cluster_configs();
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        // The leader creates the object a moment after the API is ready.
+        let result = match client
+            .get::<ClusterConfig>(resource, "", CLUSTER_NAME)
+            .await
+        {
+            Ok(config) if config.metadata.generation == 1 => {
+                let key = ("", CLUSTER_NAME);
+                let patched = client.patch(resource, key, "", PatchKind::Merge, &patch);
+                patched.await.map(drop)
+            }
+            other => other.map(drop),
+        };
+        if result.is_ok() || Instant::now() >= deadline {
+            return result.context("the lab runs, but its rollout.soakSeconds cannot be set");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Under sudo, gives the kubeconfig to the calling user.

@@ -103,6 +103,7 @@ pub(super) async fn run(dir: &Path) -> Result<()> {
     let status = kontiki_lab::up(&options, &mut |line| progress.set_message(line.to_string()))?;
     drop(progress);
     super::chown_to_sudo_user(&status.kubeconfig);
+    super::shorten_soak(&status.kubeconfig).await?;
     writeln!(out, "{}", super::node_table(&status))?;
     let lab = Lab::open(dir)?;
     let kubeconfig = Kubeconfig::read(status.kubeconfig.as_ref())?;
