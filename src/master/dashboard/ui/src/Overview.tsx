@@ -16,6 +16,7 @@ const UNITS: Record<string, number> = { m: 1e-3, Ki: 2 ** 10, Mi: 2 ** 20, Gi: G
 /** What to do about a condition of the ClusterConfig that is false, by its reason. */
 const REMEDIES: Record<string, string> = {
   Unhealthy: "`kontiki doctor` checks all machines.",
+  ChecksFailed: "`kontiki doctor` checks all machines.",
   TooFewMasters: "`kontiki token create --role server --print-join-command` prints the command for another master.",
   MastersDown: "Bring the others back before you restart one.",
   Failing: "Correct `spec.backups` of the ClusterConfig.",
@@ -42,7 +43,8 @@ const sentence = (text = "") => `${text.charAt(0).toUpperCase()}${text.slice(1)}
 function Health({ config, problems, isCurrent }: { config: KubeObject; problems: string[]; isCurrent: boolean }) {
   const open: Condition[] = (config.status?.conditions ?? []).filter((c: Condition) => isCurrent && c.status !== "True");
   const isHealthy = isCurrent && !problems.length && condition(config, "Healthy")?.status === "True";
-  const tone: Tone = !isHealthy ? "bad" : open.some((c) => !HARMLESS.includes(c.reason!)) ? "warn" : "good";
+  const isUnknown = isCurrent && !problems.length && condition(config, "Healthy")?.status === "Unknown";
+  const tone: Tone = !isHealthy && !isUnknown ? "bad" : open.some((c) => !HARMLESS.includes(c.reason!)) ? "warn" : "good";
   return (
     <section class={`health ${tone}`} aria-live="polite">
       <h1>{tone === "bad" ? "The cluster is not healthy" : tone === "warn" ? "The cluster needs attention" : "The cluster is healthy"}</h1>
