@@ -17,6 +17,8 @@ mod diagnosis;
 mod emergency;
 // A lab whose kubelets have an in-memory container runtime.
 mod fake_nodes;
+// The checks of nodes, and the gate of rollouts.
+mod health;
 // A long-running test: workloads of every kind while the leader is killed.
 mod long;
 mod pushed_images;
