@@ -91,16 +91,19 @@ impl NodeClaim {
     /// Acquires and keeps the Node. Returns only if another host runs as it, with its address.
     pub(super) async fn maintain(&self) -> IpAddr {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
+        let mut silent_holder = None;
         loop {
-            match self.acquire().await {
+            match self.acquire(&mut silent_holder).await {
                 Ok(Some(other)) => return other,
                 Ok(None) => {
                     backoff.reset();
+                    silent_holder = None;
                     self.changed.notified().await;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot record the host of this Node");
                     if !matches!(*self.state.borrow(), ClaimState::Held) {
+                        silent_holder = None;
                         self.state.send_replace(ClaimState::NotHeld(error));
                     }
                     sleep(backoff.next_delay()).await;
@@ -131,9 +134,12 @@ impl NodeClaim {
         }
     }
 
-    /// Returns the address of the holder if that is another host, and runs.
-    async fn acquire(&self) -> Result<Option<IpAddr>, CallError> {
-        let mut silent_holder = None;
+    /// Returns the address of the holder if that is another host, and runs. `silent_holder` is the
+    /// one that this host is replacing, which is not observed again.
+    async fn acquire(
+        &self,
+        silent_holder: &mut Option<IpAddr>,
+    ) -> Result<Option<IpAddr>, CallError> {
         while let Some(node) = self
             .client
             .get_opt::<NodeView>(known::nodes(), "", &self.name)
@@ -141,7 +147,7 @@ impl NodeClaim {
         {
             match holder(&node) {
                 Some(address) if address == self.address => break,
-                Some(other) if Some(other) != silent_holder => {
+                Some(other) if Some(other) != *silent_holder => {
                     let reason = format!(
                         "this node last ran at {other}, and waits until it has been silent there for {SILENCE_MIN:?}"
                     );
@@ -154,11 +160,10 @@ impl NodeClaim {
                     if self.is_lease_renewed().await? {
                         return Ok(Some(other));
                     }
-                    silent_holder = Some(other);
+                    *silent_holder = Some(other);
                     continue;
                 }
                 Some(_) => {}
-                // A full store or a webhook may refuse the annotation, which must not stop a node.
                 None => drop(self.state.send_replace(ClaimState::Held)),
             }
             let patch = json!({"metadata": {
@@ -166,9 +171,15 @@ impl NodeClaim {
                 "annotations": {HOST_ANNOTATION: self.address.to_string()},
             }});
             let key = ("", self.name.as_str());
-            self.client
+            let patched = self
+                .client
                 .patch(known::nodes(), key, "", PatchKind::Merge, &patch)
-                .await?;
+                .await;
+            // A full store or a webhook may refuse the annotation, which must not stop a node.
+            if patched.as_ref().is_err_and(|error| !error.is_conflict()) {
+                self.state.send_replace(ClaimState::Held);
+            }
+            patched?;
             break;
         }
         self.state.send_replace(ClaimState::Held);
