@@ -16,7 +16,7 @@ use kontiki_reconcile::events::ObjectRef;
 use super::claims::{self, BoundClaim, PersistentVolume, storage_quantity};
 use super::size_limits::SizeLimit;
 use super::usage::{ClaimLabels, UsedClaim};
-use super::{VolumeContext, VolumeError, VolumePlugin, Volumes};
+use super::{VolumeContext, VolumeError, VolumePlugin, Volumes, deleted};
 use crate::pod::events;
 use crate::pod::view::Pod;
 use crate::pod::view::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
@@ -101,7 +101,7 @@ impl Volumes {
             .filter(|directory| is_volume_or_snapshot_name(directory))
             .map(|directory| self.local_volumes_dir.join(directory))
             // An empty directory must not take the place of data that was left behind.
-            .filter(|path| path.is_dir());
+            .filter(|path| path.is_dir() || deleted::is_retained(path));
         if let (Some(local), Some(path)) = (&mut bound.volume.spec.local, current) {
             local.path = path;
         }

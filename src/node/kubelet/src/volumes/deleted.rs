@@ -55,6 +55,12 @@ pub(super) fn retain(
     Ok(())
 }
 
+/// Whether [`recover`] would find a directory.
+pub(super) fn is_retained(dir: &Path) -> bool {
+    let kept = list(dir.parent().unwrap_or(dir), PREFIX);
+    kept.iter().any(|(_, name)| dir.ends_with(name))
+}
+
 /// Undoes the last [`retain`] of a directory. Returns whether it was still there.
 pub(super) fn recover(limits: &SizeLimits, dir: &Path) -> Result<bool, VolumeError> {
     let root = dir.parent().unwrap_or(dir);

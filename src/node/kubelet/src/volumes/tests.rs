@@ -294,6 +294,11 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     api.put(volumes, volume);
     set_up().await.expect("it is found by its name");
     assert!(!former.exists());
+
+    // A restore has brought it back after its deletion.
+    fs::rename(&path, path.with_file_name("deleted-1-pvc-1")).expect("renamed");
+    set_up().await.expect("it is recovered");
+    assert!(path.is_dir());
 }
 
 #[tokio::test]
