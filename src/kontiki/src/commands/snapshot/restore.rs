@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
+use kontiki_base::files;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_model::discovery_v1::EndpointSlice;
@@ -102,7 +103,8 @@ pub(crate) async fn restore(
     kept_keys.install(&dir)?;
     encryption::add_to_file(&config.dirs().recovery_file(), keys.keys())?;
     // The membership record is written before the store, so that the next start after an
-    // interrupted restore reports a lost store.
+    // interrupted restore reports a lost store. It must not wait for a repair by former masters.
+    files::ignore_not_found(std::fs::remove_file(config.dirs().store_peers()))?;
     MembershipRecord::new(MembershipStage::Member, section.settings).write(&config.data_dir)?;
     let member = Member::new(
         config.node_name.clone(),
