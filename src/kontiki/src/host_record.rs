@@ -69,6 +69,14 @@ impl HostRecord {
         }
     }
 
+    /// Lets the node start on any host.
+    ///
+    /// # Errors
+    /// The file cannot be removed.
+    pub(crate) fn remove(config: &KontikiConfig) -> std::io::Result<()> {
+        kontiki_base::files::ignore_not_found(std::fs::remove_file(path(config)))
+    }
+
     /// Makes all later starts fail. Otherwise this host would take over, with outdated data, as
     /// soon as the other one reboots.
     pub(crate) fn mark_as_duplicate(&mut self, other: IpAddr, config: &KontikiConfig) {

@@ -23,6 +23,7 @@ use kontiki_updater::epoch::{PendingEpoch, choose_release};
 use super::find_snapshot;
 use crate::args;
 use crate::config::{self, KontikiConfig, Options};
+use crate::host_record::HostRecord;
 
 /// How long `/readyz` may take to answer.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -130,6 +131,8 @@ pub(crate) async fn restore(
     }
     let restored = restored.with_context(|| location.to_string())?;
     updater.discard_assignments(release)?;
+    // The only master of a new cluster is no copy, wherever its disk was before.
+    HostRecord::remove(config)?;
     let mut out = crate::commands::output::stdout();
     if replaces_store {
         writeln!(out, "the former store is kept in {}", kept.display())?;
