@@ -132,7 +132,7 @@ fn a_follower_without_a_quorum_gives_a_support_bundle() -> Result<()> {
     }
 
     lab.run_subcommand("kill", &[&follower])?;
-    let script = "cd /etc/kontiki; kontiki support-bundle --config-dir . b.tgz; tar -tzf b.tgz";
+    let script = "cd /etc/kontiki; /proc/1/exe support-bundle --config-dir . b.tgz; tar -tzf b.tgz";
     let names = lab.run_subcommand("exec", &["worker-1", "--", "sh", "-ec", script])?;
     ensure!(names.contains("this-host/routes.txt"), "{names}");
     Ok(())
