@@ -35,10 +35,11 @@ use std::process::{Command, ExitCode};
 use clap::FromArgMatches;
 use kontiki_api::Reason;
 use kontiki_cli::report::ProblemFound;
+use kontiki_cost::CountingAllocator;
 use kontiki_reconcile::CallError;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
     kontiki_host::malloc::limit_retained_memory();

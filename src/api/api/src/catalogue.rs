@@ -4,7 +4,8 @@
 //! server needs of a kind is in `kontiki-registry`.
 
 use std::fmt;
-use std::sync::LazyLock;
+
+use kontiki_cost::Lazy;
 
 use rustc_hash::FxHashMap;
 
@@ -128,7 +129,7 @@ struct Catalogue {
     by_kind: FxHashMap<(&'static str, &'static str, &'static str), usize>,
 }
 
-static CATALOGUE: LazyLock<Catalogue> = LazyLock::new(|| {
+static CATALOGUE: Lazy<Catalogue> = Lazy::new(|| {
     let mut catalogue = Catalogue::default();
     for line in include_str!("../resources.tsv").lines().skip(1) {
         let columns: Vec<&'static str> = line.split('\t').collect();
@@ -226,7 +227,7 @@ pub mod known {
     /// `podaddresses`: all pods, reduced to what NetworkPolicies select them by. Nodes list and
     /// watch it instead of `pods`. It is not in the discovery documents.
     pub fn podaddresses() -> &'static Resource {
-        static RESOURCE: std::sync::LazyLock<Resource> = std::sync::LazyLock::new(|| Resource {
+        static RESOURCE: kontiki_cost::Lazy<Resource> = kontiki_cost::Lazy::new(|| Resource {
             plural: "podaddresses",
             verbs: vec!["list", "watch"],
             subresources: Vec::new(),

@@ -139,6 +139,7 @@ impl Error {
         value: Option<&Value>,
         detail: impl Into<String>,
     ) -> Error {
+        kontiki_cost::step();
         Error {
             kind,
             field: path.0.clone(),

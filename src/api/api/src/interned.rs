@@ -6,15 +6,16 @@
 //! bytes.
 
 use std::collections::HashSet;
-use std::sync::LazyLock;
+
+use kontiki_cost::Lazy;
 
 use parking_lot::Mutex;
 
 use crate::Resource;
 
-static TEXTS: LazyLock<Mutex<HashSet<&'static str>>> = LazyLock::new(Mutex::default);
-static LISTS: LazyLock<Mutex<HashSet<&'static [&'static str]>>> = LazyLock::new(Mutex::default);
-static RESOURCES: LazyLock<Mutex<Vec<&'static Resource>>> = LazyLock::new(Mutex::default);
+static TEXTS: Lazy<Mutex<HashSet<&'static str>>> = Lazy::new(Mutex::default);
+static LISTS: Lazy<Mutex<HashSet<&'static [&'static str]>>> = Lazy::new(Mutex::default);
+static RESOURCES: Lazy<Mutex<Vec<&'static Resource>>> = Lazy::new(Mutex::default);
 
 /// The text with a static lifetime.
 pub fn text(text: &str) -> &'static str {

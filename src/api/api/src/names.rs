@@ -3,7 +3,7 @@
 //!
 //! Each validation function returns error messages; the list is empty for valid names.
 
-use std::sync::LazyLock;
+use kontiki_cost::Lazy;
 
 use rand::RngExt;
 use regex::Regex;
@@ -15,8 +15,8 @@ pub const DNS_SUBDOMAIN_BYTES_MAX: usize = 253;
 
 macro_rules! pattern {
     ($name:ident, $re:expr) => {
-        static $name: LazyLock<Regex> =
-            LazyLock::new(|| Regex::new(concat!("^(?:", $re, ")$")).expect("a valid pattern"));
+        static $name: Lazy<Regex> =
+            Lazy::new(|| Regex::new(concat!("^(?:", $re, ")$")).expect("a valid pattern"));
     };
 }
 

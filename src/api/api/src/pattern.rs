@@ -23,17 +23,40 @@ const POSIX_CLASSES: [&str; 14] = [
     "space", "upper", "word", "xdigit",
 ];
 
+/// The work of folding the case of one character. The `regex` crate visits each one of a range.
+const FOLD_WORK: usize = 12;
+/// The most ranges of a class such as `\pL`.
+const UNICODE_CLASS_RANGES: usize = 800;
+/// The memory and the work of parsing one byte of an expression, and one range of a class.
+const PARSED_BYTE_COST: usize = 200;
+const RANGE_COST: usize = 16;
+
+/// An expression in the syntax of the `regex` crate. That crate cannot be interrupted, so its cost
+/// is estimated before it runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TranslatedPattern {
+    text: String,
+    /// The size with its repetitions written out.
+    units: usize,
+    parse_bytes: usize,
+    /// The work of parsing it, in the units of `kontiki_cost`.
+    pub parse_work: usize,
+}
+
 /// Translates an expression.
 ///
 /// # Errors
 /// Go's message for an expression that is not valid.
-pub fn translate_go_regex(expression: &str) -> Result<String, String> {
+pub fn translate_go_regex(expression: &str) -> Result<TranslatedPattern, String> {
     let mut translation = PatternTranslation {
         expression,
         rest: expression,
         out: String::with_capacity(expression.len() + 8),
         groups: vec![Group::default()],
         last_repeat: None,
+        folds_case: false,
+        ranges: 0,
+        class_work: 0,
     };
     while !translation.rest.is_empty() {
         translation.translate_token()?;
@@ -41,7 +64,14 @@ pub fn translate_go_regex(expression: &str) -> Result<String, String> {
     if translation.groups.len() > 1 {
         return Err(error("missing closing )", expression));
     }
-    Ok(translation.out)
+    translation.current_group().finish_operand();
+    let parse_bytes = translation.out.len() * PARSED_BYTE_COST + translation.ranges * RANGE_COST;
+    Ok(TranslatedPattern {
+        units: translation.current_group().total.units,
+        parse_bytes,
+        parse_work: parse_bytes + translation.class_work,
+        text: translation.out,
+    })
 }
 
 fn error(code: &str, expression: &str) -> String {
@@ -81,6 +111,12 @@ struct PatternTranslation<'a> {
     /// The input from the start of the last repetition operator, if that operator was the last
     /// token.
     last_repeat: Option<&'a str>,
+    /// Whether the flag `i` has occurred.
+    folds_case: bool,
+    /// The ranges of all classes.
+    ranges: usize,
+    /// The work of sorting the classes and of folding their case.
+    class_work: usize,
 }
 
 impl<'a> PatternTranslation<'a> {
@@ -154,6 +190,13 @@ impl<'a> PatternTranslation<'a> {
         self.out.push(c);
     }
 
+    fn add_ranges(&mut self, ranges: usize, characters: usize) {
+        self.ranges += ranges;
+        if self.folds_case {
+            self.class_work += characters * FOLD_WORK;
+        }
+    }
+
     fn push_size(&mut self, units: usize) -> Result<(), String> {
         self.check_size(units)?;
         let group = self.current_group();
@@ -198,6 +241,7 @@ impl<'a> PatternTranslation<'a> {
                         if c == ')' && flags.is_empty() {
                             return Ok(());
                         }
+                        self.folds_case |= flags.contains('i');
                         self.out.push_str(&format!("(?{flags}{c}"));
                         if c == ')' {
                             return Ok(());
@@ -265,7 +309,8 @@ impl<'a> PatternTranslation<'a> {
     /// Parses `n}`, `n,}` or `n,m}` after a brace. For other input it consumes nothing, and the
     /// brace is a literal.
     fn parse_repeat_counts(&mut self) -> Option<(usize, Option<usize>)> {
-        let (inside, rest) = self.rest.split_once('}')?;
+        let end = self.rest.find(|c: char| !c.is_ascii_digit() && c != ',')?;
+        let (inside, rest) = (&self.rest[..end], self.rest[end..].strip_prefix('}')?);
         let number = |s: &str| {
             let digits = !s.is_empty() && s.bytes().all(|b| b.is_ascii_digit());
             let valid = digits && (s.len() == 1 || !s.starts_with('0'));
@@ -343,6 +388,7 @@ impl<'a> PatternTranslation<'a> {
                         self.consumed_since(token_start),
                     ));
                 }
+                self.add_ranges(UNICODE_CLASS_RANGES, char::MAX as usize);
                 let p = if negated { 'P' } else { 'p' };
                 self.out.push_str(&format!("\\{p}{{{name}}}"));
                 return Ok(true);
@@ -407,8 +453,14 @@ impl<'a> PatternTranslation<'a> {
         if self.consume_prefix("^") {
             self.out.push('^');
         }
-        let mut first = true;
+        let (mut first, ranges_before) = (true, self.ranges);
         loop {
+            // The class is sorted again after each item.
+            self.class_work += (self.ranges - ranges_before) * RANGE_COST;
+            let is_negated = ["\\D", "\\S", "\\W", "[:^"]
+                .iter()
+                .any(|item| self.rest.starts_with(item));
+            self.add_ranges(1, if is_negated { char::MAX as usize } else { 1 });
             let token_start = self.rest;
             if self.rest.is_empty() {
                 return Err(error("missing closing ]", opening));
@@ -421,6 +473,7 @@ impl<'a> PatternTranslation<'a> {
             if let Some((name, rest)) = self
                 .rest
                 .strip_prefix("[:")
+                .inspect(|r| kontiki_cost::charge(r.len()))
                 .and_then(|r| r.split_once(":]"))
             {
                 self.rest = rest;
@@ -449,6 +502,7 @@ impl<'a> PatternTranslation<'a> {
                         self.consumed_since(token_start),
                     ));
                 }
+                self.add_ranges(0, high as usize - low as usize);
                 self.out.push('-');
                 self.push_literal(high);
             }
@@ -494,7 +548,8 @@ mod tests {
         ] {
             let translated =
                 translate_go_regex(expression).unwrap_or_else(|e| panic!("{expression}: {e}"));
-            let regex = Regex::new(&translated).unwrap_or_else(|e| panic!("{expression}: {e}"));
+            let regex =
+                Regex::new(&translated.text).unwrap_or_else(|e| panic!("{expression}: {e}"));
             assert!(regex.is_match(matching), "{expression} matches {matching}");
             assert!(!regex.is_match(other), "{expression} matches {other}");
         }

@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 use std::fmt;
 
+use kontiki_cost::BudgetExceeded;
 use kontiki_json::{Map, Value, json};
 use serde::{Deserialize, Serialize};
 
@@ -406,6 +407,18 @@ impl ApiError {
     /// Whether the object has changed since it was read.
     pub fn is_conflict(&self) -> bool {
         self.0.reason == Reason::Conflict
+    }
+}
+
+impl From<BudgetExceeded> for ApiError {
+    fn from(why: BudgetExceeded) -> ApiError {
+        let remedy = "shorten its lists, simplify its expressions, or split the object";
+        match why {
+            BudgetExceeded::Deadline => ApiError::new(Reason::Timeout, format!("Timeout: {why}")),
+            BudgetExceeded::Work | BudgetExceeded::Memory => {
+                ApiError::new(Reason::RequestEntityTooLarge, format!("{why}: {remedy}"))
+            }
+        }
     }
 }
 

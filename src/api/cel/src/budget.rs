@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use kontiki_api::pattern::Matcher;
+use kontiki_api::pattern::{Matcher, translate_go_regex};
 use kontiki_json::Value as Json;
 
 use crate::error::EvaluationError;
@@ -19,6 +19,9 @@ const PATTERNS_MAX: usize = 32;
 /// The work that equals one unit of cost. For ordinary expressions, upstream's cost is higher than
 /// the cost of the work.
 const WORK_PER_COST_UNIT: u64 = 8;
+
+/// What a unit of work counts in the budget of the request.
+const REQUEST_WORK_PER_WORK: usize = 8;
 
 /// The work that is free in each evaluation, so that small expressions cost exactly what they cost
 /// upstream.
@@ -99,7 +102,9 @@ impl<'a> CostBudget<'a> {
     /// Charges for work before it is done.
     pub(crate) fn charge_work(&mut self, work: usize) -> Result<(), EvaluationError> {
         self.work = self.work.saturating_add(work as u64);
-        self.check_limit()
+        self.check_limit()?;
+        kontiki_cost::charge(work.saturating_mul(REQUEST_WORK_PER_WORK));
+        Ok(())
     }
 
     /// Charges for text before it is read.
@@ -161,7 +166,9 @@ impl<'a> CostBudget<'a> {
             return Ok(known.clone());
         }
         self.charge_work(PATTERN_WORK)?;
-        let compiled = pattern::compile(pattern).map_err(EvaluationError::new)?;
+        let translated = translate_go_regex(pattern).map_err(EvaluationError::new)?;
+        self.charge_work(translated.parse_work / REQUEST_WORK_PER_WORK)?;
+        let compiled = pattern::compile(pattern, &translated).map_err(EvaluationError::new)?;
         if self.patterns.len() < PATTERNS_MAX {
             self.patterns.insert(pattern.to_owned(), compiled.clone());
         }

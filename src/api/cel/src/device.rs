@@ -4,8 +4,9 @@
 //! See `CELDeviceSelector` in
 //! <https://kubernetes.io/docs/reference/kubernetes-api/workload-resources/resource-claim-v1/>.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
+use kontiki_cost::Lazy;
 use kontiki_json::{Value as Json, json};
 
 use crate::environment::Environment;
@@ -23,7 +24,7 @@ const ATTRIBUTE_BYTES_MAX: u64 = 64;
 /// namespace can write selectors, and the scheduler keeps hundreds of them compiled.
 const PATTERNS_BYTES_MAX: usize = 512 << 10;
 
-static DEVICE_DECLARATION: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
+static DEVICE_DECLARATION: Lazy<Arc<Declaration>> = Lazy::new(|| {
     // `elements_max` bounds the entries or bytes of a value, for the cost estimate. `decoding`
     // selects how its JSON becomes a CEL value.
     let bounded = |kind, elements_max, decoding| Declaration {

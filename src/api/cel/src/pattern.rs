@@ -1,6 +1,6 @@
 //! Compiles regular expressions in Go's (RE2) syntax for CEL, with a size limit.
 
-use kontiki_api::pattern::{Matcher, translate_go_regex};
+use kontiki_api::pattern::{Matcher, TranslatedPattern, translate_go_regex};
 
 /// The maximum memory of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
@@ -11,9 +11,9 @@ const SIZE_STEPS: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, PATTERN_BYTES_MAX
 /// Compiles a pattern.
 ///
 /// # Errors
-/// Go's message for a pattern that is not valid.
-pub(crate) fn compile(pattern: &str) -> Result<Matcher, String> {
-    Matcher::new(&translate_go_regex(pattern)?, PATTERN_BYTES_MAX)
+/// Go's message for a pattern that is too large.
+pub(crate) fn compile(pattern: &str, translated: &TranslatedPattern) -> Result<Matcher, String> {
+    Matcher::new(translated, PATTERN_BYTES_MAX)
         .ok_or_else(|| format!("error parsing regexp: expression is too large: `{pattern}`"))
 }
 

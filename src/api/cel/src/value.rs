@@ -7,8 +7,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::LazyLock;
 
+use kontiki_cost::Lazy;
 use kontiki_json::Value as Json;
 
 use crate::authorization::{
@@ -20,7 +20,7 @@ use crate::opaque::{Opaque, semver};
 use crate::time;
 use crate::types::{DYNAMIC, Declaration, JsonDecoding, ListKind, ObjectType, Type};
 
-static EMPTY_MAP: LazyLock<Json> = LazyLock::new(|| Json::Object(kontiki_json::Map::new()));
+static EMPTY_MAP: Lazy<Json> = Lazy::new(|| Json::Object(kontiki_json::Map::new()));
 
 /// The value of a variable or an expression.
 #[derive(Clone, Debug)]

@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
 use kontiki_base::Metrics;
+use kontiki_cost::Lazy;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::{Family, MetricConstructor};
@@ -63,9 +63,9 @@ impl MetricConstructor<Histogram> for RequestDurationBuckets {
 }
 
 /// The metrics are global, because a process may have several clients.
-static REQUESTS: LazyLock<Family<ClientRequestLabels, Counter>> = LazyLock::new(Family::default);
-static DURATIONS: LazyLock<Family<ClientDurationLabels, Histogram, RequestDurationBuckets>> =
-    LazyLock::new(|| Family::new_with_constructor(RequestDurationBuckets));
+static REQUESTS: Lazy<Family<ClientRequestLabels, Counter>> = Lazy::new(Family::default);
+static DURATIONS: Lazy<Family<ClientDurationLabels, Histogram, RequestDurationBuckets>> =
+    Lazy::new(|| Family::new_with_constructor(RequestDurationBuckets));
 
 /// Registers the metrics `rest_client_*`.
 pub fn register_metrics(registry: &Metrics) {

@@ -253,6 +253,7 @@ impl<'a, T: ?Sized> Field<'a, List<T>> {
 
     /// An item, which is not set if the list is shorter.
     pub fn item(&self, index: usize) -> Field<'a, T> {
+        kontiki_cost::step();
         Field::new(self.items().get(index), self.trail.index(index))
     }
 
@@ -310,7 +311,10 @@ impl<'a, T: ?Sized> Field<'a, Map<T>> {
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, Field<'a, T>)> + use<'a, T> {
         let trail = self.trail;
         let entries = self.entries().into_iter().flatten();
-        entries.map(move |(key, value)| (key.as_str(), Field::new(Some(value), trail.key(key))))
+        entries.map(move |(key, value)| {
+            kontiki_cost::step();
+            (key.as_str(), Field::new(Some(value), trail.key(key)))
+        })
     }
 
     /// The keys in ascending order.

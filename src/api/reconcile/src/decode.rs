@@ -1,10 +1,9 @@
 //! Decodes objects of the API. Objects that cannot be decoded, such as those of a newer master, are
 //! logged, counted and left out.
 
-use std::sync::LazyLock;
-
 use kontiki_api::{Resource, view};
 use kontiki_base::Metrics;
+use kontiki_cost::Lazy;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -18,7 +17,7 @@ struct ResourceLabels {
 }
 
 /// One counter for the whole process, as informers of all components decode objects.
-static UNDECODABLE: LazyLock<Family<ResourceLabels, Counter>> = LazyLock::new(Family::default);
+static UNDECODABLE: Lazy<Family<ResourceLabels, Counter>> = Lazy::new(Family::default);
 
 /// Registers the metric `kontiki_undecodable_objects`.
 pub(crate) fn register_metrics(m: &Metrics) {

@@ -4,10 +4,10 @@ pub(crate) mod cells;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_api::object::name;
+use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::metadata;
 use serde::Serialize;
@@ -29,7 +29,7 @@ pub struct Column {
 }
 
 /// The columns by kind, which `cargo xtask upstream` writes. The empty kind has the default.
-static COLUMNS: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| {
+static COLUMNS: Lazy<HashMap<&str, Vec<Column>>> = Lazy::new(|| {
     let mut all = HashMap::<_, Vec<_>>::new();
     for line in include_str!("../columns.tsv").lines().skip(1) {
         let mut fields = line.split('\t');

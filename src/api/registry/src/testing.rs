@@ -2,10 +2,9 @@
 
 pub(crate) mod cases;
 
-use std::sync::LazyLock;
-
 use kontiki_api::field::Error;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
+use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::FakeObjectReader;
 
@@ -21,7 +20,7 @@ pub(crate) fn empty_cluster_context() -> Context<'static> {
 /// The time of [`empty_cluster_context`].
 pub(crate) const NOW: &str = "2026-01-01T00:00:00Z";
 
-static TEST_USER: LazyLock<UserInfo> = LazyLock::new(|| UserInfo {
+static TEST_USER: Lazy<UserInfo> = Lazy::new(|| UserInfo {
     name: "someone".into(),
     groups: vec![AUTHENTICATED.into()],
     ..UserInfo::default()

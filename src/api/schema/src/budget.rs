@@ -104,6 +104,7 @@ impl DecodeBudget {
 
     /// Charges for a value.
     pub(crate) fn charge_value(&mut self) -> Result<(), LimitExceeded> {
+        kontiki_cost::step();
         self.charge_bytes(VALUE_BYTES + self.path_bytes)
     }
 

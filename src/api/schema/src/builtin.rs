@@ -5,8 +5,8 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
-use std::sync::LazyLock;
 
+use kontiki_cost::Lazy;
 use kontiki_json::Value;
 
 use crate::schema::{
@@ -18,7 +18,7 @@ static INDEX: &str = include_str!(concat!(env!("OUT_DIR"), "/index.tsv"));
 static SCHEMAS: &str = include_str!(concat!(env!("OUT_DIR"), "/schemas.tsv"));
 static DESCRIPTIONS: &str = include_str!(concat!(env!("OUT_DIR"), "/descriptions.txt"));
 
-static BUILTIN: LazyLock<Schemas> = LazyLock::new(|| Schemas {
+static BUILTIN: Lazy<Schemas> = Lazy::new(|| Schemas {
     definitions: INDEX
         .lines()
         .map(|line| {
@@ -66,7 +66,7 @@ impl Schemas {
 }
 
 /// The built-in API groups. All other groups belong to custom resources.
-static GROUPS: LazyLock<HashSet<&str>> = LazyLock::new(|| {
+static GROUPS: Lazy<HashSet<&str>> = Lazy::new(|| {
     let groups = kontiki_api::catalogue::all().iter().map(|r| r.group);
     groups.chain(["meta.k8s.io"]).collect()
 });

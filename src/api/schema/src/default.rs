@@ -19,6 +19,7 @@ pub fn default(schema: &Schema, value: &mut Value) {
 }
 
 fn default_fields(schema: &Schema, map: &mut Map) {
+    kontiki_cost::step();
     for index in &schema.defaulted_indices {
         let p = &schema.properties[usize::from(*index)];
         let absent = map.get(p.name.as_ref()).is_none_or(|v| {

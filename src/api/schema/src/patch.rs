@@ -15,9 +15,6 @@ use crate::json::Parsed;
 /// The limit for the operations of a JSON patch; longer ones are refused with 413.
 pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
 
-/// The limit for list items that the operations of one JSON patch can shift.
-pub const JSON_PATCH_SHIFTS_MAX: usize = 50_000_000;
-
 /// Why a patch could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {

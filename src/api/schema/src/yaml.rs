@@ -148,7 +148,21 @@ fn decode_value<T: DeserializeOwned>(mut value: Value) -> Result<T, YamlError> {
 /// The value is not plain data that JSON could express.
 pub fn encode(value: &impl Serialize) -> String {
     let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX / 2 };
-    serde_saphyr::to_string_with_options(value, options).expect("plain data can be written as YAML")
+    let mut text = ChargedText::default();
+    serde_saphyr::to_fmt_writer_with_options(&mut text, value, options)
+        .expect("plain data can be written as YAML");
+    text.0
+}
+
+/// Indentation can make a document a hundred times as large as its JSON.
+#[derive(Default)]
+struct ChargedText(String);
+
+impl std::fmt::Write for ChargedText {
+    fn write_str(&mut self, text: &str) -> std::fmt::Result {
+        kontiki_cost::step();
+        self.0.write_str(text)
+    }
 }
 
 /// Removes the value, which can be a secret, from serde's message about a wrong type.

@@ -2,9 +2,9 @@
 //! program's options, so `kubectl explain` and `--help` have the same texts.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use kontiki_api::own_kinds::GROUP;
+use kontiki_cost::Lazy;
 use kontiki_json::json;
 use kontiki_machine::Options;
 use kontiki_machine::options::OptionHelp;
@@ -38,7 +38,7 @@ const SECTIONS: [(&str, &str); 9] = [
 
 /// The definitions of this release.
 pub fn bundle() -> &'static DefinitionBundle {
-    static BUNDLE: LazyLock<DefinitionBundle> = LazyLock::new(|| {
+    static BUNDLE: Lazy<DefinitionBundle> = Lazy::new(|| {
         let source = generated_groups() + include_str!("definitions.txt");
         let hash = Sha256::digest(&source);
         let number = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]);

@@ -4,10 +4,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::LazyLock;
 
 use ipnet::IpNet;
 use kontiki_base::DualStack;
+use kontiki_cost::Lazy;
 use kontiki_json::{Map, Value};
 use serde::{Deserialize, Serialize};
 
@@ -477,7 +477,7 @@ pub struct OptionHelp {
 impl OptionHelp {
     /// All options.
     pub fn all() -> &'static [OptionHelp] {
-        static ALL: LazyLock<Vec<OptionHelp>> = LazyLock::new(|| {
+        static ALL: Lazy<Vec<OptionHelp>> = Lazy::new(|| {
             let command = <Options as clap::Args>::augment_args(clap::Command::new("kontiki"));
             command.get_arguments().map(OptionHelp::of).collect()
         });

@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http_body::{Body, Frame, SizeHint};
@@ -22,6 +22,8 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::unsent::{HeldBytes, UnsentBytes, UnsentPart, UserBytes};
+
 /// The interval between checks for unused connections.
 pub(crate) const CLOSE_UNUSED_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -31,6 +33,9 @@ pub(crate) const HEADER_TIME_MAX: Duration = Duration::from_secs(32);
 /// How many connections of one address wait for a TLS handshake in the queue of all addresses. Its
 /// further ones wait before that queue, so that they delay no other client.
 const HANDSHAKE_PLACES_PER_ADDRESS: usize = 2;
+
+/// A body up to this size costs about as much as its refusal.
+const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 
 /// The limits of connections.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +97,7 @@ pub(crate) struct ServedConnections {
     limits: ConnectionLimits,
     started: Instant,
     by_address: Mutex<HashMap<IpAddr, Vec<Arc<ServedConnection>>>>,
+    users: Arc<UserBytes>,
     over_limit: Counter,
 }
 
@@ -107,7 +113,7 @@ pub(crate) struct ServedConnection {
     close_token: CancellationToken,
     /// The places of its address in the queue for TLS handshakes.
     pub(crate) handshake_places: Arc<Semaphore>,
-    is_authenticated: AtomicBool,
+    unsent: Arc<UnsentBytes>,
     open_requests: AtomicU32,
     /// When the last request began or ended, in milliseconds since the start of the server.
     last_activity_ms: AtomicU64,
@@ -131,6 +137,7 @@ impl ServedConnections {
             limits,
             started: Instant::now(),
             by_address: Mutex::default(),
+            users: Arc::default(),
             over_limit,
         })
     }
@@ -159,7 +166,12 @@ impl ServedConnections {
             address,
             handshake_places: sibling.map_or_else(new_places, |c| c.handshake_places.clone()),
             close_token: server.child_token(),
-            is_authenticated: AtomicBool::new(false),
+            unsent: UnsentBytes::new(
+                sibling
+                    .map(|c| c.unsent.of_address.clone())
+                    .unwrap_or_default(),
+                self.users.clone(),
+            ),
             open_requests: AtomicU32::new(0),
             last_activity_ms: AtomicU64::new(now_ms(self.started)),
             headers_began_ms: AtomicU64::new(0),
@@ -219,7 +231,10 @@ impl ServedConnections {
             let is_stalled = stalled.contains(&connection.headers_began_ms.load(Ordering::Relaxed));
             let is_idle = connection.open_requests.load(Ordering::Relaxed) == 0
                 && connection.last_activity_ms() < idle_before;
-            if is_idle || is_stalled || connection.has_unread_response(unread_before) {
+            let is_blocked = connection.unsent.check() as u64 * ms(CLOSE_UNUSED_INTERVAL)
+                >= ms(self.limits.read_time);
+            if is_idle || is_stalled || is_blocked || connection.has_unread_response(unread_before)
+            {
                 connection.close_token.cancel();
             }
         }
@@ -258,7 +273,7 @@ fn now_ms(started: Instant) -> u64 {
 
 impl ServedConnection {
     pub(crate) fn is_authenticated(&self) -> bool {
-        self.is_authenticated.load(Ordering::Relaxed)
+        self.unsent.has_user()
     }
 
     fn is_in_use(&self) -> bool {
@@ -275,8 +290,8 @@ impl ServedConnection {
     }
 
     /// The client has presented a valid credential.
-    pub(crate) fn set_authenticated(&self) {
-        self.is_authenticated.store(true, Ordering::Relaxed);
+    pub(crate) fn set_authenticated(&self, user: &str) {
+        self.unsent.set_user(user);
     }
 
     /// Bytes have arrived over HTTP/1.1. Between requests they begin the headers of the next one.
@@ -337,10 +352,38 @@ impl Drop for ConnectionGuard {
 pub(crate) struct OpenRequest(Arc<ServedConnection>);
 
 impl OpenRequest {
+    /// Whether its client has too many unread responses for the request to begin. Without a user that
+    /// is decided later, as the request may bring a credential.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.0.is_authenticated() && self.0.unsent.is_full()
+    }
+
+    /// Whether there is no room for a response of this size. Without a user, the connection is closed.
+    pub(crate) fn refuses_response(&self, bytes: usize, is_read: bool) -> bool {
+        let unsent = &self.0.unsent;
+        let is_small = bytes <= SMALL_BODY_BYTES_MAX;
+        if self.0.is_authenticated() {
+            // A client has to learn the result of its write.
+            return is_read && !is_small && unsent.is_full();
+        }
+        // A health check is answered even if it shares its address with such a client.
+        let is_refused = unsent.is_full() && !(is_small && unsent.of_connection() == 0);
+        if is_refused {
+            self.0.close_token.cancel();
+        }
+        is_refused
+    }
+
     /// Wraps the response body, which keeps the request counted until it is dropped. A client has
     /// to read a finite body without pausing.
-    pub(crate) fn track_body<B>(self, body: Option<B>, is_finite: bool) -> TrackedBody<B> {
+    pub(crate) fn track_body<B>(
+        self,
+        body: Option<B>,
+        is_finite: bool,
+        memory_bytes: usize,
+    ) -> TrackedBody<B> {
         TrackedBody {
+            _held: (memory_bytes > 0).then(|| self.0.unsent.hold_body(memory_bytes)),
             body,
             is_finite,
             request: self,
@@ -362,22 +405,25 @@ pub(crate) struct TrackedBody<B> {
     body: Option<B>,
     is_finite: bool,
     request: OpenRequest,
+    _held: Option<HeldBytes>,
     /// When the last part was sent, for responses with several parts.
     last_send_ms: Option<Arc<AtomicU64>>,
 }
 
 impl<B: Body + Unpin> Body for TrackedBody<B> {
-    type Data = B::Data;
+    type Data = UnsentPart<B::Data>;
     type Error = B::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+    ) -> Poll<Option<Result<Frame<Self::Data>, B::Error>>> {
         let this = self.get_mut();
         let Some(body) = &mut this.body else {
             return Poll::Ready(None);
         };
+        let unsent = &this.request.0.unsent;
+        ready!(unsent.poll_room(cx));
         let frame = Pin::new(&mut *body).poll_frame(cx);
         // The next part is only requested when the client has read this one. Watches and streams
         // may pause.
@@ -388,7 +434,7 @@ impl<B: Body + Unpin> Body for TrackedBody<B> {
                 .get_or_insert_with(|| connection.track_response());
             sent.store(now_ms(connection.started), Ordering::Relaxed);
         }
-        frame
+        frame.map_ok(|frame| frame.map_data(|data| unsent.hold_part(data)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -5,8 +5,8 @@
 //! generated.
 //!
 //! Invariants: one client address cannot take all connections of a server. Handshakes, headers,
-//! idle connections and unread responses have deadlines. This crate authenticates no client:
-//! handlers do, and report it with [`HttpPeer::set_authenticated`].
+//! idle connections and unread responses have deadlines, and those responses a limit of memory.
+//! This crate authenticates no client: handlers do, and report it with [`HttpPeer::set_authenticated`].
 
 mod connections;
 mod date;
@@ -16,6 +16,7 @@ mod serve;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod unsent;
 
 use std::convert::Infallible;
 use std::io;

@@ -7,7 +7,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -114,16 +113,24 @@ impl HttpPeer {
     }
 
     /// Records that the client has presented a valid credential, which protects its connection from
-    /// the limits for unauthenticated ones.
+    /// the limits for unauthenticated ones. Its address stands for its user.
     pub fn set_authenticated(&self) {
-        self.connection.set_authenticated();
+        self.set_user(&self.address.to_string());
+    }
+
+    /// As [`HttpPeer::set_authenticated`]. The connections of a user share a limit for unread responses.
+    pub fn set_user(&self, user: &str) {
+        self.connection.set_authenticated(user);
     }
 }
 
 /// A response extension for a body that is complete on the server but sent in parts. A client that
 /// pauses for [`ConnectionLimits::read_time`] while it reads such a body is disconnected.
 #[derive(Clone, Copy, Debug)]
-pub struct FiniteBody;
+pub struct FiniteBody {
+    /// What the body keeps in memory until its last part is sent.
+    pub memory_bytes: usize,
+}
 
 /// Answers the requests of one connection: any `Fn(HttpRequest)` whose future returns
 /// `io::Result<Response<_>>`. An error aborts the request, and over HTTP/1.1 the connection.
@@ -313,19 +320,28 @@ impl HttpListener {
             let omits_body = is_http2 && request.method() == hyper::Method::HEAD;
             let open_request = connection.begin_request();
             let (request, unread) = UnreadBody::track(request);
+            let is_read = request.method() == hyper::Method::GET;
             // The future can have many kilobytes, which hyper and tokio would copy each time that
             // they move it.
-            Box::pin(handler.call(request).then(move |response| async move {
-                let mut response = response?;
+            let response = (!open_request.is_refused()).then(|| Box::pin(handler.call(request)));
+            Box::pin(async move {
+                let response = match response {
+                    Some(response) => Some(response.await?),
+                    None => None,
+                };
+                let response =
+                    response.filter(|r| !open_request.refuses_response(memory_of(r), is_read));
+                let bytes = response.as_ref().map_or(0, memory_of);
+                let mut response = response.map_or_else(too_many_requests, |response| {
+                    response.map(|body| Some(body).filter(|_| !omits_body))
+                });
                 if let Some(unread) = unread {
                     unread.finish(&mut response).await;
                 }
                 set_date(response.headers_mut());
                 let is_finite = response.extensions().get::<FiniteBody>().is_some();
-                io::Result::Ok(response.map(|body| {
-                    open_request.track_body(Some(body).filter(|_| !omits_body), is_finite)
-                }))
-            }))
+                io::Result::Ok(response.map(|body| open_request.track_body(body, is_finite, bytes)))
+            })
         });
         let (alive, dropped) = oneshot::channel();
         let http1 = (!is_http2).then(|| open.connection().clone());
@@ -368,6 +384,24 @@ impl HttpListener {
         let _upgraded = open.connection().begin_request();
         token.run_until_cancelled(dropped).await;
     }
+}
+
+/// The memory of a response's body. A long one that is not a [`FiniteBody`] is taken for a stream.
+fn memory_of(response: &Response<impl Body>) -> usize {
+    const STREAM_BYTES: u64 = 1 << 20;
+    match response.extensions().get::<FiniteBody>() {
+        Some(body) => body.memory_bytes,
+        None => response.body().size_hint().lower().min(STREAM_BYTES) as usize,
+    }
+}
+
+fn too_many_requests<B>() -> Response<Option<B>> {
+    let mut response = Response::new(None);
+    *response.status_mut() = hyper::StatusCode::TOO_MANY_REQUESTS;
+    response
+        .headers_mut()
+        .insert(hyper::header::RETRY_AFTER, 1.into());
+    response
 }
 
 /// Begins a handshake after those that have waited longer in the queue of its address, and then in

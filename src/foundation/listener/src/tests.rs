@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::{ConnectionLimits, HttpListener, HttpRequest, HttpTransport};
 use http_body_util::{BodyExt, Empty, Full};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -34,6 +34,7 @@ async fn start_with(transport: HttpTransport, limits: ConnectionLimits) -> Socke
             let mut body = Bytes::new();
             match request.uri().path() {
                 "/text" => body = Bytes::from_static(b"text"),
+                "/large" => body = vec![0; 1 << 20].into(),
                 "/login" => peer.set_authenticated(),
                 path => assert_ne!(path, "/panic"),
             }
@@ -154,4 +155,47 @@ async fn the_end_of_a_connection_is_announced_if_an_unread_body_is_late_or_large
             "{length}: {response}"
         );
     }
+}
+
+/// Requests `/large` 100 times on a new connection, and returns the accepted responses unread.
+async fn unread_responses(host: u8, server: SocketAddr, first: &str) -> Vec<Response<Incoming>> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(16 << 10);
+    let handshake = builder.handshake(TokioIo::new(connect(host, server).await));
+    let (mut client, connection) = handshake.await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let mut get = |path: &str| {
+        let request = Request::get(format!("http://test{path}")).body(Empty::<Bytes>::new());
+        client.send_request(request.expect("a request"))
+    };
+    assert_eq!(get(first).await.expect("a response").status(), 200);
+    let responses = futures::future::join_all((0..100).map(|_| get("/large"))).await;
+    Vec::from_iter(
+        responses
+            .into_iter()
+            .flatten()
+            .filter(|r| r.status() == 200),
+    )
+}
+
+#[tokio::test]
+async fn unread_responses_count_against_their_address_connection_and_user() {
+    let server = start_with(HttpTransport::Http2, ConnectionLimits::default()).await;
+    let mut anonymous = unread_responses(2, server, "/text").await;
+    anonymous.extend(unread_responses(2, server, "/text").await);
+    assert!((1..=12).contains(&anonymous.len()), "{}", anonymous.len());
+
+    let mut of_user = Vec::new();
+    for _ in 0..5 {
+        let responses = unread_responses(2, server, "/login").await;
+        assert!(responses.len() <= 24, "{}", responses.len());
+        of_user.extend(responses);
+    }
+    assert!((32..=64).contains(&of_user.len()), "{}", of_user.len());
+    assert!(!unread_responses(3, server, "/login").await.is_empty());
+
+    let bodies = of_user.into_iter().map(|r| r.into_body().collect());
+    let read = timeout(DEADLINE, futures::future::try_join_all(bodies)).await;
+    read.expect("in time").expect("all are complete");
+    assert!(!unread_responses(2, server, "/login").await.is_empty());
 }

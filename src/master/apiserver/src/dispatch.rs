@@ -7,8 +7,9 @@
 //!
 //! Replies hold the bytes and entries of the watch cache; the caller encodes them.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -20,6 +21,7 @@ use kontiki_auth::authenticator::RequestAuthenticator;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::reviews::{Reviewer, is_review};
 use kontiki_auth::serviceaccount::ServiceAccountTokens;
+use kontiki_cost::RequestBudget;
 use kontiki_json::Value;
 use kontiki_listener::RequestBody;
 
@@ -80,6 +82,23 @@ pub(crate) struct ResourceRequest<'a> {
     pub(crate) fence: Option<u64>,
     /// `None` if the request is not logged.
     pub(crate) audit: Option<&'a RequestAudit>,
+}
+
+impl ResourceRequest<'_> {
+    /// `None` for reads, whose work grows with what is stored.
+    fn budget(&self) -> Option<RequestBudget> {
+        let factor = match self.body {
+            _ if matches!(*self.method, Method::GET | Method::HEAD) => return None,
+            ApiRequestBody::Incoming(..) => 1,
+            // Controllers have to update and finalize whatever a client could create.
+            ApiRequestBody::Full(_) => 4,
+        };
+        Some(RequestBudget {
+            work_max: RequestBudget::DEFAULT.work_max * factor,
+            memory_bytes_max: RequestBudget::DEFAULT.memory_bytes_max * factor,
+            deadline: (factor == 1).then(|| Instant::now() + self.query.timeout()),
+        })
+    }
 }
 
 /// The body of a request. It is read after authorization only.
@@ -192,7 +211,17 @@ impl Dispatcher {
             webhook_time: Duration::ZERO,
         };
         let audit = request.audit;
-        response.result = self.run(request, &mut response).await;
+        let budget = request.budget();
+        response.result = {
+            let run = pin!(self.run(request, &mut response));
+            match budget {
+                None => run.await,
+                Some(budget) => budget
+                    .run_async(run)
+                    .await
+                    .unwrap_or_else(|why| Err(ApiError::from(why).into())),
+            }
+        };
         if let Some(audit) = audit {
             record_result_in_audit(audit, &response.result);
         }

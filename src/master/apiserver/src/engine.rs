@@ -80,6 +80,8 @@ const WARNINGS_BYTES_MAX: usize = 4096;
 const WARNINGS_MAX: usize = 80;
 /// How often a write without a resourceVersion is repeated after a conflict.
 pub(crate) const CONFLICT_RETRIES_MAX: usize = 16;
+/// The work that a request is granted for each byte of the stored objects that admission reads.
+const STORED_BYTE_WORK: usize = 64;
 
 /// How long a read waits for a quorum to confirm it.
 const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(10);
@@ -494,6 +496,7 @@ impl ObjectReader for Engine {
         };
         let entries = kind.cache.snapshot(&filter).entries;
         for e in &entries {
+            kontiki_cost::grant(e.len() * STORED_BYTE_WORK);
             if !visit(&self.converter.decode_without_webhook(&kind, e)) {
                 break;
             }

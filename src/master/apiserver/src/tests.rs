@@ -62,6 +62,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use kontiki_base::testing::Wait;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_cost::CountingAllocator;
 use kontiki_json::{Value, json};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::tls::ReloadableCertificate;
@@ -70,6 +71,9 @@ use kontiki_raft::Store;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator<std::alloc::System> = CountingAllocator(std::alloc::System);
 
 /// The deadline of conditions that tests wait for.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -13,6 +13,13 @@ use regex_syntax::hir::{
     Capture, Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition,
 };
 
+use super::TranslatedPattern;
+
+/// The work of a search for each byte and each unit of the expression, if its states do not fit
+/// their cache. Shorter searches are charged less: the cache nearly always serves them.
+const SEARCH_WORK: usize = 8;
+const SHORT_SEARCH_STEPS: usize = 1 << 16;
+
 /// The maximum memory of the state cache, per thread.
 const STATES_BYTES_MAX: usize = 1 << 20;
 
@@ -25,21 +32,28 @@ const FIRST_BEYOND_ASCII: char = '\u{80}';
 #[derive(Clone, Debug)]
 pub struct Matcher {
     regex: Regex,
+    units: usize,
     alphabet: Option<Arc<Alphabet>>,
 }
 
 impl Matcher {
     /// Compiles a result of [`translate_go_regex`](super::translate_go_regex). Returns `None` if
     /// it needs more than `bytes_max`, or has an unknown Unicode class.
-    pub fn new(translated: &str, bytes_max: usize) -> Option<Matcher> {
+    pub fn new(translated: &TranslatedPattern, bytes_max: usize) -> Option<Matcher> {
+        let charge_for_parsing = || {
+            kontiki_cost::charge(translated.parse_work);
+            kontiki_cost::reserve(translated.parse_bytes);
+        };
         let build = |expression: &str| {
+            charge_for_parsing();
             let mut builder = RegexBuilder::new(expression);
             builder.size_limit(bytes_max);
             builder.dfa_size_limit(STATES_BYTES_MAX).build()
         };
-        let (regex, alphabet) = match build(translated) {
+        let (regex, alphabet) = match build(&translated.text) {
             Err(regex::Error::CompiledTooBig(_)) => {
-                let parsed = regex_syntax::parse(translated).ok()?;
+                charge_for_parsing();
+                let parsed = regex_syntax::parse(&translated.text).ok()?;
                 let alphabet =
                     Alphabet::of(&parsed).filter(|a| size_of_val(&*a.runs) <= bytes_max)?;
                 let narrowed = narrow(&parsed, &alphabet.characters());
@@ -48,11 +62,16 @@ impl Matcher {
             built => (built, None),
         };
         let regex = regex.ok()?;
-        Some(Matcher { regex, alphabet })
+        Some(Matcher {
+            regex,
+            units: translated.units,
+            alphabet,
+        })
     }
 
     /// Whether the expression matches somewhere in the text.
     pub fn is_match(&self, text: &str) -> bool {
+        self.charge_search(text);
         self.regex.is_match(&self.translate(text))
     }
 
@@ -66,6 +85,7 @@ impl Matcher {
         count: usize,
         mut visit: impl FnMut(&'t str) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.charge_search(text);
         let translated = self.translate(text);
         let (mut rest, mut end) = (text, 0);
         // Both texts have the same number of characters, but not of bytes.
@@ -79,8 +99,15 @@ impl Matcher {
             take(&translated[end..found.start()]);
             visit(take(found.as_str()))?;
             end = found.end();
+            // Each search may read to the end of the text.
+            kontiki_cost::charge(translated.len() - end);
         }
         Ok(())
+    }
+
+    fn charge_search(&self, text: &str) {
+        let steps = text.len() * self.units;
+        kontiki_cost::charge(steps + steps.saturating_sub(SHORT_SEARCH_STEPS) * SEARCH_WORK);
     }
 
     fn translate<'t>(&self, text: &'t str) -> Cow<'t, str> {
@@ -214,7 +241,8 @@ mod tests {
     #[test]
     fn many_large_classes_are_refused() {
         let classes = ('←'..).take(20).map(|c| format!(r"[\pL{c}]"));
-        assert!(Matcher::new(&String::from_iter(classes), 128 << 10).is_none());
+        let translated = translate_go_regex(&String::from_iter(classes)).expect("it is valid");
+        assert!(Matcher::new(&translated, 128 << 10).is_none());
     }
 
     #[test]

@@ -100,6 +100,7 @@ impl<'a> Defaulter<'a> {
     }
 
     fn default_fields(&mut self, node: &'a StructuralNode, map: &mut Map) {
+        kontiki_cost::step();
         for (name, property) in node.properties.iter().filter(|(_, p)| p.has_defaults) {
             self.path.push(name);
             match map.get_mut(name) {

@@ -1,10 +1,9 @@
 //! Normalizes and validates the `metadata` of custom resources and of embedded resources
 //! (`x-kubernetes-embedded-resource`). No I/O.
 
-use std::sync::LazyLock;
-
 use kontiki_api::field::{ERRORS_MAX, Error, Path, subtract};
 use kontiki_api::names;
+use kontiki_cost::Lazy;
 use kontiki_json::{Map, Value};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::object_meta::{validate_managers, validate_mutable_fields};
@@ -14,7 +13,7 @@ use kontiki_schema::{DecodeError, SchemaDefinition, Schemas, Strictness, check, 
 use super::node::{AdditionalProperties, StructuralNode};
 
 /// `metav1.ObjectMeta`.
-pub(super) static OBJECT_META: LazyLock<&'static SchemaDefinition> = LazyLock::new(|| {
+pub(super) static OBJECT_META: Lazy<&'static SchemaDefinition> = Lazy::new(|| {
     let name = definition_name("meta.k8s.io", "v1", "ObjectMeta");
     let definition = Schemas::builtin().definition(&name);
     definition.expect("every built-in kind has metadata")

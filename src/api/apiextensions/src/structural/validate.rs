@@ -109,6 +109,7 @@ fn check(
     value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
+    kontiki_cost::step();
     let constraints = node.constraints.as_deref();
     let format = constraints.and_then(|c| c.format.as_ref());
     if node.ty != JsonType::Any || format.is_some() {

@@ -133,6 +133,7 @@ impl CelParser {
 
     /// Creates a node at this source position, within the limits on height and containers.
     pub(crate) fn new_node(&mut self, position: u32, kind: ExprKind) -> ParseResult<Expr> {
+        kontiki_cost::step();
         let child_height = kind.children().into_iter().map(|child| child.height).max();
         let height = 1 + child_height.unwrap_or(0);
         if height > DEPTH_MAX {

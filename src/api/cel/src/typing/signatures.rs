@@ -2,7 +2,8 @@
 //! checker.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
+
+use kontiki_cost::Lazy;
 
 use crate::authorization;
 use crate::types::Type;
@@ -24,7 +25,7 @@ pub(crate) fn signatures(function: &str) -> Option<&'static [Signature]> {
     FUNCTIONS.get(function).map(Vec::as_slice)
 }
 
-static FUNCTIONS: LazyLock<HashMap<String, Vec<Signature>>> = LazyLock::new(|| {
+static FUNCTIONS: Lazy<HashMap<String, Vec<Signature>>> = Lazy::new(|| {
     let mut functions: HashMap<String, Vec<Signature>> = HashMap::new();
     let mut add = |line: &str| {
         let (name, signature) = parse(line);

@@ -40,6 +40,7 @@ impl Unifier {
     }
 
     fn count_step(&self) -> bool {
+        kontiki_cost::step();
         self.steps.set(self.steps.get() + 1);
         !self.is_step_limit_exceeded()
     }

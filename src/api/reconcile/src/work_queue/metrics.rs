@@ -1,8 +1,7 @@
 //! The Prometheus metrics of work queues, with the names of client-go.
 
-use std::sync::LazyLock;
-
 use kontiki_base::Metrics;
+use kontiki_cost::Lazy;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::gauge::Gauge;
@@ -29,7 +28,7 @@ struct Families {
     work_duration: Family<QueueMetricLabels, Histogram, QueueDurationBuckets>,
 }
 
-static FAMILIES: LazyLock<Families> = LazyLock::new(|| Families {
+static FAMILIES: Lazy<Families> = Lazy::new(|| Families {
     depth: Family::default(),
     adds: Family::default(),
     retries: Family::default(),

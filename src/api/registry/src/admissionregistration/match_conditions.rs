@@ -1,12 +1,11 @@
 //! Compiles and evaluates match conditions: CEL expressions that decide whether a webhook is called
 //! for a request (upstream's `webhook/matchconditions`).
 
-use std::sync::LazyLock;
-
 use kontiki_api::field::Error;
 use kontiki_cel::{
     AuthorizationCheck, Authorize, Declaration, Environment, Program, Type, Value as CelValue,
 };
+use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::ValidatingWebhook;
@@ -18,7 +17,7 @@ use super::policy_expressions::compile_program;
 use super::policy_variables::with_authorizer;
 
 /// The variables of conditions.
-static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
+static ENVIRONMENT: Lazy<Environment> = Lazy::new(|| {
     let names = ["object", "oldObject", "request", "namespaceObject"];
     let environment = with_authorizer(Environment::new());
     names.iter().fold(environment, |all, name| {

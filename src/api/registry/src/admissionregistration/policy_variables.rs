@@ -1,11 +1,10 @@
 //! Declares the CEL variables that the expressions of admission policies can read, and resolves
 //! their values for a request.
 
-use std::sync::LazyLock;
-
 use kontiki_cel::{
     AuthorizationCheck, Authorize, Declaration, Environment, EvaluationError, Value as CelValue,
 };
+use kontiki_cost::Lazy;
 use kontiki_json::{Value, json};
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::{
@@ -15,7 +14,7 @@ use kontiki_model::admissionregistration_v1::{
 pub(super) type EvaluationResult<'a> = Result<CelValue<'a>, EvaluationError>;
 
 /// The variable `request`.
-static REQUEST: LazyLock<Declaration> = LazyLock::new(|| {
+static REQUEST: Lazy<Declaration> = Lazy::new(|| {
     let string = json!({"type": "string"});
     let strings = json!({"type": "array", "items": string});
     let kind = object_schema(&json!({"group": string, "version": string, "kind": string}));
@@ -33,7 +32,7 @@ static REQUEST: LazyLock<Declaration> = LazyLock::new(|| {
 });
 
 /// The variable `namespaceObject`.
-static NAMESPACE: LazyLock<Declaration> = LazyLock::new(|| {
+static NAMESPACE: Lazy<Declaration> = Lazy::new(|| {
     let (string, time) = (
         json!({"type": "string"}),
         json!({"type": "string", "format": "date-time"}),

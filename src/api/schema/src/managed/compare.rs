@@ -116,6 +116,7 @@ fn compare(
     new: Option<&Value>,
     comparison: &mut Comparison,
 ) {
+    kontiki_cost::step();
     let (old, new) = match (old, new) {
         (Some(old), Some(new)) => (old, new),
         (None, Some(new)) => return add_all_fields(cursor, new, &mut comparison.added),

@@ -59,6 +59,7 @@ impl FieldSet {
 
     /// Parses a `fieldsV1`.
     pub fn from_value(value: Value) -> Result<Self, FieldsError> {
+        kontiki_cost::step();
         let Value::Object(map) = value else {
             return Err(FieldsError::NotAnObject);
         };
@@ -108,6 +109,7 @@ impl FieldSet {
 
     /// Writes a `fieldsV1`.
     pub fn into_value(self) -> Value {
+        kontiki_cost::step();
         let needs_marker = self.contains_self && self.has_children();
         let mut map = self.passed_over;
         if needs_marker {
@@ -123,6 +125,7 @@ impl FieldSet {
 
     /// Adds a set below this path element, if it is not empty.
     pub(super) fn insert_child(&mut self, step: String, child: FieldSet) {
+        kontiki_cost::step();
         if !child.is_empty() {
             self.children.insert(step, child);
         }
@@ -156,6 +159,7 @@ impl FieldSet {
     }
 
     fn update_common_children(&mut self, other: &FieldSet, change: fn(&mut FieldSet, &FieldSet)) {
+        kontiki_cost::step();
         // The smaller set is walked: an object can have many managers, and a write many changes.
         if self.children.len() < other.children.len() {
             self.children.retain(|step, child| {
@@ -179,6 +183,7 @@ impl FieldSet {
 
     /// The paths that are in both sets.
     pub(super) fn intersection(&self, other: &FieldSet) -> FieldSet {
+        kontiki_cost::step();
         let mut common = FieldSet {
             contains_self: self.contains_self && other.contains_self,
             ..Self::default()
@@ -244,6 +249,7 @@ impl FieldSet {
     }
 
     fn collect_paths(&self, prefix: &str, paths: &mut Vec<String>) {
+        kontiki_cost::step();
         let path_to = |step: &str| format!("{prefix}{}", format_step(step));
         paths.extend(
             self.children

@@ -16,6 +16,7 @@ pub(super) fn merge(
     live: Option<&Value>,
     config: &Value,
 ) -> Value {
+    kontiki_cost::step();
     match (live, config) {
         (Some(Value::Object(live)), Value::Object(config)) if !is_atomic_map(cursor) => {
             merge_fields(cursor, live, config)

@@ -5,7 +5,7 @@
 
 use kontiki_json::{Map, Value};
 
-use super::{JSON_PATCH_OPERATIONS_MAX, JSON_PATCH_SHIFTS_MAX, PatchError, parse};
+use super::{JSON_PATCH_OPERATIONS_MAX, PatchError, parse};
 use crate::budget::{DecodeBudget, check_key};
 use crate::json::type_name;
 
@@ -92,7 +92,6 @@ pub fn apply(document: &mut Value, patch: JsonPatch) -> Result<(), PatchError> {
 #[derive(Default)]
 struct PatchBudget {
     values: DecodeBudget,
-    shifts: usize,
 }
 
 impl PatchBudget {
@@ -114,15 +113,11 @@ impl PatchBudget {
         lengths.iter().for_each(|n| self.values.leave(*n));
         Ok(())
     }
+}
 
-    /// Charges for the list items that an insertion or removal shifts.
-    fn charge_shifts(&mut self, operation: &str, items: usize) -> Result<(), PatchError> {
-        self.shifts += items;
-        if self.shifts > JSON_PATCH_SHIFTS_MAX {
-            return Err(limit_exceeded(operation, &"the lists are too long"));
-        }
-        Ok(())
-    }
+/// Charges for the list items that an insertion or removal shifts.
+fn charge_shifts(items: usize) {
+    kontiki_cost::charge(items * size_of::<Value>() / 8);
 }
 
 fn limit_exceeded(operation: &str, why: &dyn std::fmt::Display) -> PatchError {
@@ -154,23 +149,23 @@ fn apply_one(
     match kind.as_str() {
         "add" => {
             budget.charge_value("add", &path, &value)?;
-            add(document, &path, value, "add", budget)
+            add(document, &path, value, "add")
         }
-        "remove" => remove(document, &path, budget).map(drop),
+        "remove" => remove(document, &path).map(drop),
         "replace" => {
             budget.charge_value("replace", &path, &value)?;
-            replace(document, &path, value, budget)
+            replace(document, &path, value)
         }
         "move" => {
-            let moved = remove(document, from()?, budget)?;
+            let moved = remove(document, from()?)?;
             budget.charge_value("move", &path, &moved)?;
-            add(document, &path, moved, "move", budget)
+            add(document, &path, moved, "move")
         }
         "copy" => {
             let original = get(document, from()?, "copy")?.unwrap_or(&Value::Null);
             budget.charge_value("copy", &path, original)?;
             let copy = original.clone();
-            add(document, &path, copy, "copy", budget)
+            add(document, &path, copy, "copy")
         }
         "test" => test(document, &path, &value),
         other => Err(PatchError::DoesNotApply(format!(
@@ -255,20 +250,14 @@ fn get<'a>(
     }
 }
 
-fn add(
-    document: &mut Value,
-    path: &str,
-    value: Value,
-    operation: &str,
-    budget: &mut PatchBudget,
-) -> Result<(), PatchError> {
+fn add(document: &mut Value, path: &str, value: Value, operation: &str) -> Result<(), PatchError> {
     let (container, step) = parent(document, path, operation)?;
     match container {
         Value::Array(items) if step == "-" => items.push(value),
         Value::Array(items) => {
             let i = index(&step, items.len(), 1).filter(|i| *i <= items.len());
             let i = i.ok_or_else(|| bad_index(operation, path, &step))?;
-            budget.charge_shifts(operation, items.len() - i)?;
+            charge_shifts(items.len() - i);
             items.insert(i, value);
         }
         Value::Object(map) => {
@@ -280,13 +269,13 @@ fn add(
     Ok(())
 }
 
-fn remove(document: &mut Value, path: &str, budget: &mut PatchBudget) -> Result<Value, PatchError> {
+fn remove(document: &mut Value, path: &str) -> Result<Value, PatchError> {
     let (container, step) = parent(document, path, "remove")?;
     match container {
         Value::Array(items) => {
             let i = index(&step, items.len(), 0).filter(|i| *i < items.len());
             let i = i.ok_or_else(|| bad_index("remove", path, &step))?;
-            budget.charge_shifts("remove", items.len() - i)?;
+            charge_shifts(items.len() - i);
             Ok(items.remove(i))
         }
         Value::Object(map) => map.remove(&step).ok_or_else(|| {
@@ -298,12 +287,7 @@ fn remove(document: &mut Value, path: &str, budget: &mut PatchBudget) -> Result<
     }
 }
 
-fn replace(
-    document: &mut Value,
-    path: &str,
-    value: Value,
-    budget: &mut PatchBudget,
-) -> Result<(), PatchError> {
+fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), PatchError> {
     if path.is_empty() {
         if !value.is_object() && !value.is_array() {
             return Err(PatchError::DoesNotApply(
@@ -318,7 +302,7 @@ fn replace(
         items[i.ok_or_else(|| bad_index("replace", path, &step))?] = value;
         return Ok(());
     }
-    add(document, path, value, "replace", budget)
+    add(document, path, value, "replace")
 }
 
 fn test(document: &mut Value, path: &str, expected: &Value) -> Result<(), PatchError> {
@@ -487,14 +471,10 @@ mod tests {
                 .contains("max depth")
         );
 
-        let long = json!({"a": vec![0; JSON_PATCH_SHIFTS_MAX / JSON_PATCH_OPERATIONS_MAX + 1]});
+        let long = json!({"a": vec![0; 50_000]});
         let pushing =
             vec![json!({"op": "add", "path": "/a/0", "value": 0}); JSON_PATCH_OPERATIONS_MAX];
-        assert!(
-            patched(&long, &Value::from(pushing))
-                .unwrap_err()
-                .to_string()
-                .contains("too long")
-        );
+        let ended = kontiki_cost::RequestBudget::DEFAULT.run(|| patched(&long, &pushing.into()));
+        assert!(ended.is_err());
     }
 }

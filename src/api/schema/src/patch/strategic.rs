@@ -54,7 +54,7 @@ pub fn apply(schema: &Schema, target: &mut Value, patch: Value) -> Result<(), Pa
             .ok_or_else(|| strategic_error("Invalid JSON document"))?,
     );
     let identity = ["apiVersion", "kind"].map(|name| (name, original.get(name).cloned()));
-    let mut merged = merge_map(Some(SchemaCursor::root(schema)), original, patch, &mut 0)?;
+    let mut merged = merge_map(Some(SchemaCursor::root(schema)), original, patch)?;
     for (name, value) in identity {
         if let Some(value) = value {
             merged.insert(name.into(), value);
@@ -98,14 +98,13 @@ fn go_map(map: &JsonObject) -> String {
     format_like_go(&Value::Object(map.clone()))
 }
 
-/// Merges `patch` into `original` according to its directives. `remerged_bytes` counts the list
-/// items that the whole patch merges into more than once.
+/// Merges `patch` into `original` according to its directives.
 fn merge_map(
     cursor: Option<SchemaCursor<'_>>,
     mut original: JsonObject,
     mut patch: JsonObject,
-    remerged_bytes: &mut usize,
 ) -> Result<JsonObject, PatchError> {
+    kontiki_cost::step();
     if let Some(directive) = patch.get(PATCH_DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => {
@@ -117,7 +116,7 @@ fn merge_map(
         };
     }
     retain_keys(&mut original, &mut patch)?;
-    apply_element_orders(cursor, &mut original, &mut patch, remerged_bytes)?;
+    apply_element_orders(cursor, &mut original, &mut patch)?;
 
     for (key, value) in patch {
         let list_to_delete_from = match key.strip_prefix(DELETE_FROM_LIST) {
@@ -146,7 +145,7 @@ fn merge_map(
                 *current = new;
             }
             (Value::Object(old), Value::Object(new)) => {
-                *current = Value::Object(merge_map(cursor, old, new, remerged_bytes)?);
+                *current = Value::Object(merge_map(cursor, old, new)?);
             }
             (Value::Array(old), Value::Array(new)) => {
                 *current = Value::Array(lists::merge(
@@ -154,7 +153,6 @@ fn merge_map(
                     old,
                     new,
                     list_to_delete_from.is_some(),
-                    remerged_bytes,
                 )?);
             }
             (old, _) if list_to_delete_from.is_some() => *current = old,
@@ -229,7 +227,6 @@ fn apply_element_orders(
     cursor: Option<SchemaCursor<'_>>,
     original: &mut JsonObject,
     patch: &mut JsonObject,
-    remerged_bytes: &mut usize,
 ) -> Result<(), PatchError> {
     let directives: Vec<String> = patch
         .keys()
@@ -253,7 +250,7 @@ fn apply_element_orders(
         let old = take_list(original, name)?;
         let new = take_list(patch, name)?;
         if old.is_some() || new.is_some() {
-            let merged = lists::merge_in_order(cursor, old, new, &order, remerged_bytes)?;
+            let merged = lists::merge_in_order(cursor, old, new, &order)?;
             original.insert(name.to_owned(), Value::Array(merged));
         }
     }

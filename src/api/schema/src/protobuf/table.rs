@@ -2,7 +2,8 @@
 //! build time.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
+
+use kontiki_cost::Lazy;
 
 use crate::builtin::Schemas;
 use crate::schema::SchemaDefinition;
@@ -10,7 +11,7 @@ use crate::schema::{Omit, Property};
 
 static TEXT: &str = include_str!(concat!(env!("OUT_DIR"), "/protobuf.tsv"));
 
-static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
+static MESSAGES: Lazy<Vec<MessageDescriptor>> = Lazy::new(|| {
     let mut messages: Vec<MessageDescriptor> = TEXT.lines().map(parse).collect();
     mark_encoded_when_empty(&mut messages);
     messages

@@ -28,7 +28,7 @@ impl TestConnections {
 
     fn open_authenticated(&self, address: &str) -> ConnectionGuard {
         let opened = self.open(address).expect("there is room");
-        opened.connection().set_authenticated();
+        opened.connection().set_authenticated("user");
         opened
     }
 }
@@ -49,7 +49,7 @@ async fn unauthenticated_connections_are_evicted_for_others_of_their_address() {
         .expect("the oldest connection is evicted");
     assert!(first.close_token().is_cancelled() && !late.close_token().is_cancelled());
     drop(first);
-    late.connection().set_authenticated();
+    late.connection().set_authenticated("user");
     assert!(
         connections.open("10.0.0.1").is_some(),
         "authenticated ones do not count"

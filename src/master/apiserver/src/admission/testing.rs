@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use kontiki_api::{ApiError, ObjectReader, Resource, UserInfo, catalogue};
 use kontiki_base::{Metrics, Tasks};
+use kontiki_cost::Lazy;
 use kontiki_json::{Value, json};
 use kontiki_schema::managed::merge_configuration;
 use kontiki_schema::{Schemas, Strictness};
@@ -108,8 +109,7 @@ impl NamespaceReader for Namespaces<'_> {
 
 /// An admission context in which every further authorization check is denied.
 pub(super) fn context(objects: &dyn ObjectReader) -> AdmissionContext<'_> {
-    static RBAC: std::sync::LazyLock<RbacAuthorizer> =
-        std::sync::LazyLock::new(RbacAuthorizer::default);
+    static RBAC: Lazy<RbacAuthorizer> = Lazy::new(RbacAuthorizer::default);
     AdmissionContext {
         objects,
         namespaces: Box::leak(Box::new(Namespaces(objects))),

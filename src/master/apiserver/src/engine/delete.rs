@@ -220,6 +220,7 @@ impl Engine {
         warn_about_default_propagation(kind, options, call);
         let selected = self.list(kind, namespace, &list_options).await?;
         for entry in &selected.entries {
+            kontiki_cost::renew();
             self.delete_collection_item(kind, entry, options, call)
                 .await?;
         }

@@ -258,6 +258,8 @@ impl Engine {
             None => Op::Delete { key },
         });
         let started = Instant::now();
+        // What follows a write must not be refused, and a conflict is not the fault of the request.
+        kontiki_cost::renew();
         let outcome = self.store.txn(txn).await;
         self.metrics
             .record_transaction(operation, kind.storage_resource, started.elapsed());

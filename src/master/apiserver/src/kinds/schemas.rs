@@ -1,8 +1,9 @@
 //! Looks up the schemas of built-in kinds, and encodes objects as protobuf with them. No I/O.
 
-use std::sync::{LazyLock, OnceLock};
+use std::sync::OnceLock;
 
 use kontiki_api::{ApiError, Reason, Resource, catalogue};
+use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
 use rustc_hash::FxHashMap;
@@ -13,7 +14,7 @@ use crate::engine::options::FieldValidation;
 pub(crate) fn for_resource(resource: &Resource) -> &'static Schema {
     // A write asks several times, and [`for_kind`] has to build the name of the definition.
     type Found = FxHashMap<[&'static str; 3], OnceLock<&'static Schema>>;
-    static FOUND: LazyLock<Found> = LazyLock::new(|| {
+    static FOUND: Lazy<Found> = Lazy::new(|| {
         let kinds = catalogue::all().iter();
         kinds
             .map(|r| ([r.group, r.version, r.kind], OnceLock::new()))

@@ -53,10 +53,18 @@ impl Body {
         Body::Full(None)
     }
 
-    /// Whether the body is sent in several parts and has a known end, so that the client is
-    /// expected to read it without pausing.
-    pub(crate) fn is_finite_in_parts(&self) -> bool {
-        matches!(self, Body::Large(_) | Body::List(_))
+    /// The bytes that the body keeps in memory, if it is sent in several parts and has a known end, so
+    /// that the client is expected to read it without pausing.
+    pub(crate) fn memory_if_finite_in_parts(&self) -> Option<usize> {
+        const GZIP_STATE_BYTES: usize = 320 << 10;
+        match self {
+            Body::Large(large) => Some(large.0.len()),
+            Body::List(list) => Some(
+                size_of_val(list.entries.as_slice())
+                    + list.gzip.as_ref().map_or(0, |_| GZIP_STATE_BYTES),
+            ),
+            Body::Full(_) | Body::Watch(_) | Body::Stream(_) => None,
+        }
     }
 
     /// Keeps the request's seats until the body is sent, if the body is large or slow to assemble.

@@ -54,8 +54,8 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
         }
         Some(summary) => {
             is_revocable = true;
-            if matches!(certificate, ClientCertificate::Valid(_)) {
-                peer.set_authenticated();
+            if let ClientCertificate::Valid(user) = &certificate {
+                peer.set_user(&user.name);
                 router
                     .recent_clients
                     .record_connection(summary, peer.address);
@@ -84,11 +84,13 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
         async move {
             let (router, client, peer) = &*connection;
             let mut response = router.serve(client, request).await;
-            if response.extensions().get::<Authenticated>().is_some() {
-                peer.set_authenticated();
+            if let Some(Authenticated(user)) = response.extensions().get() {
+                peer.set_user(user);
             }
-            if response.body().is_finite_in_parts() {
-                response.extensions_mut().insert(FiniteBody);
+            if let Some(memory_bytes) = response.body().memory_if_finite_in_parts() {
+                response
+                    .extensions_mut()
+                    .insert(FiniteBody { memory_bytes });
             }
             Ok(response)
         }

@@ -180,7 +180,13 @@ pub(crate) fn encoded(
 fn encode(value: &Value, format: MediaFormat) -> Result<Bytes, ApiError> {
     Ok(match format {
         MediaFormat::Json => value.to_string().into(),
-        MediaFormat::Yaml => kontiki_schema::yaml::encode(value).into(),
+        MediaFormat::Yaml => {
+            let text =
+                kontiki_cost::RequestBudget::DEFAULT.run(|| kontiki_schema::yaml::encode(value));
+            let why = "the response is too large for YAML: accept JSON instead";
+            text.map_err(|_| ApiError::new(Reason::NotAcceptable, why))?
+                .into()
+        }
         MediaFormat::Protobuf => schemas::encode_protobuf(value)?.into(),
     })
 }

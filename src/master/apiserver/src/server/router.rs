@@ -64,7 +64,7 @@ mod statusz;
 /// A response extension that marks requests with a valid credential other than the connection's
 /// client certificate. The connection then counts as authenticated for the connection limits.
 #[derive(Clone)]
-pub(crate) struct Authenticated;
+pub(crate) struct Authenticated(pub(crate) String);
 
 /// A response extension with the time spent waiting for webhooks and in flow control queues.
 #[derive(Clone)]
@@ -329,7 +329,9 @@ impl Router {
         }
         let certificate = &client.connection.certificate;
         if !matches!(certificate, ClientCertificate::Valid(_)) && user.name != ANONYMOUS {
-            response.extensions_mut().insert(Authenticated);
+            response
+                .extensions_mut()
+                .insert(Authenticated(user.name.clone()));
         }
         response
     }

@@ -7,10 +7,10 @@
 //! slice of it.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_apiextensions::EncodedDefault;
+use kontiki_cost::Lazy;
 use kontiki_json::{Map, RawJson, Value};
 use kontiki_schema::RESERVED_KEY;
 use memchr::memmem::Finder;
@@ -203,7 +203,7 @@ pub(crate) fn try_parse(json: &Bytes) -> serde_json::Result<Value> {
 }
 
 fn has_reserved_key(json: &[u8]) -> bool {
-    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(RESERVED_KEY));
+    static FINDER: Lazy<Finder<'_>> = Lazy::new(|| Finder::new(RESERVED_KEY));
     // Inside a string, a quote follows a backslash.
     FINDER.find_iter(json).any(|at| {
         matches!(json[..at], [.., b'{' | b',', b'"'])

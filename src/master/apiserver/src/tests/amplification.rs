@@ -167,7 +167,7 @@ async fn a_strategic_patch_may_repeat_a_large_item_only_a_few_times() {
         201
     );
     // In the last case no single list is repeated too often.
-    for (count, inner, status) in [(3, 3, 200), (500, 0, 400), (40, 400, 400)] {
+    for (count, inner, status) in [(3, 3, 200), (500, 0, 413), (60, 400, 413)] {
         let env = many(inner, |_| json!({"name": "n0"}));
         let patch = spec(many(count, |_| json!({"name": "c", "env": env})));
         let answer = send(&c, &format!("PATCH {path}/a"), STRATEGIC, patch).await;

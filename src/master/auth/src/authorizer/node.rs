@@ -5,11 +5,10 @@
 //! Follows upstream's "Using Node Authorization". The admission plugin `NodeRestriction` checks the
 //! content of writes.
 
-use std::sync::LazyLock;
-
 use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, field_selector};
+use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_model::resource_v1::ResourceSlice;
@@ -26,7 +25,7 @@ pub const NODE_USER_PREFIX: &str = "system:node:";
 pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The rules that apply to all nodes.
-static NODE_RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(bootstrap_policy::node_rules);
+static NODE_RULES: Lazy<Vec<PolicyRule>> = Lazy::new(bootstrap_policy::node_rules);
 
 /// Returns the node name if the user is a node; the name may be empty.
 pub fn node_identity(user: &UserInfo) -> Option<&str> {

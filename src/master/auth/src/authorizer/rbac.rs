@@ -4,7 +4,7 @@
 //! permission takes effect at once. Bindings are indexed by namespace and subject, so a request
 //! costs a few lookups however many bindings there are.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -198,18 +198,17 @@ impl RbacAuthorizer {
         Err(missing)
     }
 
-    /// All rules that apply to the user in a namespace.
+    /// All rules that apply to the user in a namespace. A role with several bindings counts once.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<PolicyRule>, MissingRoles) {
         let index = self.0.read();
-        let mut seen: Vec<&Arc<RbacBinding>> = Vec::new();
+        let mut seen = HashSet::new();
         let (mut rules, mut missing) = (Vec::new(), MissingRoles::default());
         for binding in index.bindings_of_user(user, namespace) {
-            if seen.iter().any(|b| Arc::ptr_eq(b, binding)) {
+            if !seen.insert(&binding.role) {
                 continue;
             }
-            seen.push(binding);
             match index.rules.get(&binding.role) {
-                Some(r) => rules.extend_from_slice(r),
+                Some(r) => rules.extend(r.iter().inspect(|rule| rule.charge()).cloned()),
                 None => drop(missing.0.insert(binding.role.not_found_message())),
             }
         }

@@ -11,9 +11,8 @@ use super::{
 use crate::cursor::SchemaCursor;
 use crate::patch::{PatchError, format_like_go};
 
-/// The limit for the items of lists that a patch merges into again, as their size in JSON. Each
-/// time costs as much as the item is large, however little the patch says.
-const REMERGED_BYTES_MAX: usize = 8 << 20;
+/// The work for each byte of an item that a patch merges into again, however little the patch says.
+const REMERGE_WORK: usize = 64;
 
 /// Merges or replaces a list according to its patch strategy; with `is_deletion`, the patch lists
 /// scalars to delete.
@@ -22,7 +21,6 @@ pub(super) fn merge(
     original: Vec<Value>,
     patch: Vec<Value>,
     is_deletion: bool,
-    remerged_bytes: &mut usize,
 ) -> Result<Vec<Value>, PatchError> {
     if is_deletion {
         let deleted: HashSet<String> = patch.iter().map(Value::to_string).collect();
@@ -36,7 +34,7 @@ pub(super) fn merge(
         return Ok(original);
     }
     let key = merge_key_of(cursor, &original, &patch)?;
-    let combined = merge_unordered(cursor, original, patch, key.as_deref(), remerged_bytes)?;
+    let combined = merge_unordered(cursor, original, patch, key.as_deref())?;
     order_items(
         combined.merged,
         &combined.order,
@@ -62,7 +60,6 @@ pub(super) fn merge_in_order(
     original: Option<Vec<Value>>,
     patch: Option<Vec<Value>>,
     order: &[Value],
-    remerged_bytes: &mut usize,
 ) -> Result<Vec<Value>, PatchError> {
     let items = patch.as_deref().unwrap_or_default();
     let key = if order.iter().any(Value::is_object) {
@@ -76,7 +73,7 @@ pub(super) fn merge_in_order(
         _ => original.clone().unwrap_or_default(),
     };
     let merged = match (original, patch) {
-        (Some(original), Some(patch)) => merge(cursor, original, patch, false, remerged_bytes)?,
+        (Some(original), Some(patch)) => merge(cursor, original, patch, false)?,
         (None, Some(patch)) => replacement(patch),
         (original, None) => original.unwrap_or_default(),
     };
@@ -141,7 +138,6 @@ fn merge_unordered(
     mut original: Vec<Value>,
     patch: Vec<Value>,
     key: Option<&str>,
-    remerged_bytes: &mut usize,
 ) -> Result<UnorderedMerge, PatchError> {
     let Some(key) = key else {
         let mut seen = HashSet::new();
@@ -199,16 +195,12 @@ fn merge_unordered(
         let value = map.get(key).ok_or_else(|| no_merge_key(&map, key))?;
         let index = *indexes.0.entry(value.to_string()).or_insert(original.len());
         if !merged_into.insert(index) {
-            *remerged_bytes += original.get(index).map_or(0, |item| item.to_string().len());
-            if *remerged_bytes > REMERGED_BYTES_MAX {
-                return Err(PatchError::Malformed(format!(
-                    "the patch repeats the item with {key}={value} too often: give each item once"
-                )));
-            }
+            let bytes = original.get(index).map_or(0, |item| item.to_string().len());
+            kontiki_cost::charge(bytes * REMERGE_WORK);
         }
         match original.get_mut(index) {
             Some(Value::Object(found)) => {
-                *found = merge_map(item_cursor, std::mem::take(found), map, remerged_bytes)?;
+                *found = merge_map(item_cursor, std::mem::take(found), map)?;
             }
             _ => {
                 let mut added = Value::Object(map);

@@ -57,7 +57,8 @@ impl ParsedAdmissionPolicy {
 
     pub(in crate::admission) fn expressions(&self) -> &PolicyExpressions {
         let compile = || PolicyExpressions::compile(&self.definition);
-        self.expressions.get_or_init(compile)
+        self.expressions
+            .get_or_init(|| kontiki_cost::exempt(compile))
     }
 }
 

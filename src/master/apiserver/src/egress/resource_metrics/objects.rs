@@ -2,13 +2,13 @@
 //! tables, with metrics-server's messages. Reads nodes and pods from the watch cache.
 
 use std::borrow::Cow;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::go_duration;
 use kontiki_api::object::{list, name, text, time_text};
 use kontiki_api::{ApiError, Quantity, Reason, field_selector, labels};
+use kontiki_cost::Lazy;
 use kontiki_json::{Map, Value, json};
 use kontiki_model::core_v1::{Pod, PodPhase};
 use kontiki_registry::{Column, Strategy};
@@ -33,7 +33,7 @@ struct MetricsTable;
 
 const PRINTER: table::Printer<'_> = ("", &MetricsTable);
 
-static COLUMNS: LazyLock<[Column; 4]> = LazyLock::new(|| {
+static COLUMNS: Lazy<[Column; 4]> = Lazy::new(|| {
     let column = |name, format, description| Column {
         name: Cow::Borrowed(name),
         kind: Cow::Borrowed("string"),

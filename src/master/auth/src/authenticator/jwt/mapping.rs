@@ -1,22 +1,21 @@
 //! Compiles and evaluates the CEL expressions of an `AuthenticationConfiguration`, over the claims
 //! of a JWT or over the mapped user. No I/O.
 
-use std::sync::LazyLock;
-
 use kontiki_cel::{Declaration, Environment, Program, Type, Value as CelValue};
+use kontiki_cost::Lazy;
 use kontiki_json::{Value, json};
 
 /// The cost limit of one evaluation (upstream's `PerCallLimit`).
 const COST_MAX: u64 = 1_000_000;
 
 /// The variable `claims`: a map of values of any type.
-static CLAIMS: LazyLock<Declaration> = LazyLock::new(|| {
+static CLAIMS: Lazy<Declaration> = Lazy::new(|| {
     // This schema is declared as CEL's `dyn`, so it admits every type.
     let any = json!({"x-kubernetes-int-or-string": true});
     declare(&json!({"type": "object", "additionalProperties": any}))
 });
 /// The variable `user`: the `UserInfo` of `authentication.k8s.io`.
-static USER: LazyLock<Declaration> = LazyLock::new(|| {
+static USER: Lazy<Declaration> = Lazy::new(|| {
     let string = json!({"type": "string"});
     let strings = json!({"type": "array", "items": string});
     declare(&json!({"type": "object", "properties": {

@@ -4,11 +4,11 @@
 //! Follows upstream's "Privilege escalation prevention and bootstrapping".
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 use kontiki_api::object::{map_mut, name};
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, catalogue};
+use kontiki_cost::Lazy;
 use kontiki_json::{Value, json};
 use kontiki_model::rbac_v1::ClusterRole;
 
@@ -16,18 +16,11 @@ use super::policy_rule::{describe_rules, go_quoted_list, uncovered_rules};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};
 use crate::authorizer::Attributes;
 
-/// The memory limit for a role split into single permissions. Their number is the product of the
-/// lengths of a rule's lists, so a role of a few kilobytes can have billions. A write beyond this
-/// limit is refused.
-const SPLIT_BYTES_MAX: usize = 32 << 20;
-/// The limit on the single permissions of a role times the strings in the user's rules, which
-/// bounds the time of their comparison. A write beyond this limit is refused.
-const COMPARISONS_MAX: usize = 500_000_000;
 /// The maximum number of missing permissions that a refusal lists.
 const LISTED_PERMISSIONS_MAX: usize = 2000;
 
 /// The rules of `cluster-admin`.
-static CLUSTER_ADMIN: LazyLock<[PolicyRule; 2]> = LazyLock::new(|| {
+static CLUSTER_ADMIN: Lazy<[PolicyRule; 2]> = Lazy::new(|| {
     [
         PolicyRule::parse(&json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]})),
         PolicyRule::parse(&json!({"nonResourceURLs": ["*"], "verbs": ["*"]})),
@@ -116,10 +109,6 @@ fn check_covered(
         .iter()
         .filter(|rule| !user_rule_set.contains(rule));
     let requested: Vec<PolicyRule> = requested.cloned().collect();
-    if is_too_large(&user_rules, &requested) {
-        let why = "the role grants too many permissions to compare them with those of the user: it needs the verb \"escalate\" or \"bind\"";
-        return Err(ApiError::forbidden(write.resource, write.name, why));
-    }
     let mut uncovered = kontiki_base::run_cpu_bound(|| uncovered_rules(&user_rules, &requested));
     if uncovered.is_empty() {
         return Ok(());
@@ -135,16 +124,6 @@ fn check_covered(
         why += &format!("; resolution errors: [{missing_roles}]");
     }
     Err(ApiError::forbidden(write.resource, write.name, why))
-}
-
-/// Whether the comparison of these rules would exceed [`SPLIT_BYTES_MAX`] or [`COMPARISONS_MAX`].
-fn is_too_large(user_rules: &[PolicyRule], requested: &[PolicyRule]) -> bool {
-    let total = |rules: &[PolicyRule], size: fn(&PolicyRule) -> usize| {
-        rules.iter().map(size).fold(0, usize::saturating_add)
-    };
-    let parts = total(requested, PolicyRule::split_rule_count);
-    total(requested, PolicyRule::split_bytes) > SPLIT_BYTES_MAX
-        || parts.saturating_mul(total(user_rules, PolicyRule::string_count)) > COMPARISONS_MAX
 }
 
 /// Whether only fields differ that the garbage collector writes.
@@ -271,8 +250,12 @@ mod tests {
         let rule =
             json!({"apiGroups": many, "resources": many, "resourceNames": many, "verbs": many});
         let role = json!({"metadata": {"name": "x"}, "rules": [rule]});
-        let why = check_write("clusterroles", &role, None, "").expect_err("too large");
-        assert!(why.contains("grants too many permissions"), "{why}");
+        let budget = kontiki_cost::RequestBudget::DEFAULT;
+        assert!(
+            budget
+                .run(|| check_write("clusterroles", &role, None, ""))
+                .is_err()
+        );
         assert_eq!(check_write("clusterroles", &role, None, "escalate"), Ok(()));
     }
 }

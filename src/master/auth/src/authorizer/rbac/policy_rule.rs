@@ -12,6 +12,9 @@ use kontiki_model::rbac_v1;
 
 use crate::authorizer::Attributes;
 
+/// The work of comparing a string of a rule.
+const STRING_WORK: usize = 4;
+
 /// Matches everything.
 const ALL: &str = "*";
 
@@ -68,6 +71,7 @@ impl PolicyRule {
 
     /// The rule as the API shows it.
     pub fn to_value(&self) -> Value {
+        self.charge();
         let fields = self.fields();
         let fields = fields.map(|(key, list)| (key.to_owned(), Value::from(list.clone())));
         Value::Object(fields.collect::<Map>())
@@ -97,6 +101,7 @@ impl PolicyRule {
     /// Whether this rule allows everything that `other` allows. `other` must be a result of
     /// [`PolicyRule::split`].
     fn covers(&self, other: &PolicyRule) -> bool {
+        self.charge();
         let has_all = |owned: &[String], other: &[String]| {
             other.iter().all(|x| contains_or_wildcard(owned, x))
         };
@@ -116,13 +121,14 @@ impl PolicyRule {
                         .all(|n| self.resource_names.contains(n))))
     }
 
-    /// The number of strings in the rule's lists.
-    pub(super) fn string_count(&self) -> usize {
-        self.fields().map(|(_, list)| list.len()).sum()
+    /// Charges for comparing or copying its strings.
+    pub(super) fn charge(&self) {
+        let strings: usize = self.fields().map(|(_, list)| list.len()).sum();
+        kontiki_cost::charge(strings * STRING_WORK);
     }
 
     /// The number of rules that [`PolicyRule::split`] returns.
-    pub(super) fn split_rule_count(&self) -> usize {
+    fn split_rule_count(&self) -> usize {
         let targets = self.api_groups.len().saturating_mul(self.resources.len());
         let targets = targets.saturating_mul(self.resource_names.len().max(1));
         let targets = targets.saturating_add(self.non_resource_urls.len());
@@ -130,15 +136,17 @@ impl PolicyRule {
     }
 
     /// An upper bound for the memory of the rules that [`PolicyRule::split`] returns, in bytes.
-    pub(super) fn split_bytes(&self) -> usize {
+    fn split_bytes(&self) -> usize {
         let longest = |list: &Vec<String>| list.iter().map(String::len).max().unwrap_or(0);
         let texts: usize = self.fields().map(|(_, list)| longest(list)).sum();
-        let part = size_of::<PolicyRule>() + texts;
+        let part = 4 * size_of::<PolicyRule>() + texts;
         self.split_rule_count().saturating_mul(part)
     }
 
     /// Splits the rule into rules with one verb and one resource and name, or one URL.
     fn split(&self) -> Vec<PolicyRule> {
+        // A rule of a few kilobytes can have billions of parts.
+        kontiki_cost::reserve(self.split_bytes());
         let list_of = |s: &String| vec![s.clone()];
         let mut out = Vec::new();
         for verb in &self.verbs {

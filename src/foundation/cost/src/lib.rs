@@ -1,0 +1,19 @@
+//! Measures the work and the memory of a request, and ends it when its budget is used up.
+//!
+//! Entry points: [`RequestBudget::run`] and [`RequestBudget::run_async`] run code with a budget.
+//! Code whose work grows with its input calls [`step`] or [`charge`]. A program installs
+//! [`CountingAllocator`], so that every allocation counts, also those of libraries.
+//!
+//! A unit of *work* is one allocated byte, or about a nanosecond of an optimised build. It is counted,
+//! not timed: a slow or busy machine accepts the same requests as a fast one.
+//!
+//! Invariants: [`charge`] ends a request by unwinding, so that no caller can ignore or cache the
+//! refusal. It is therefore not called while shared state is half changed, and statics are [`Lazy`].
+
+mod allocator;
+mod budget;
+mod lazy;
+
+pub use allocator::{Allocations, CountingAllocator};
+pub use budget::{BudgetExceeded, RequestBudget, charge, exempt, grant, renew, reserve, step};
+pub use lazy::Lazy;
