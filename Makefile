@@ -95,7 +95,7 @@ bench: build-bench setup-test ## Measures speed, memory and start-up: make bench
 bench-ha: build-bench ## Measures three masters beside etcd: writes, reads, catching up, restart, joining, failover (DIR=, ONLY=store,catch-up,restart,join,failover)
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(or $(call option,--only,$(ONLY)),--ha) $(call option,--dir,$(DIR))
 
-faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]; with LIFECYCLE=1, kills during upgrades and a CA rotation
+faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]; with LIFECYCLE=1, random upgrades, rotations, restores and faults [ONLY=Upgrade,Restore]
 	$(MAKE) release
 	cargo build --locked -p kontiki-tests --bin faults
 	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults $(if $(LIFECYCLE),--lifecycle) --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \

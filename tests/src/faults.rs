@@ -134,7 +134,7 @@ impl Fault {
     /// # Errors
     /// No fault has this name.
     pub fn from_name(name: &str) -> Result<Fault> {
-        let mut all = Fault::ALL.into_iter().chain(Fault::KILLS);
+        let mut all = Fault::ALL.into_iter();
         all.find(|f| format!("{f:?}").eq_ignore_ascii_case(name))
             .with_context(|| format!("there is no fault {name:?}; there are {:?}", Fault::ALL))
     }

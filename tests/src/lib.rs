@@ -22,6 +22,8 @@ pub mod host;
 pub mod lab;
 // Upgrades, a rollback and a CA rotation in a lab, and requests of pods meanwhile.
 pub mod lifecycle;
+// Random, overlapping operations on a lab, judged by a workload.
+pub mod lifecycle_faults;
 pub mod linearizability;
 // One `kontiki` process with its own address and directories; `master` and `worker` run it in these
 // roles.

@@ -1,5 +1,6 @@
 //! The program behind `make faults`: injects faults into a lab (a local cluster of `kontiki lab`)
-//! while clients use it, and checks their history.
+//! while clients use it, and checks their history. With `--lifecycle` it draws the operations of an
+//! administrator too.
 
 #![allow(clippy::print_stdout, reason = "the program's output")]
 
@@ -9,15 +10,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_tests::faults::{Fault, FaultPlan, run};
-use kontiki_tests::lifecycle::Step;
+use kontiki_tests::lifecycle_faults::{self, LifecyclePlan, Operation};
 
 const USAGE: &str =
-    "faults [--lifecycle] [--minutes N] [--masters N] [--seed N] [--only FAULT,…] [--keep FILE]";
+    "faults [--lifecycle] [--minutes N] [--masters N] [--seed N] [--only NAME,…] [--keep PATH]";
 
 struct Args {
     plan: FaultPlan,
-    /// Where the history is written, if there is a violation.
-    history_path: PathBuf,
+    is_lifecycle: bool,
+    /// The names of faults or operations, with commas.
+    only: Option<String>,
+    /// Where the history or the logs are written, if there is a violation.
+    keep: Option<PathBuf>,
 }
 
 fn args() -> Result<Args> {
@@ -33,12 +37,14 @@ fn args() -> Result<Args> {
             faults: Fault::ALL.to_vec(),
             steps: Vec::new(),
         },
-        history_path: PathBuf::from("faults-history.json"),
+        is_lifecycle: false,
+        only: None,
+        keep: None,
     };
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
         if flag == "--lifecycle" {
-            (a.plan.steps, a.plan.faults) = (Step::ALL.into(), Fault::KILLS.into());
+            a.is_lifecycle = true;
             continue;
         }
         let value = args
@@ -48,13 +54,8 @@ fn args() -> Result<Args> {
             "--minutes" => a.plan.duration = Duration::from_secs_f64(value.parse::<f64>()? * 60.0),
             "--masters" => a.plan.masters = value.parse()?,
             "--seed" => a.plan.seed = value.parse()?,
-            "--only" => {
-                a.plan.faults = value
-                    .split(',')
-                    .map(Fault::from_name)
-                    .collect::<Result<_>>()?;
-            }
-            "--keep" => a.history_path = value.into(),
+            "--only" => a.only = Some(value),
+            "--keep" => a.keep = Some(value.into()),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }
     }
@@ -62,13 +63,38 @@ fn args() -> Result<Args> {
 }
 
 fn main() -> Result<ExitCode> {
-    let a = args()?;
+    let mut a = args()?;
+    if a.is_lifecycle {
+        let operations: Vec<Operation> = match &a.only {
+            Some(names) => names
+                .split(',')
+                .map(Operation::from_name)
+                .collect::<Result<_>>()?,
+            None => Operation::ALL.to_vec(),
+        };
+        let default_dir = PathBuf::from(format!("target/faults-{}", a.plan.seed));
+        lifecycle_faults::run(&LifecyclePlan {
+            masters: a.plan.masters,
+            duration: a.plan.duration,
+            seed: a.plan.seed,
+            operations,
+            logs_dir: a.keep.unwrap_or(default_dir),
+        })?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(names) = &a.only {
+        a.plan.faults = names
+            .split(',')
+            .map(Fault::from_name)
+            .collect::<Result<_>>()?;
+    }
     let report = run(&a.plan, &mut |line| println!("{line}"))?;
     println!("\nseed           {}\n{}", a.plan.seed, report.summary());
     if report.violations.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    std::fs::write(&a.history_path, serde_json::to_vec(&report.history)?)?;
-    println!("the history is in {}", a.history_path.display());
+    let path = a.keep.unwrap_or_else(|| "faults-history.json".into());
+    std::fs::write(&path, serde_json::to_vec(&report.history)?)?;
+    println!("the history is in {}", path.display());
     Ok(ExitCode::FAILURE)
 }
