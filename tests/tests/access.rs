@@ -3,6 +3,7 @@
 //! objects.
 
 mod boundaries;
+mod identities;
 mod largest_objects;
 mod rights;
 // Tests RBAC, quotas and Pod Security with two teams that have a namespace each.

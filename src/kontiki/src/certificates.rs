@@ -64,8 +64,14 @@ pub(crate) fn node_identity(config: &KontikiConfig) -> NodeIdentity {
 /// The key cannot be read or written.
 pub(crate) fn peer_config(config: &KontikiConfig, pki: &Pki) -> Result<PeerConfig> {
     let files = config.dirs().peer_key_files();
-    let key = PeerKey::load_or_generate(&files)?;
-    key.save(&files)?;
+    let key = PeerKey::load_or_generate(&files, Some(pki.keys()))?;
+    if let Some(e) = key.save(&files, pki.keys())? {
+        let error = kontiki_base::error_chain(&e);
+        tracing::warn!(
+            error,
+            "a copy of peer.key is outdated or not encrypted; make room on the disk and restart"
+        );
+    }
     let profile = CertificateProfile::peer(&config.node_name, &[config.peer_address]);
     let identity = key.certify(pki.peer_ca(), &profile)?;
     Ok(PeerConfig {

@@ -14,6 +14,7 @@ pub(crate) mod machine_stop;
 pub(crate) mod network_policies;
 mod node_claim;
 mod pushed_images;
+mod wireguard_key;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -112,7 +113,7 @@ pub(crate) fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
         },
         cni_bin_dir: config.cni_bin_dir.clone(),
         ipam_dir: config.data_dir.join("cni/networks"),
-        wireguard_key_file: config.data_dir.join("wireguard.key"),
+        wireguard_key_file: wireguard_key::path(&config.dirs()),
         bridge: config.pod_bridge.clone(),
 
         mode: config.pod_network.map_or(defaults.mode, |n| n.mode),
@@ -188,6 +189,7 @@ impl NetworkContext {
 
     /// With `--cni none`, removes the network of an earlier run instead.
     async fn start_pod_network(self) -> Result<()> {
+        wireguard_key::move_out_of_data_dir(&self.config.dirs());
         let (network, host) = (pod_network_config(&self.config), &self.host);
         if self.config.pod_network.is_none() {
             let socket = containerd_config(&self.config).socket;

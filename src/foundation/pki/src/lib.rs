@@ -38,7 +38,7 @@ pub use ca_rotation::ClusterTrust;
 pub use cluster_keys::{ClusterKeys, RotationPhase};
 pub use encryption::{EncryptionKey, WrappingKey};
 pub use master_pki::Pki;
-pub use peer_key::PeerKey;
+pub use peer_key::{PeerKey, PeerKeyFiles};
 pub use revocation::{Revocation, RevocationList};
 pub use setup_code::SetupCode;
 pub use subject::{CertificateSubject, CertificateSummary};

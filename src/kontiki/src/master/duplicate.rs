@@ -30,7 +30,7 @@ pub(crate) async fn runs_at(config: &KontikiConfig, address: SocketAddr) -> bool
 
 async fn probe(config: &KontikiConfig, address: SocketAddr) -> Result<bool> {
     let keys = ClusterKeys::load(&config.dirs().pki())?.context("there are no keys")?;
-    let own_pin = PeerKey::load_or_generate(&config.dirs().peer_key_files())?.pin();
+    let own_pin = PeerKey::load_or_generate(&config.dirs().peer_key_files(), Some(&keys))?.pin();
     // In TLS 1.3 the server proves its key before it misses the client's certificate.
     let connector = TlsConnector::from(Arc::new(tls::client(&keys.peer_cas_pem(), None, &["h2"])?));
     let tcp = TcpStream::connect(address).await?;

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki_pki::Pki;
+use kontiki_pki::{PeerKeyFiles, Pki};
 use kontiki_raft::DirectoryOwner;
 
 use crate::error::MembershipError;
@@ -37,10 +37,12 @@ impl NodeDirs {
         self.config.join("pki")
     }
 
-    /// The copies of this master's [`kontiki_pki::PeerKey`]. The one beside the store comes first,
-    /// as a lost `pki` directory may be replaced by that of another master.
-    pub fn peer_key_files(&self) -> [PathBuf; 2] {
-        [self.data.join("peer.key"), self.pki().join("peer.key")]
+    /// The copies of this master's [`kontiki_pki::PeerKey`].
+    pub fn peer_key_files(&self) -> PeerKeyFiles {
+        PeerKeyFiles {
+            encrypted: self.data.join("peer.key"),
+            plain: self.pki().join("peer.key"),
+        }
     }
 
     /// The recovery file, with the keys of snapshots. A master of an earlier version keeps the

@@ -72,7 +72,7 @@ impl NetworkConfig {
             cni_conf_dir: "/etc/cni/net.d".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             ipam_dir: "/var/lib/cni/networks".into(),
-            wireguard_key_file: "/var/lib/kontiki/wireguard.key".into(),
+            wireguard_key_file: "/etc/kontiki/wireguard.key".into(),
             bridge: "kontiki0".into(),
             mode: NetworkMode::default(),
             mtu_bytes: None,

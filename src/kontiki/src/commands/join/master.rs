@@ -64,12 +64,12 @@ pub(crate) async fn join(
         target.discover_ca().await?
     };
     // Only an interrupted join keeps its key: that of a former member may be in other hands.
-    let key_files = config.dirs().peer_key_files();
-    let peer_key = PeerKey::load_or_generate(if disk.stored_member.is_some() {
-        &key_files
+    let peer_key = if disk.stored_member.is_some() {
+        let keys = disk.pki.as_ref().map(kontiki_pki::Pki::keys);
+        PeerKey::load_or_generate(&config.dirs().peer_key_files(), keys)?
     } else {
-        &[]
-    })?;
+        PeerKey::generate()?
+    };
     let request = JoinRequest {
         peer_key_pin: peer_key.pin(),
         name: config.node_name.clone(),
@@ -195,7 +195,7 @@ fn write_membership_and_keys(
     };
     config.updater_dirs().begin_membership()?;
     MembershipRecord::new(stage, response.settings).write(&config.data_dir)?;
-    peer_key.save(&config.dirs().peer_key_files())?;
+    peer_key.save(&config.dirs().peer_key_files(), keys)?;
     keys.install(&config.dirs().pki())?;
     Ok(())
 }
