@@ -15,6 +15,7 @@ mod ca_rotation;
 pub mod cluster_keys;
 pub mod csr;
 mod derived_ca;
+pub mod ecdsa;
 pub mod encryption;
 pub mod files;
 pub mod kubeconfig;

@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::files::{self, ReadableBy};
-use crate::{CertificateSummary, Error};
+use crate::{CertificateSummary, Error, ecdsa};
 
 /// The revocation of some certificates.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Revocation {
-    /// The certificate with this [fingerprint](CertificateSummary::fingerprint).
+    /// The certificate with this [fingerprint](CertificateSummary::fingerprint), in either
+    /// [form](ecdsa) of its signature.
     Certificate(String),
     /// The certificates of a user that were issued before a time.
     User(String, Timestamp),
@@ -29,6 +30,22 @@ impl Revocation {
             }
         }
     }
+}
+
+/// A certificate in each form that its holder can give it.
+fn forms(der: &CertificateDer<'_>) -> Vec<CertificateSummary> {
+    let negated = ecdsa::with_negated_signature(der).map(CertificateDer::from);
+    let negated = negated.as_ref().and_then(CertificateSummary::from_der);
+    CertificateSummary::from_der(der)
+        .into_iter()
+        .chain(negated)
+        .collect()
+}
+
+fn covers_any(revocations: &[Revocation], forms: &[CertificateSummary]) -> bool {
+    forms
+        .iter()
+        .any(|form| revocations.iter().any(|r| r.covers(form)))
 }
 
 /// The revocations of a cluster. Clones share them.
@@ -66,7 +83,14 @@ impl RevocationList {
         files::write(path, &text, ReadableBy::Owner)
     }
 
-    /// Whether a certificate is revoked.
+    /// Whether a certificate that a client presents is revoked.
+    pub fn refuses(&self, certificate: &CertificateDer<'_>) -> bool {
+        let revocations = self.0.borrow();
+        !revocations.is_empty() && covers_any(&revocations, &forms(certificate))
+    }
+
+    /// Whether a listed certificate, or one of this machine, is revoked. Authentication needs
+    /// [`RevocationList::refuses`].
     pub fn contains(&self, certificate: &CertificateSummary) -> bool {
         self.0.borrow().iter().any(|r| r.covers(certificate))
     }
@@ -76,14 +100,11 @@ impl RevocationList {
         &self,
         chain: &[CertificateDer<'_>],
     ) -> impl Future<Output = ()> + Send + use<> {
-        let leaf = chain.first().and_then(CertificateSummary::from_der);
+        let leaf = chain.first().map(forms);
         let mut list = self.0.subscribe();
         async move {
             if let Some(leaf) = leaf
-                && list
-                    .wait_for(|all| all.iter().any(|r| r.covers(&leaf)))
-                    .await
-                    .is_ok()
+                && list.wait_for(|all| covers_any(all, &leaf)).await.is_ok()
             {
                 return;
             }
@@ -123,5 +144,32 @@ mod tests {
         assert!(list.contains(&first) && !list.contains(&second));
         list.replace(vec![Revocation::Certificate(second.fingerprint.clone())]);
         assert!(!list.contains(&first) && list.contains(&second) && !list.contains(&issue("b")));
+    }
+
+    #[test]
+    fn a_fingerprint_revokes_both_forms_of_a_signature() {
+        let ca = Ca::create("test").expect("a CA");
+        let list = RevocationList::default();
+        for _ in 0..20 {
+            let identity = ca
+                .issue(&CertificateProfile::client("a", "team"))
+                .expect("issued");
+            let issued = crate::pem::certificates(&identity.cert_pem)
+                .expect("PEM")
+                .remove(0);
+            let negated =
+                CertificateDer::from(ecdsa::with_negated_signature(&issued).expect("ECDSA"));
+            let pem = crate::pem::encode_pem("CERTIFICATE", &negated);
+            assert!(crate::tls::is_valid_client_certificate_for_ca(
+                &pem,
+                ca.cert_pem()
+            ));
+            assert!(issued != negated && !list.refuses(&issued));
+            for revoked in [&issued, &negated] {
+                let summary = CertificateSummary::from_der(revoked).expect("a summary");
+                list.replace(vec![Revocation::Certificate(summary.fingerprint)]);
+                assert!(list.refuses(&issued) && list.refuses(&negated));
+            }
+        }
     }
 }

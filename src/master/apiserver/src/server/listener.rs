@@ -49,7 +49,7 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
     let summary = chain.and_then(|chain| CertificateSummary::from_der(&chain[0]));
     let mut is_revocable = false;
     match summary.filter(|_| certificate != ClientCertificate::Invalid) {
-        Some(summary) if router.revocations.contains(&summary) => {
+        Some(_) if router.revocations.refuses(&peer.certificates[0]) => {
             certificate = ClientCertificate::Invalid;
         }
         Some(summary) => {

@@ -19,7 +19,6 @@ use kontiki_auth::impersonation;
 use kontiki_json::{Value, json};
 use kontiki_listener::HttpRequest;
 use kontiki_model::discovery_v1::EndpointSlice;
-use kontiki_pki::CertificateSummary;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
@@ -88,10 +87,10 @@ impl Router {
                     .iter()
                     .filter_map(|der| STANDARD.decode(der).ok().map(CertificateDer::from))
                     .collect();
-                let leaf = chain.first().and_then(CertificateSummary::from_der);
+                let leaf = chain.first();
                 match (self.client_certificates.verify(Some(&chain)), leaf) {
                     (ClientCertificate::Valid(user), Some(leaf))
-                        if !self.revocations.contains(&leaf) =>
+                        if !self.revocations.refuses(leaf) =>
                     {
                         Ok(user)
                     }
