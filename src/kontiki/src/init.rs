@@ -163,6 +163,18 @@ async fn start(
         api.stop_server().await;
     }
     let prepared = state_disk::prepare(Some(&config.disks)).await;
+    if matches!(
+        prepared,
+        Err(state_disk::StateDiskError::Encryption(
+            encryption::EncryptionError::Locked
+        ))
+    ) {
+        // The code outlasts the retries of the boot.
+        let code = kontiki_pki::SetupCode::random()?;
+        console.update(|s| s.setup_code = s.setup_code.take().or(Some(code)));
+    } else {
+        console.update(|s| s.setup_code = None);
+    }
     if prepared.is_err() {
         api.ensure_server_is_current(machine_tasks).await;
         // The administrator needs the machine API, to see the error or to unlock the disk.

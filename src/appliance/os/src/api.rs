@@ -34,6 +34,7 @@ mod debug;
 mod logs;
 mod restore;
 mod status;
+mod unlock;
 
 #[allow(
     missing_docs,
@@ -55,8 +56,8 @@ use proto::{
     ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, CommandResponse,
     DebugRequest, DebugResponse, GetConfigRequest, GetConfigResponse, GetRecoveryKeyRequest,
     InstallResponse, LogsRequest, LogsResponse, RebootRequest, RebootResponse, RecoveryKey,
-    ResetRequest, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UnlockResponse,
-    UpgradeRequest, UpgradeResponse,
+    ResetRequest, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UnlockRequest,
+    UnlockResponse, UpgradeRequest, UpgradeResponse,
 };
 pub use proto::{InstallRequest, RecoverRequest, RestoreRequest, StatusResponse};
 
@@ -412,9 +413,12 @@ impl Machine for MachineService {
 
     async fn unlock(
         &self,
-        request: Request<RecoveryKey>,
+        request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let unlocked = encryption::unlock(&request.get_ref().key).await;
+        let code = self.machine.status().setup_code;
+        let key = unlock::recovery_key(request.into_inner(), code.as_ref());
+        let key = key.map_err(Status::failed_precondition)?;
+        let unlocked = encryption::unlock(&key).await;
         unlocked.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
         self.machine.resume_boot();
         Ok(Response::new(UnlockResponse {}))

@@ -29,7 +29,7 @@ pub struct MachineStatus {
     pub health: String,
     /// The last error, until the step that failed succeeds.
     pub error: Option<String>,
-    /// The code of the maintenance mode. Only the console shows it.
+    /// The code of the maintenance mode, or of a locked disk. Only the console shows it.
     pub setup_code: Option<kontiki_pki::SetupCode>,
     /// Whether the running version is on trial, meaning that the upgrade is not committed yet. It
     /// is not shown on the console.

@@ -41,7 +41,7 @@ pub enum EncryptionError {
     NoTpm,
     /// The TPM does not release the key.
     #[error(
-        "the state disk is locked, as the TPM or the settings of Secure Boot have changed; run `kontiki machine unlock` with its recovery key"
+        "the state disk is locked, as the TPM or the settings of Secure Boot have changed; run `kontiki machine unlock` with its recovery key and the code on its console"
     )]
     Locked,
     /// A further disk has another key.

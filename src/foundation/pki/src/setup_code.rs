@@ -1,7 +1,8 @@
 //! [`SetupCode`]: the secret that a machine without a config shows on its console.
 //!
 //! Both sides of the machine API derive one CA from it, so the code authenticates the machine to
-//! the administrator, and the administrator to the machine.
+//! the administrator, and the administrator to the machine. A machine with a locked disk shows a
+//! code too, which grants no access and only encrypts the recovery key on its way.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +10,7 @@ use std::str::FromStr;
 use ring::rand::{SecureRandom, SystemRandom};
 use sha2::{Digest, Sha256};
 
-use crate::{Ca, CertificateProfile, Error, Identity, Lifetime};
+use crate::{Ca, CertificateProfile, EncryptionKey, Error, Identity, Lifetime};
 
 /// Crockford's Base32, which has no two characters that look alike.
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
@@ -34,6 +35,15 @@ impl SetupCode {
         filled.map_err(|_| Error::Random)?;
         let to_char = |byte| ALPHABET[usize::from(byte) % ALPHABET.len()];
         Ok(SetupCode(bytes.map(to_char)))
+    }
+
+    /// The key for secrets that only the machine with this code may read.
+    pub fn encryption_key(&self) -> EncryptionKey {
+        let hash = Sha256::new()
+            .chain_update("kontiki console code")
+            .chain_update(self.0);
+        let bytes: [u8; 32] = hash.finalize().into();
+        EncryptionKey::from(bytes)
     }
 
     /// The PEM of the CA, and a certificate of it for the machine API's server or client.

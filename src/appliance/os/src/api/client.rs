@@ -9,7 +9,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kontiki_machine::config::InitConfig;
 use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
 use kontiki_machine::{SecretString, boot_entry};
-use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME};
+use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME, SetupCode};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::proto::machine_client::MachineClient as GrpcClient;
 use super::proto::{
     ApplyConfigRequest, BootstrapRequest, DebugRequest, GetConfigRequest, GetRecoveryKeyRequest,
-    LogsRequest, RebootRequest, RecoveryKey, Release, ResetRequest, ShutdownRequest, StatusRequest,
+    LogsRequest, RebootRequest, Release, ResetRequest, ShutdownRequest, StatusRequest,
     UpgradeRequest,
 };
 use super::{
@@ -323,12 +323,19 @@ impl MachineClient {
         Ok(self.0.get_recovery_key(request).await?.into_inner().key)
     }
 
-    /// Opens the state disk of a machine whose TPM does not.
+    /// Opens the state disk of a machine whose TPM does not. With the code on its console, no
+    /// other machine can read the key.
     ///
     /// # Errors
     /// See [`MachineClient::status`].
-    pub async fn unlock(&mut self, key: String) -> Result<(), ClientError> {
-        self.0.unlock(RecoveryKey { key }).await?;
+    pub async fn unlock(
+        &mut self,
+        key: String,
+        code: Option<&SetupCode>,
+    ) -> Result<(), ClientError> {
+        let request = super::unlock::request(key, code);
+        let request = request.map_err(|e| ClientError::Refused(e.to_string()))?;
+        self.0.unlock(request).await?;
         Ok(())
     }
 

@@ -38,7 +38,8 @@ pub(crate) struct MachineTargets {
         value_delimiter = ','
     )]
     nodes: Vec<String>,
-    /// For a machine in maintenance mode, in place of a kubeconfig: the code on its console
+    /// The code on the machine's console: for `unlock`, or in maintenance mode in place of a
+    /// kubeconfig
     #[arg(long, value_name = "CODE")]
     code: Option<SetupCode>,
     #[command(flatten)]
@@ -104,6 +105,10 @@ pub(crate) struct UnlockArgs {
     /// The file with the output of `kontiki machine recovery-key`
     #[arg(long, short, value_name = "FILE")]
     filename: PathBuf,
+    /// For an earlier version, which shows no code. Any machine of the cluster that answers at the
+    /// address gets the key
+    #[arg(long, conflicts_with = "code")]
+    without_code: bool,
 }
 
 /// Options of `machine recover`.
@@ -224,7 +229,14 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
     if is_for_one && machines.nodes.len() > 1 {
         bail!("this command takes one machine in --nodes");
     }
-    let (ca_pem, identity) = if let Some(code) = &machines.code {
+    let maintenance_code = match command {
+        RemoteCommand::Unlock(u) if machines.code.is_none() && !u.without_code => bail!(
+            "pass the code on the machine's console as --code, so that no other machine can read the key. An earlier version shows none, and needs --without-code"
+        ),
+        RemoteCommand::Unlock(_) => None,
+        _ => machines.code.as_ref(),
+    };
+    let (ca_pem, identity) = if let Some(code) = maintenance_code {
         code.credentials(EMERGENCY_GROUP)?
     } else {
         let path = machines.access.kubeconfig_path();
@@ -346,7 +358,7 @@ async fn run_on(
         RemoteCommand::Unlock(u) => {
             let key = std::fs::read_to_string(&u.filename)
                 .with_context(|| format!("cannot read {}", u.filename.display()))?;
-            machine.unlock(key).await?;
+            machine.unlock(key, u.machines.code.as_ref()).await?;
             writeln!(
                 out,
                 "the state disk is open, and the TPM opens it again from now on"

@@ -292,17 +292,22 @@ fn only_a_signed_image_boots_and_only_its_tpm_or_recovery_key_opens_its_disks() 
     ))?;
 
     let (tpm, mut machine) = boot("second")?;
+    let code = wait_for(&mut machine, "  code  ")?;
+    let code = code.split_whitespace().last().unwrap_or_default();
     wait_for(&mut machine, "the state disk is locked")?;
     site.run_until("machine status")?;
+    assert!(site.refusal("machine unlock -f key").contains("--code"));
+    let other = site.refusal("machine unlock -f key --code 7k2m-q9x4-0b3d-ht6w-z8c1");
+    assert!(other.contains("another code"), "{other}");
     assert!(
         site.refusal("machine recovery-key")
             .contains("still locked")
     );
     assert!(
-        site.refusal("machine unlock -f master.yaml")
+        site.refusal(&format!("machine unlock -f master.yaml --code {code}"))
             .contains("No key available")
     );
-    site.run("machine unlock -f key")?;
+    site.run(&format!("machine unlock -f key --code {code}"))?;
     wait_for(&mut machine, "starting the node")?;
     shut_down(machine)?;
     drop(tpm);
