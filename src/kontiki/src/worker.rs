@@ -376,6 +376,7 @@ pub(crate) async fn start(
         pinned_images: vec![runtime.sandbox_image],
         node_labels: config.node_labels.clone(),
         node_taints: config.node_taints.clone(),
+        registries_dir: config.registries_dir(),
         registry_credentials: vec![
             config
                 .registries_dir()

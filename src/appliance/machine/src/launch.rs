@@ -210,18 +210,16 @@ fn proxy_variables(proxy: &ProxyConfig) -> [(&'static str, SecretString); 3] {
 /// The registry configuration of containerd and the credentials of the kubelet.
 pub fn registry_files(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
     let mut files = Vec::new();
+    let ca_file = |name: &str| dir.join(name).join("ca.crt");
     let mut logins = BTreeMap::new();
     for (name, config) in configs {
-        let dir = dir.join(name);
         if let (Some(user), Some(password)) = (&config.username, &config.password) {
             let login = json!({"username": user, "password": password.expose()});
             logins.insert(name.as_str(), login);
         }
-        let ca = config.ca.as_ref().map(|pem| {
-            let path = dir.join("ca.crt");
-            files.push(FileSpec::new(&path, MODE_PUBLIC, pem.as_str()));
-            path
-        });
+        if let Some(pem) = &config.ca {
+            files.push(FileSpec::new(ca_file(name), MODE_PUBLIC, pem.as_str()));
+        }
         let host = if name == DOCKER_HUB.0 {
             DOCKER_HUB.1
         } else {
@@ -230,9 +228,20 @@ pub fn registry_files(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) ->
         let registry = format!("https://{host}");
         let servers = config.mirrors.iter().chain([&registry]);
         let text: String = servers
-            .map(|s| host_entry(s, ca.as_deref(), config.skip_verify))
+            .map(|url| {
+                // A mirror is verified as its own entry says, which also has its login.
+                let own = configs.get_key_value(host_and_path(url).0);
+                let own = own.filter(|(_, own)| own.ca.is_some() || own.skip_verify);
+                let (name, config) = own.unwrap_or((name, config));
+                let ca = config.ca.as_ref().map(|_| ca_file(name));
+                host_entry(url, ca.as_deref(), config.skip_verify)
+            })
             .collect();
-        files.push(FileSpec::new(dir.join("hosts.toml"), MODE_PUBLIC, text));
+        files.push(FileSpec::new(
+            dir.join(name).join("hosts.toml"),
+            MODE_PUBLIC,
+            text,
+        ));
     }
     if !logins.is_empty() {
         let text = json!({ "auths": logins }).to_string();
@@ -245,6 +254,11 @@ pub fn registry_files(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) ->
     files
 }
 
+fn host_and_path(url: &str) -> (&str, &str) {
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest);
+    address.split_once('/').unwrap_or((address, ""))
+}
+
 /// A host entry of containerd's `hosts.toml`. Containerd tries the hosts in their order in the
 /// file.
 fn host_entry(url: &str, ca: Option<&Path>, skip_verify: bool) -> String {
@@ -253,6 +267,10 @@ fn host_entry(url: &str, ca: Option<&Path>, skip_verify: bool) -> String {
         "[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n",
         json!(url)
     );
+    // Containerd would append `/v2` to the path of a project.
+    if host_and_path(url).1.starts_with("v2/") {
+        text += "override_path = true\n";
+    }
     if let Some(ca) = ca {
         text += &format!("ca = {}\n", json!(ca));
     }
@@ -260,4 +278,24 @@ fn host_entry(url: &str, ca: Option<&Path>, skip_verify: bool) -> String {
         text += "skip_verify = true\n";
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_has_its_project_and_its_own_ca() {
+        let configs = json!({
+            "m.example": {"ca": "PEM"},
+            "r.example": {"mirrors": ["https://m.example/v2/cache"], "skipVerify": true},
+        });
+        let configs: BTreeMap<String, RegistryConfig> =
+            kontiki_json::from_value(configs).expect("valid");
+        let files = registry_files(Path::new("/r"), &configs);
+        let hosts = files.last().expect("a file").content.expose();
+        let end_of_mirror = "override_path = true\nca = \"/r/m.example/ca.crt\"\n[host.";
+        assert!(hosts.contains(end_of_mirror), "{hosts}");
+        assert_eq!(hosts.matches("override_path").count(), 1);
+    }
 }

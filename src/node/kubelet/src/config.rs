@@ -82,6 +82,8 @@ pub struct KubeletConfig {
     /// The files with registry credentials for all pods, as `docker login` writes them. They need
     /// not exist.
     pub registry_credentials: Vec<PathBuf>,
+    /// The runtime's directory with `NAME/hosts.toml`, which names the mirrors of a registry.
+    pub registries_dir: PathBuf,
     /// The client certificates that the kubelet's server refuses.
     pub revocations: kontiki_pki::RevocationList,
     /// Answers `/diagnostics/{part}`.
@@ -178,6 +180,7 @@ impl KubeletConfig {
             image_pulls_max: IMAGE_PULLS_MAX_DEFAULT,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             registry_credentials: Vec::new(),
+            registries_dir: PathBuf::from("/etc/kontiki/registries"),
             revocations: kontiki_pki::RevocationList::default(),
             diagnostics: None,
             credential_providers: Arc::default(),

@@ -6,4 +6,5 @@ pub mod gc;
 pub(crate) mod pulled_images;
 pub mod reference;
 pub mod registry_credentials;
+pub(crate) mod registry_mirrors;
 pub(crate) mod source;

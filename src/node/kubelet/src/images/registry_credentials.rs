@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 
 use crate::images::reference::ImageReference;
+use crate::images::registry_mirrors;
 use crate::pod::config_cache::ConfigData;
 use crate::runtime::cri::v1 as cri;
 
@@ -55,7 +56,7 @@ pub fn for_image<'a>(
         for (server, entry) in parsed.unwrap_or_default() {
             let prefix = image_prefix(&server);
             if matches(&prefix, image) {
-                found.push((prefix, auth_config(entry)));
+                found.push((prefix, auth_config(entry, image.registry)));
             }
         }
     }
@@ -114,7 +115,7 @@ pub(super) fn image_prefix(server: &str) -> String {
     }
 }
 
-fn auth_config(entry: DockerAuth) -> cri::AuthConfig {
+fn auth_config(entry: DockerAuth, registry: &str) -> cri::AuthConfig {
     let decoded = BASE64
         .decode(&entry.auth)
         .ok()
@@ -135,9 +136,8 @@ fn auth_config(entry: DockerAuth) -> cri::AuthConfig {
             entry.password
         },
         auth: String::new(),
-        // The address stays empty, because containerd would otherwise not use the credentials for
-        // the registry's mirrors.
-        server_address: String::new(),
+        // Without an address, containerd offers the credentials to every host of the pull.
+        server_address: format!("https://{}", registry_mirrors::host_of(registry)),
         identity_token: entry.identitytoken,
         registry_token: entry.registrytoken,
     }
@@ -211,6 +211,31 @@ mod tests {
         assert_eq!(
             credentials_for("r.example/app", &node_credentials),
             ["node:p"]
+        );
+    }
+
+    #[test]
+    fn a_login_is_sent_only_to_its_own_host() {
+        let json = r#"{"auths": {"docker.io": {"username": "hub"},
+            "m.example:5443/cache": {"username": "mirror"}, "off.example": {"username": "off"}}}"#;
+        let data: ConfigData = [(".dockerconfigjson".to_owned(), json.as_bytes().to_vec())].into();
+        let hosts = r#"server = "https://registry-1.docker.io"
+            # [host."https://off.example"]
+            [host."https://anonymous.example"]
+            [host."https://m.example:5443/v2/cache"]
+            [host."https://m.example:5443/v2/cache".header]"#;
+        let image = ImageReference::parse("nginx").expect("valid");
+        let logins: Vec<String> = registry_mirrors::sources(&image, hosts)
+            .iter()
+            .flat_map(|source| for_image(source, [&data].into_iter()))
+            .map(|auth| format!("{} {}", auth.username, auth.server_address))
+            .collect();
+        assert_eq!(
+            logins,
+            [
+                "mirror https://m.example:5443",
+                "hub https://registry-1.docker.io"
+            ]
         );
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::images::pulled_images::{NamedImage, PullCredentials, RecordedPull};
 use crate::images::reference::{ImageReference, PullPolicy, pull_failure_reason_and_message};
-use crate::images::registry_credentials;
+use crate::images::{registry_credentials, registry_mirrors};
 use crate::pod::config_cache::{ConfigObjects, ConfigReferences};
 use crate::pod::events;
 use crate::pod::view::volume::VolumeSource;
@@ -280,7 +280,8 @@ impl PodExecutor {
         }
     }
 
-    /// The credentials for an image: those of the pod's pull secrets, and then those of the node.
+    /// The credentials for each mirror of an image and for its registry: those of the pod's pull
+    /// secrets, and then those of the node.
     async fn image_credentials(
         &self,
         pod: &Pod,
@@ -314,22 +315,30 @@ impl PodExecutor {
             let reason = "FailedToRetrieveImagePullSecret";
             context.record_warning(pod, reason, message);
         }
-        let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
-        let pod_credentials = registry_credentials::for_image(image, pod_credentials);
-        let files = context.config.registry_credentials.iter();
-        let mut node_credentials: Vec<_> = files
-            .filter_map(|file| registry_credentials::node_credentials(file))
-            .collect();
-        for answer in context.config.credential_providers.for_image(image).await {
-            match answer {
-                Ok(data) => node_credentials.push(data),
-                Err(why) => context.record_warning(pod, "FailedToRetrieveImageCredentials", why),
+        let hosts_file =
+            registry_mirrors::read_hosts_file(&context.config.registries_dir, image.registry);
+        let mut credentials = Vec::new();
+        for source in registry_mirrors::sources(image, &hosts_file) {
+            let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
+            let pod_credentials = registry_credentials::for_image(&source, pod_credentials);
+            let files = context.config.registry_credentials.iter();
+            let mut node_credentials: Vec<_> = files
+                .filter_map(|file| registry_credentials::node_credentials(file))
+                .collect();
+            for answer in context.config.credential_providers.for_image(&source).await {
+                match answer {
+                    Ok(data) => node_credentials.push(data),
+                    Err(why) => {
+                        context.record_warning(pod, "FailedToRetrieveImageCredentials", why);
+                    }
+                }
             }
+            let node_credentials =
+                registry_credentials::for_image(&source, node_credentials.iter());
+            credentials.extend(pod_credentials.into_iter().map(PullCredentials::Pod));
+            credentials.extend(node_credentials.into_iter().map(PullCredentials::Node));
         }
-        let node_credentials = registry_credentials::for_image(image, node_credentials.iter());
-        let pod_credentials = pod_credentials.into_iter().map(PullCredentials::Pod);
-        let node_credentials = node_credentials.into_iter().map(PullCredentials::Node);
-        pod_credentials.chain(node_credentials).collect()
+        credentials
     }
 }
 
