@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use http::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{Extensions, HeaderMap, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::BoxBody;
@@ -27,12 +27,14 @@ use crate::server::body::{Body, BodyError};
 use crate::server::respond;
 
 mod dial;
+mod foreign_response;
 mod link_rewriter;
 mod locate;
 // Streams the log of a container to a WebSocket client.
 mod log_socket;
 
 pub(crate) use dial::PodDialer;
+pub(crate) use foreign_response::restrict_redirect;
 pub(crate) use locate::{kubelet_upstream, locate_upstream};
 
 /// Forwards requests to kubelets, pods and services.
@@ -139,8 +141,12 @@ impl StreamProxy {
         if let (true, Some(query)) = (upstream.forwards_query, req.uri().query()) {
             upstream.path = format!("{}?{query}", upstream.path);
         }
+        let has_token = req.headers().contains_key(AUTHORIZATION);
         let response = forward_by_subresource(self, upstream, path, req).await;
-        response.unwrap_or_else(|e| respond::api_error(&e))
+        let response = response.unwrap_or_else(|e| respond::api_error(&e));
+        restrict_redirect(response, |target| {
+            path.subresource == "proxy" && (!has_token || foreign_response::is_relative(target))
+        })
     }
 }
 
@@ -289,6 +295,7 @@ pub(crate) fn relay_response(
         head.headers.remove(HeaderName::from_static(h));
     }
     head.headers.remove(CONNECTION);
+    foreign_response::sandbox(&mut head.headers);
     head.version = http::Version::default();
     Response::from_parts(
         head,

@@ -168,3 +168,28 @@ async fn links_of_proxied_pages_are_rewritten() {
     );
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn pages_and_logs_of_pods_do_not_share_the_origin_of_the_dashboard() {
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
+    let page = concat!(
+        "HTTP/1.1 200 OK\r\ncontent-security-policy: sandbox allow-same-origin\r\n",
+        "service-worker-allowed: /\r\ncontent-length: 1\r\nconnection: close\r\n\r\nx"
+    );
+    let port = start_web_server(&tasks, page).await;
+    c.create_node_and_pod(start_fake_kubelet(&c, &tasks).await)
+        .await;
+    let check = async |path: &str| {
+        let path = format!("/api/v1/namespaces/default/pods/{path}");
+        let response = c.send_as_admin(Method::GET, &path, Value::Null).await;
+        assert_eq!(response.status, 200, "{path}");
+        let policies = response.headers.get_all("content-security-policy");
+        let mut policies = policies.iter().filter_map(|policy| policy.to_str().ok());
+        assert!(policies.any(|p| p.starts_with("sandbox") && !p.contains("same-origin")));
+        assert!(!response.headers.contains_key("service-worker-allowed"));
+    };
+    check("web/log").await;
+    c.open_tunnel(&tasks).await;
+    check(&format!("web:{port}/proxy/")).await;
+    c.tasks.stop().await;
+}

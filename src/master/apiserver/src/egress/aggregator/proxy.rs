@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::LOCATION;
 use http::{Request, Response, StatusCode};
 use kontiki_api::{ApiError, UserInfo};
 use kontiki_listener::HttpRequest;
@@ -60,18 +59,8 @@ impl Aggregator {
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;
             let response = client.send(Request::from_parts(head, body)).await?;
-            // A client that follows the redirect could send its credentials to any address
-            // (CVE-2022-3172).
-            if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
-                let why = "the backend attempted to redirect this request, which is not permitted";
-                return Ok(respond::text(StatusCode::BAD_GATEWAY, why));
-            }
-            Ok(streams::relay_response(
-                &self.tasks,
-                upgrade,
-                extensions,
-                response,
-            ))
+            let response = streams::relay_response(&self.tasks, upgrade, extensions, response);
+            Ok(streams::restrict_redirect(response, |_| false))
         };
         let response: Result<_, String> = exchange.await;
         response.unwrap_or_else(|why| {
