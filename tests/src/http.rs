@@ -77,13 +77,22 @@ impl ApiClientConfig {
         })
     }
 
+    /// A copy without the certificate.
+    ///
+    /// # Errors
+    /// The CA is not usable.
+    pub fn anonymous(&self) -> Result<ApiClientConfig> {
+        let mut copy = self.clone();
+        copy.tls = Arc::new(kontiki_pki::tls::client(&self.ca_pem, None, &["h2"])?);
+        Ok(copy)
+    }
+
     /// A copy that uses a bearer token instead of the certificate.
     ///
     /// # Errors
     /// The token cannot be sent in a header.
     pub fn with_token(&self, token: &str) -> Result<ApiClientConfig> {
-        let mut copy = self.clone();
-        copy.tls = Arc::new(kontiki_pki::tls::client(&self.ca_pem, None, &["h2"])?);
+        let mut copy = self.anonymous()?;
         copy.headers
             .insert(AUTHORIZATION, format!("Bearer {token}").parse()?);
         Ok(copy)
@@ -198,6 +207,14 @@ impl Connection {
     /// The connection broke.
     pub async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>> {
         Ok(self.sender.send_request(request).await?)
+    }
+
+    /// As [`Connection::send`], beside other requests.
+    pub(crate) async fn send_concurrently(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>> {
+        Ok(self.sender.clone().send_request(request).await?)
     }
 
     /// Whether the connection is closed.

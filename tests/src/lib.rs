@@ -10,6 +10,7 @@
 
 pub mod browser;
 pub mod conformance;
+pub mod cost;
 pub mod dns;
 pub mod etcd;
 pub mod faults;

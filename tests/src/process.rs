@@ -81,15 +81,23 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
 /// # Errors
 /// There is no such process.
 pub fn rss_kib(pid: u32) -> Result<u64> {
+    status_kib(pid, "VmRSS:")
+}
+
+pub(crate) fn peak_rss_kib(pid: u32) -> Result<u64> {
+    status_kib(pid, "VmHWM:")
+}
+
+fn status_kib(pid: u32, field: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status
         .lines()
-        .find(|l| l.starts_with("VmRSS:"))
-        .context("a running process has VmRSS")?;
+        .find(|l| l.starts_with(field))
+        .context("a running process has memory")?;
     line.split_whitespace()
         .nth(1)
         .and_then(|n| n.parse().ok())
-        .context("VmRSS is a number")
+        .context("its size is a number")
 }
 
 /// The machine's available memory, in KiB.

@@ -5,6 +5,7 @@
 mod boundaries;
 mod identities;
 mod largest_objects;
+mod request_cost;
 mod rights;
 // Tests RBAC, quotas and Pod Security with two teams that have a namespace each.
 mod teams;
