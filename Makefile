@@ -111,8 +111,18 @@ sim: setup-build ## The store's engine on simulated machines, seed by seed: make
 	cargo build --release --locked -p kontiki-sim
 	$(RELEASE_DIR)/sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000)) $(if $(TRACE),--trace)
 
-fuzz: setup-build ## Feeds generated input to the parsers, each for so long: make fuzz MINUTES=10 [ONLY=json,cel]
-	@cargo xtask fuzz $(or $(MINUTES),1) $(ONLY)
+comma := ,
+FUZZ_NAMES = $(subst $(comma), ,$(ONLY))
+fuzz: setup-build ## Feeds generated input to the parsers and costly requests to a master, each for so long: make fuzz MINUTES=10 [ONLY=json,cel,cost] [SEED=N] [REPLAY=PATH]
+ifneq ($(ONLY),cost)
+	@cargo xtask fuzz $(or $(MINUTES),1) $(subst $() ,$(comma),$(filter-out cost,$(FUZZ_NAMES)))
+endif
+ifneq ($(filter cost,$(or $(FUZZ_NAMES),cost)),)
+	$(MAKE) release
+	cargo build --locked -p kontiki-apidiff --bin costfuzz
+	$(DEBUG_DIR)/costfuzz --kontiki $(RELEASE_BIN) --findings $(KONTIKI_CACHE)/fuzz/findings/cost \
+	  $(call option,--minutes,$(MINUTES)) $(call option,--seed,$(SEED)) $(call option,--replay,$(REPLAY))
+endif
 
 apicheck: release ## Replays upstream's recorded answers: make apicheck RECORDINGS=DIR [ONLY='kind.core/*']
 	cargo xtask apicheck $(RELEASE_BIN) "$(RECORDINGS)" "$(ONLY)"

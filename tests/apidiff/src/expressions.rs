@@ -104,6 +104,17 @@ fn schemas(rng: &mut StdRng, ty: &Type, form: &str) -> [Value; 2] {
     ]
 }
 
+/// A schema whose rule evaluates any expression, and a value for it.
+pub(super) fn schema_and_value(rng: &mut StdRng) -> (Value, Value) {
+    let (_, form) = *Vec::from_iter(forms())
+        .choose(rng)
+        .expect("there are forms");
+    let mut fields = Fields::default();
+    let rule = format!("size([{}]) > 0", fields.expand(rng, form, 0));
+    let schema = json!({"type": "object", "properties": fields.schemas, "x-kubernetes-validations": [{"rule": rule}]});
+    (schema, fields.values.into())
+}
+
 /// The fields of `self` that an expression reads.
 #[derive(Default)]
 struct Fields {

@@ -2,11 +2,12 @@
 //! upstream's `kube-apiserver`, compares the answers, and shrinks each difference to a small case.
 //!
 //! `docs/reference/api-differences.md` describes its use. What is generated depends only on the
-//! seed and on the answers of the servers.
+//! seed and on the answers of the servers. [`cost`] searches for costly requests with the same generators.
 
 // An answer without the values that differ from server to server.
 mod answer;
 mod compare;
+pub mod cost;
 // Namespaces with policies, and users.
 mod environments;
 // The differences that the documentation lists with a reason.

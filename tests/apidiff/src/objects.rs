@@ -41,8 +41,8 @@ pub(super) struct Kind {
     pub(super) environment: &'static Environment,
     /// As in `Pod`, or `Pod with quotas`.
     pub(super) name: String,
-    bases: Vec<Value>,
-    fields: Fields,
+    pub(super) bases: Vec<Value>,
+    pub(super) fields: Fields,
 }
 
 /// The kinds of which the environments have objects.
@@ -101,7 +101,7 @@ impl Kind {
     }
 
     /// The paths below an object that take all of it, with the fields that each is for.
-    fn parts(&self) -> Vec<(&'static str, &'static str)> {
+    pub(super) fn parts(&self) -> Vec<(&'static str, &'static str)> {
         let mut parts = vec![("", "")];
         let is_served = |(name, _): &&(&str, _)| self.resource.subresource(name).is_some();
         parts.extend(SUBRESOURCES.iter().filter(is_served));

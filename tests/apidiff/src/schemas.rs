@@ -136,7 +136,7 @@ fn write(rng: &mut StdRng, group: &str, spec: Value, is_new: bool) -> Request {
 }
 
 /// A schema without constraints, and with them.
-fn generate_schemas(rng: &mut StdRng, depth: usize) -> [Value; 2] {
+pub(super) fn generate_schemas(rng: &mut StdRng, depth: usize) -> [Value; 2] {
     let is_composed = rng.random_range(0..DEPTH_MAX) >= depth;
     let shapes = SHAPES.iter().filter(|s| s.values.is_empty() == is_composed);
     let shape = shapes.choose(rng).expect("there are shapes of both sorts");
@@ -175,7 +175,7 @@ fn expand(rng: &mut StdRng, template: &Value, depth: usize) -> [Value; 2] {
 }
 
 /// Mostly a value of the schema's type; sometimes a null, another type or an unknown field.
-fn generate_value(rng: &mut StdRng, schema: &Value) -> Value {
+pub(super) fn generate_value(rng: &mut StdRng, schema: &Value) -> Value {
     let pick = |rng: &mut StdRng, values: &[Value]| values.choose(rng).cloned().unwrap_or_default();
     if schema.is_null() || rng.random_bool(0.02) {
         return pick(rng, &[json!("a"), json!(1), json!({})]);

@@ -32,7 +32,7 @@ const MEDIA_TYPES: [&str; 8] = [
     MERGE_PATCH,
 ];
 
-const ACCEPTED_TYPES: [&str; 10] = [
+pub(super) const ACCEPTED_TYPES: [&str; 10] = [
     YAML,
     protobuf::MEDIA_TYPE,
     "*/*",
