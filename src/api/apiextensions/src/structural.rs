@@ -85,7 +85,9 @@ impl StructuralSchema {
     fn rules(&self) -> &Rules {
         let source = &self.inner.source;
         let compile = || Rules::compile(&source.schema(), &Path::root()).0;
-        self.inner.rules.get_or_init(compile)
+        self.inner
+            .rules
+            .get_or_init(|| kontiki_cost::exempt(compile))
     }
 
     /// The root schema with `apiVersion`, `kind` and `metadata`, in the form that patches and field
@@ -93,7 +95,7 @@ impl StructuralSchema {
     pub fn as_builtin_schema(&self) -> &Schema {
         self.inner
             .builtin_schema
-            .get_or_init(|| builtin_schema::to_builtin_schema(self.root()))
+            .get_or_init(|| kontiki_cost::exempt(|| builtin_schema::to_builtin_schema(self.root())))
     }
 
     /// Sets the fields that are missing and have a default, also below lists and maps. Nulls count

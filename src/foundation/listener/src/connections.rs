@@ -37,6 +37,9 @@ const HANDSHAKE_PLACES_PER_ADDRESS: usize = 2;
 /// A body up to this size costs about as much as its refusal.
 const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 
+/// A connection with fewer unsent bytes is not the cause of a full limit.
+const REFUSED_CONNECTION_BYTES_MIN: usize = 1 << 20;
+
 /// The limits of connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
@@ -352,10 +355,15 @@ impl Drop for ConnectionGuard {
 pub(crate) struct OpenRequest(Arc<ServedConnection>);
 
 impl OpenRequest {
-    /// Whether its client has too many unread responses for the request to begin. Without a user that
-    /// is decided later, as the request may bring a credential.
+    /// Whether its client has too many unread responses for the request to begin. Other connections of
+    /// its user or address stay served.
     pub(crate) fn is_refused(&self) -> bool {
-        self.0.is_authenticated() && self.0.unsent.is_full()
+        let unsent = &self.0.unsent;
+        let is_refused = unsent.of_connection() >= REFUSED_CONNECTION_BYTES_MIN && unsent.is_full();
+        if is_refused && !self.0.is_authenticated() {
+            self.0.close_token.cancel();
+        }
+        is_refused
     }
 
     /// Whether there is no room for a response of this size. Without a user, the connection is closed.

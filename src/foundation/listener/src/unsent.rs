@@ -1,8 +1,8 @@
 //! Limits the memory of responses that their clients have not read. It counts against the connection
 //! and against its user, or against its address while it has none.
 //!
-//! Beyond a limit new requests are refused, and a connection takes the next part of a body only
-//! when it has sent all earlier ones.
+//! Beyond a limit large responses are refused, and so are the requests of the connections that hold
+//! the memory. Bodies that were accepted go on until their parts alone fill the connection.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -16,8 +16,6 @@ use parking_lot::Mutex;
 const CONNECTION_BYTES_MAX: usize = 24 << 20;
 const USER_BYTES_MAX: usize = 64 << 20;
 const ANONYMOUS_BYTES_MAX: usize = 6 << 20;
-/// A body counts with at most this, so that one long list does not block its connection.
-const BODY_BYTES_MAX: usize = CONNECTION_BYTES_MAX / 4;
 /// What a part counts beyond its size, for the stream that it keeps open.
 const PART_BYTES: usize = 2 << 10;
 
@@ -90,7 +88,7 @@ impl UnsentBytes {
     }
 
     fn is_blocked(&self) -> bool {
-        self.of_parts.load(SeqCst) > 0 && self.is_full()
+        self.of_parts.load(SeqCst) >= CONNECTION_BYTES_MAX
     }
 
     /// Ready when a body may produce its next part.
@@ -114,11 +112,9 @@ impl UnsentBytes {
         }
     }
 
-    /// The periodic check, which notices room that other connections have made. Returns for how
-    /// many earlier checks the client has read nothing although a limit was reached.
+    /// Returns for how many earlier calls the client has read nothing although a limit was reached.
     pub(crate) fn check(&self) -> usize {
-        self.wake_if_there_is_room();
-        if self.is_blocked() {
+        if self.of_parts.load(SeqCst) > 0 && self.is_full() {
             return self.stalled_checks.fetch_add(1, SeqCst);
         }
         self.stalled_checks.store(0, SeqCst);
@@ -127,7 +123,7 @@ impl UnsentBytes {
 
     /// Counts the memory of a body.
     pub(crate) fn hold_body(self: &Arc<Self>, bytes: usize) -> HeldBytes {
-        self.hold(bytes.min(BODY_BYTES_MAX), false)
+        self.hold(bytes, false)
     }
 
     /// Counts a part until it is sent.
@@ -143,7 +139,7 @@ impl UnsentBytes {
             is_part,
             has_user: self.has_user(),
         };
-        for counter in held.counters() {
+        for (counter, bytes) in held.counters() {
             counter.fetch_add(bytes, SeqCst);
         }
         held
@@ -160,7 +156,8 @@ pub(crate) struct HeldBytes {
 }
 
 impl HeldBytes {
-    fn counters(&self) -> [&AtomicUsize; 2] {
+    /// One long list counts only with a part of each limit, so that its client stays served.
+    fn counters(&self) -> [(&AtomicUsize, usize); 2] {
         let unsent = &*self.unsent;
         let of_user = unsent.of_user.get().filter(|_| self.has_user);
         let own = if self.is_part {
@@ -168,17 +165,25 @@ impl HeldBytes {
         } else {
             &unsent.of_bodies
         };
-        [own, of_user.unwrap_or(&unsent.of_address)]
+        [
+            (own, self.bytes.min(CONNECTION_BYTES_MAX / 4)),
+            (
+                of_user.unwrap_or(&unsent.of_address),
+                self.bytes.min(USER_BYTES_MAX / 4),
+            ),
+        ]
     }
 }
 
 impl Drop for HeldBytes {
     fn drop(&mut self) {
-        for counter in self.counters() {
-            counter.fetch_sub(self.bytes, SeqCst);
+        for (counter, bytes) in self.counters() {
+            counter.fetch_sub(bytes, SeqCst);
         }
-        self.unsent.stalled_checks.store(0, SeqCst);
-        self.unsent.wake_if_there_is_room();
+        if self.is_part {
+            self.unsent.stalled_checks.store(0, SeqCst);
+            self.unsent.wake_if_there_is_room();
+        }
     }
 }
 

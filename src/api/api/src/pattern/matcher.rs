@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
+use regex_automata::hybrid::dfa::DFA;
 use regex_syntax::hir::{
     Capture, Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition,
 };
@@ -18,7 +19,7 @@ use super::TranslatedPattern;
 /// The work of a search for each byte and each unit of the expression, if its states do not fit
 /// their cache. Shorter searches are charged less: the cache nearly always serves them.
 const SEARCH_WORK: usize = 8;
-const SHORT_SEARCH_STEPS: usize = 1 << 16;
+const SHORT_SEARCH_STEPS: usize = 1 << 20;
 
 /// The maximum memory of the state cache, per thread.
 const STATES_BYTES_MAX: usize = 1 << 20;
@@ -33,6 +34,7 @@ const FIRST_BEYOND_ASCII: char = '\u{80}';
 pub struct Matcher {
     regex: Regex,
     units: usize,
+    parse_work: usize,
     alphabet: Option<Arc<Alphabet>>,
 }
 
@@ -65,14 +67,39 @@ impl Matcher {
         Some(Matcher {
             regex,
             units: translated.units,
+            parse_work: translated.parse_work,
             alphabet,
         })
     }
 
     /// Whether the expression matches somewhere in the text.
     pub fn is_match(&self, text: &str) -> bool {
-        self.charge_search(text);
-        self.regex.is_match(&self.translate(text))
+        let text = self.translate(text);
+        if text.len() * self.units > SHORT_SEARCH_STEPS
+            && let Some(is_match) = self.is_match_in_linear_time(&text)
+        {
+            return is_match;
+        }
+        self.charge_search(&text);
+        self.regex.is_match(&text)
+    }
+
+    /// `None` if the states do not fit their cache, when the `regex` crate would go on slowly.
+    fn is_match_in_linear_time(&self, text: &str) -> Option<bool> {
+        kontiki_cost::charge(self.parse_work + text.len() * SEARCH_WORK);
+        let config = DFA::config()
+            .cache_capacity(STATES_BYTES_MAX)
+            .minimum_cache_clear_count(Some(1));
+        let dfa = DFA::builder()
+            .configure(config)
+            .build(self.regex.as_str())
+            .ok()?;
+        let input = regex_automata::Input::new(text).earliest(true);
+        Some(
+            dfa.try_search_fwd(&mut dfa.create_cache(), &input)
+                .ok()?
+                .is_some(),
+        )
     }
 
     /// Calls `visit` with the first `count` matches that do not overlap.
@@ -100,7 +127,7 @@ impl Matcher {
             visit(take(found.as_str()))?;
             end = found.end();
             // Each search may read to the end of the text.
-            kontiki_cost::charge(translated.len() - end);
+            kontiki_cost::charge((translated.len() - end) / 4);
         }
         Ok(())
     }
@@ -237,6 +264,19 @@ fn narrow(expression: &Hir, characters: &ClassUnicode) -> Hir {
 mod tests {
     use super::*;
     use crate::pattern::translate_go_regex;
+
+    #[test]
+    fn a_long_search_is_costly_only_if_its_states_do_not_fit() {
+        let text = String::from_iter((0..60_000).map(|n| format!("{n:b}")));
+        let is_match = |pattern| {
+            let translated = translate_go_regex(pattern).expect("it is valid");
+            let matcher = Matcher::new(&translated, 1 << 20).expect("it fits");
+            kontiki_cost::RequestBudget::DEFAULT.run(|| matcher.is_match(&text))
+        };
+        assert_eq!(is_match("key-[a-z]{500}"), Ok(false));
+        assert_eq!(is_match("key-[a-z]{500}|1{15}"), Ok(true));
+        assert!(is_match("1[01]{500}[a-z]").is_err());
+    }
 
     #[test]
     fn many_large_classes_are_refused() {
