@@ -6,13 +6,14 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{CheckFailure, HealthCheck};
+use crate::checks::HealthCheck;
 use crate::health::{ClusterHealth, NodeHealth, ProbeResult};
+use crate::reasons::{Hold, Regression, RolloutFailure, Wait};
 use crate::rollout::{self, Goal, MachinePlan, MachineState, Outcome, Progress};
 
 /// How long a baseline waits for a failure to end, such as one from the restart before.
@@ -28,39 +29,6 @@ pub struct Baseline {
     pub failed_checks: BTreeMap<String, BTreeSet<HealthCheck>>,
     /// The node on which a probe pod has started.
     pub probe_node: Option<String>,
-}
-
-/// A check that has passed before the rollout, and fails with it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Regression {
-    /// The node.
-    pub node: String,
-    /// The check.
-    pub failure: CheckFailure,
-}
-
-/// Why no further machine changes yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// The last change is too recent.
-    Soaking,
-    /// The checks of this node are awaited.
-    Checking(String),
-    /// A probe pod on this node is awaited.
-    Probing(String),
-    /// The check may still recover.
-    Regressed(Regression),
-}
-
-impl fmt::Display for Hold {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Hold::Soaking => f.write_str("watching the changed machines (rollout.soakSeconds)"),
-            Hold::Checking(node) => write!(f, "waiting for the checks of {node}"),
-            Hold::Probing(node) => write!(f, "starting a probe pod on {node}"),
-            Hold::Regressed(r) => write!(f, "waiting for {}, where {}", r.node, r.failure),
-        }
-    }
 }
 
 /// The state of the gate.
@@ -216,12 +184,11 @@ pub fn plan(
         .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining));
     let outcome = match (verdict, outcome) {
         (Verdict::Open, outcome) | (_, outcome @ Outcome::Failed(_)) => outcome,
-        (Verdict::Failed(Regression { node, failure }), _) => Outcome::Failed(format!(
-            "{node}: {failure}. It passed before; if that is intended, add {} to spec.rollout.ignoredChecks",
-            failure.check
-        )),
+        (Verdict::Failed(regression), _) => {
+            Outcome::Failed(RolloutFailure::Regressed(regression.clone()))
+        }
         (Verdict::Held(_), outcome @ Outcome::Waiting(_)) if is_changing => outcome,
-        (Verdict::Held(hold), _) => Outcome::Waiting(hold.to_string()),
+        (Verdict::Held(hold), _) => Outcome::Waiting(Wait::Gate(hold.clone())),
     };
     (plans, outcome)
 }

@@ -18,6 +18,7 @@ pub mod gate;
 pub mod health;
 mod machine;
 mod profile;
+pub mod reasons;
 mod revocation;
 pub mod rollout;
 pub mod settings;

@@ -14,8 +14,9 @@ use std::time::Duration;
 use kontiki_json::Map;
 
 use crate::config::RolloutSpec;
+use crate::is_older;
 use crate::machine::{Assignment, Observed, StageRequest};
-use crate::{is_older, some_of};
+use crate::reasons::{MachineFailure, RemainingPods, RolloutFailure, StagingMachine, Wait};
 
 /// How long a machine has to stay available after it has confirmed a change.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ pub enum DrainState {
     #[default]
     NotStarted,
     /// These pods are still there.
-    Waiting(String),
+    Waiting(RemainingPods),
     /// No pod is left.
     Drained,
 }
@@ -112,7 +113,7 @@ pub enum Progress {
     /// It does not run, and changes when it returns.
     Unreachable,
     /// It cannot change, for this reason.
-    Failed(String),
+    Failed(MachineFailure),
 }
 
 /// What the leader does with a machine.
@@ -132,11 +133,11 @@ pub struct MachinePlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Machines are changing, or wait for this.
-    Waiting(String),
+    Waiting(Wait),
     /// All machines have it that can.
     Reached,
     /// The rollout has to be undone.
-    Failed(String),
+    Failed(RolloutFailure),
 }
 
 /// The plan for each machine, in their order, and the state of the whole.
@@ -149,7 +150,6 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
             .filter(|i| is_wanted(&machines[*i], &plans[*i].progress))
             .collect()
     };
-    let names = |indices: &[usize]| some_of(indices.iter().map(|i| &machines[*i].name), ", ");
     if goal.is_rollout {
         for (machine, plan) in machines.iter().zip(&plans) {
             // The failure of a machine's own options is not one of the rollout.
@@ -158,22 +158,27 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
                 has_goal(goal, machine) && machine.is_available
                     || goal.is_urgent && machine.member.is_none(),
             ) {
-                let outcome = Outcome::Failed(format!("{}: {why}", machine.name));
+                let outcome = Outcome::Failed(RolloutFailure::Machine {
+                    name: machine.name.clone(),
+                    why: why.clone(),
+                });
                 return (plans, outcome);
             }
         }
     }
     let staging = with(&plans, &|_, p| matches!(p, Progress::Staging(_)));
     if goal.is_upgrade && !staging.is_empty() {
-        let describe = |i: &usize| match &plans[*i].progress {
-            Progress::Staging(Some(error)) => format!("{} ({error})", machines[*i].name),
-            _ => machines[*i].name.clone(),
+        let describe = |i: &usize| StagingMachine {
+            name: machines[*i].name.clone(),
+            error: match &plans[*i].progress {
+                Progress::Staging(error) => error.clone(),
+                _ => None,
+            },
         };
-        let step = format!(
-            "staging {} on {}",
-            goal.version,
-            some_of(staging.iter().map(describe), ", ")
-        );
+        let step = Wait::Staging {
+            version: goal.version.clone(),
+            machines: staging.iter().map(describe).collect(),
+        };
         return (plans, Outcome::Waiting(step));
     }
     let is_open = |m: &MachineState, p: &Progress| match p {
@@ -218,12 +223,13 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
             advance(goal, &machines[*i], &mut plans[*i]);
         }
         Outcome::Waiting(match busy.len() {
-            0 => format!("{} workers wait", workers.len()),
-            n => format!(
-                "changing {}; {} more workers wait",
-                names(&busy),
-                workers.len() - n
-            ),
+            0 => Wait::PausedWorkers {
+                count: workers.len(),
+            },
+            n => Wait::Workers {
+                changing: busy.iter().map(|i| machines[*i].name.clone()).collect(),
+                pending: workers.len() - n,
+            },
         })
     };
     (plans, outcome)
@@ -317,10 +323,10 @@ fn assess(goal: &Goal, machine: &MachineState) -> MachinePlan {
             DrainState::Waiting(pods)
                 if machine.unchanged_for.as_secs() >= goal.limits.drain_timeout_seconds.into() =>
             {
-                Progress::Failed(format!(
-                    "{pods} did not leave within {} s",
-                    goal.limits.drain_timeout_seconds
-                ))
+                Progress::Failed(MachineFailure::NotDrained {
+                    pods: pods.clone(),
+                    seconds: goal.limits.drain_timeout_seconds,
+                })
             }
             DrainState::NotStarted => Progress::Pending,
             _ => Progress::Draining,
@@ -342,13 +348,14 @@ fn assess(goal: &Goal, machine: &MachineState) -> MachinePlan {
         if machine.is_available && (goal.is_upgrade || plan.progress == Progress::Done) {
             let is_late = machine.unchanged_for >= STAGE_TIME && goal.is_upgrade;
             plan.progress = match failure {
-                Some(failure) if is_late || !failure.is_retried => Progress::Failed(format!(
-                    "it runs {}, and cannot stage {}: {}",
-                    observed.version, goal.version, failure.message
-                )),
-                None if is_late => {
-                    Progress::Failed("it did not download the release in time".into())
+                Some(failure) if is_late || !failure.is_retried => {
+                    Progress::Failed(MachineFailure::NotStaged {
+                        running: observed.version.clone(),
+                        wanted: goal.version.clone(),
+                        message: failure.message.clone(),
+                    })
                 }
+                None if is_late => Progress::Failed(MachineFailure::SlowDownload),
                 _ => Progress::Staging(failure.map(|f| f.message.clone())),
             };
         } else if plan.progress == Progress::Done {
@@ -373,7 +380,9 @@ fn follow(
         goal.limits.trial_time() + REPORT_TIME
     };
     if let Some(why) = observed.failure_of(assigned) {
-        return Progress::Failed(why.to_owned());
+        return Progress::Failed(MachineFailure::Reported {
+            message: why.to_owned(),
+        });
     }
     let has_begun = observed.is_on_trial || observed.runs(assigned) || reboots;
     match (observed.runs(assigned), machine.is_available) {
@@ -381,14 +390,12 @@ fn follow(
         (true, false) if !goal.is_rollout => Progress::Done,
         (false, false) if !has_begun && machine.member.is_none() => Progress::Unreachable,
         _ if machine.unchanged_for < limit => Progress::Changing,
-        (_, true) => Progress::Failed(format!(
-            "it has not confirmed the change within {} s",
-            limit.as_secs()
-        )),
-        (_, false) => Progress::Failed(format!(
-            "it has not answered for {} s since the change",
-            limit.as_secs()
-        )),
+        (_, true) => Progress::Failed(MachineFailure::Unconfirmed {
+            seconds: limit.as_secs(),
+        }),
+        (_, false) => Progress::Failed(MachineFailure::Silent {
+            seconds: limit.as_secs(),
+        }),
     }
 }
 
@@ -417,7 +424,7 @@ fn start_next_master(
     machines: &[MachineState],
     plans: &mut [MachinePlan],
     open: &[usize],
-) -> String {
+) -> Wait {
     let rank = |i: &&usize| match plans[**i].progress {
         Progress::Changing => 0,
         Progress::Draining => 1,
@@ -435,39 +442,30 @@ fn start_next_master(
         .count();
     // With fewer than three voters, every restart interrupts the API.
     let has_quorum = others > voters.clone().count() / 2 || voters.clone().all(|m| m.is_available);
-    let remedy = "delete its Machine if it is lost";
+    let name = machine.name.clone();
     match plan.progress {
         Progress::Changing => {}
-        Progress::Unreachable if machine.is_available => {
-            return format!(
-                "waiting for the master {}, which makes no report: upgrade it by hand",
-                machine.name
-            );
-        }
-        Progress::Unreachable => {
-            return format!("waiting for the master {}; {remedy}", machine.name);
-        }
-        Progress::Pending if goal.limits.paused => {
-            return format!("the master {} is next", machine.name);
-        }
+        Progress::Unreachable if machine.is_available => return Wait::SilentMaster { name },
+        Progress::Unreachable => return Wait::AbsentMaster { name },
+        Progress::Pending if goal.limits.paused => return Wait::PausedMaster { name },
         _ if !has_quorum => {
-            let down = some_of(voters.filter(|m| !m.is_available).map(|m| &m.name), ", ");
-            return format!(
-                "a restart of {} would cost the quorum while {down} is down; {remedy}",
-                machine.name
-            );
+            let down = voters
+                .filter(|m| !m.is_available)
+                .map(|m| m.name.clone())
+                .collect();
+            return Wait::Quorum { name, down };
         }
         _ => advance(goal, machine, plan),
     }
-    match &machine.drain {
-        DrainState::Waiting(pods) => format!("draining the master {}: {pods}", machine.name),
-        _ => format!("changing the master {}", machine.name),
+    match machine.drain.clone() {
+        DrainState::Waiting(pods) => Wait::DrainingMaster { name, pods },
+        _ => Wait::ChangingMaster { name },
     }
 }
 
 /// `None` if the author of the change still has access.
 fn await_user(goal: &Goal, machines: &[MachineState]) -> Option<Outcome> {
-    let user = goal.awaited_user.as_ref()?;
+    let user = goal.awaited_user.clone()?;
     // Masters that needed no restart serve as before.
     let masters = machines
         .iter()
@@ -480,14 +478,10 @@ fn await_user(goal: &Goal, machines: &[MachineState]) -> Option<Outcome> {
     }
     Some(
         if masters.map(|m| m.unchanged_for).min()? < goal.limits.trial_time() {
-            Outcome::Waiting(format!(
-                "waiting for a request of {user}, to see that the change has not locked that user out"
-            ))
+            Outcome::Waiting(Wait::Author { user })
         } else {
             let seconds = goal.limits.trial_seconds;
-            Outcome::Failed(format!(
-                "no request of {user} has arrived within {seconds} s, so the change may have locked that user out"
-            ))
+            Outcome::Failed(RolloutFailure::LockedOut { user, seconds })
         },
     )
 }

@@ -87,13 +87,23 @@ pub fn start(
     // A restore, or a rotation that was undone, has taken the CA of such a certificate away.
     let current = current.filter(|identity| {
         CertificateSummary::from_pem(&identity.cert_pem)
-            .is_none_or(|s| !(1..s.ca_generation).contains(&certificate.ca_generation))
+            .is_none_or(|s| !is_ca_withdrawn(s.ca_generation, certificate.ca_generation))
     });
     let name = format!("certificate {:?}", certificate.purpose);
     tasks.spawn_until_cancelled(name, async move {
         rotate(&certificate, &client, &*clock, current).await;
     });
     Ok(())
+}
+
+/// Whether the CA of a certificate is of a later generation than the one that issues now.
+pub fn is_ca_withdrawn(generation: u32, issuing: u32) -> bool {
+    (1..generation).contains(&issuing)
+}
+
+/// Whether it is of an earlier one.
+pub fn is_ca_replaced(generation: u32, issuing: u32) -> bool {
+    generation < issuing
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -129,7 +139,7 @@ async fn rotate(
     // A newer CA shows that this machine is about to get the next phase of a rotation.
     let is_of_current_ca = |identity: &&Identity| {
         let summary = CertificateSummary::from_pem(&identity.cert_pem);
-        summary.is_some_and(|s| s.ca_generation >= certificate.ca_generation)
+        summary.is_some_and(|s| !is_ca_replaced(s.ca_generation, certificate.ca_generation))
     };
     loop {
         if let (false, Some(identity)) = (is_saved, &current) {

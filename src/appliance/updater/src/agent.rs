@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
-    API_VERSION, Assignment, AssignmentFailure, DiskReport, Machine, Observed, Profile,
-    RevocationObject, StageFailure, is_older, machines, revocations,
+    API_VERSION, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
+    StageFailure, machines, revocations,
 };
 use kontiki_json::json;
 use kontiki_machine::MachineRole;
@@ -25,6 +25,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL};
+use crate::planner::{
+    Acceptance, AgentAction, AgentPlanner, Refusal, TrialFacts, TrialProblem, TrialVerdict,
+};
 use crate::releases::{self, StageError};
 use crate::state::{Applied, NodeState};
 use crate::{addon_files, launcher, profile_files};
@@ -32,12 +35,6 @@ use crate::{addon_files, launcher, profile_files};
 /// How often the report is compared while nothing changes.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const TRIAL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a node has to stay healthy before it confirms a change.
-const HEALTHY_TIME: Duration = Duration::from_secs(1);
-/// The same for its own options, after which no soak follows. It fits into the shortest trial.
-const OPTIONS_HEALTHY_TIME: Duration = Duration::from_secs(3);
-/// For this long, crashes of a confirmed release return the machine to the one before.
-const PROBATION_TIME: Duration = Duration::from_mins(10);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// When a release that was refused is looked at again.
@@ -109,9 +106,8 @@ struct Agent {
 
 /// What the task that follows the assignments remembers.
 struct Memory {
-    failure: Option<AssignmentFailure>,
-    healthy_since: Option<Instant>,
-    confirmed_at: Instant,
+    planner: AgentPlanner,
+    started: Instant,
     /// The last report, and what the Machine had after it. The definition of an earlier release
     /// drops the fields that it does not know.
     reported: Option<(Observed, Option<Observed>)>,
@@ -126,7 +122,9 @@ impl Updater {
             let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
             while let Err(error) = register(&client, &self.name).await {
                 tracing::debug!(%error, "the Machine is not registered yet");
-                self.state.note_trial_problem(error_chain(&error));
+                self.state.note_trial_problem(TrialProblem::CallFailed {
+                    error: error_chain(&error),
+                });
                 sleep(if self.state.is_on_trial() {
                     TRIAL_INTERVAL
                 } else {
@@ -182,9 +180,8 @@ impl Agent {
     async fn follow_assignments(&self) {
         let state = &self.updater.state;
         let mut memory = Memory {
-            failure: state.dirs.read(FAILURE),
-            healthy_since: None,
-            confirmed_at: Instant::now(),
+            planner: AgentPlanner::new(state.dirs.read(FAILURE)),
+            started: Instant::now(),
             reported: None,
         };
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
@@ -200,8 +197,10 @@ impl Agent {
                             "this machine cannot follow its Machine"
                         );
                     }
-                    state.note_trial_problem(error_chain(&error));
-                    memory.healthy_since = None;
+                    state.note_trial_problem(TrialProblem::CallFailed {
+                        error: error_chain(&error),
+                    });
+                    memory.planner.interrupt();
                 }
             }
             let delay = if state.is_on_trial() {
@@ -221,88 +220,62 @@ impl Agent {
             return register(&self.client, name).await;
         };
         let running = state.running();
-        let is_current = |a: &Assignment| {
-            a.has_same_effect(&running.assignment) && a.version == program_version()
-        };
-        if let Some(assigned) = &machine.status.assigned {
-            if let Some(user) = &assigned.awaited_user
-                && is_current(assigned)
-            {
-                node.await_user(user);
+        let previous = state.dirs.read::<Applied>(PREVIOUS).map(|p| p.assignment);
+        let now = memory.started.elapsed();
+        let actions = memory.planner.plan(
+            state.facts(&running),
+            previous.as_ref(),
+            &machine.status,
+            now,
+        );
+        for action in actions {
+            match action {
+                AgentAction::AwaitUser(user) => node.await_user(user),
+                AgentAction::RemoveFailure => {
+                    let _stays_without_effect = state.dirs.remove(FAILURE);
+                }
+                AgentAction::RemovePrevious => {
+                    let _tried_again = state.dirs.remove(PREVIOUS);
+                }
+                AgentAction::CheckTrial => self.check_trial(&running, memory).await?,
+                AgentAction::Consider(assigned) => {
+                    if let Err(why) = self.accept(assigned, &machine, memory).await? {
+                        tracing::error!("this machine refuses a change: {why}");
+                        memory.planner.refuse(assigned, &why);
+                    }
+                }
             }
-            if memory
-                .failure
-                .take_if(|f| f.assignment != *assigned)
-                .is_some()
-            {
-                let _stays_without_effect = state.dirs.remove(FAILURE);
-            }
-        }
-        if state.is_on_trial() {
-            self.check_trial(&running, memory).await?;
-        } else if let Some(assigned) = machine
-            .status
-            .assigned
-            .as_ref()
-            .filter(|a| !is_current(a) && memory.failure.is_none())
-            && let Err(message) = self.accept(assigned, &machine, memory).await?
-        {
-            tracing::error!("this machine refuses a change: {message}");
-            memory.failure = Some(AssignmentFailure {
-                assignment: assigned.clone(),
-                message,
-            });
-        }
-        let is_too_old =
-            |p: Applied| is_older(&p.assignment.version, &machine.status.finalized_version);
-        if state
-            .dirs
-            .read(PREVIOUS)
-            .is_some_and(|p| memory.confirmed_at.elapsed() > PROBATION_TIME || is_too_old(p))
-        {
-            let _tried_again = state.dirs.remove(PREVIOUS);
         }
         self.report(&machine, state.is_on_trial(), memory).await
     }
 
     async fn check_trial(&self, running: &Applied, memory: &mut Memory) -> Result<(), CallError> {
-        let state = &self.updater.state;
-        let problem = self
-            .updater
-            .node
-            .check_health()
-            .await?
-            .filter(|_| running.was_healthy);
-        let mut problem = problem.or_else(|| {
-            kontiki_os::bootloader::is_on_trial().then(|| "the boot is not committed".to_owned())
-        });
-        let mut healthy_time = HEALTHY_TIME;
-        if let Some(excused) = &running.excused_checks {
-            let failures = self.updater.node.failed_checks().await?;
-            let regression = failures.iter().find(|f| !excused.contains(&f.check));
-            problem = problem.or(regression.map(ToString::to_string));
-            healthy_time = OPTIONS_HEALTHY_TIME;
-        }
-        if let Some(problem) = problem {
-            memory.healthy_since = None;
-            state.note_trial_problem(problem);
-        } else if memory
-            .healthy_since
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            >= healthy_time
-        {
-            match state.confirm() {
+        let Updater { state, node, .. } = &self.updater;
+        let facts = TrialFacts {
+            was_healthy: running.was_healthy,
+            health_problem: node.check_health().await?,
+            is_boot_on_trial: kontiki_os::bootloader::is_on_trial(),
+            excused_checks: running.excused_checks.as_ref(),
+            failed_checks: match running.excused_checks {
+                Some(_) => node.failed_checks().await?,
+                None => Vec::new(),
+            },
+        };
+        match memory.planner.judge(facts, memory.started.elapsed()) {
+            TrialVerdict::Failing(problem) => state.note_trial_problem(problem),
+            TrialVerdict::Settling => {}
+            TrialVerdict::Confirm => match state.confirm() {
                 Ok(()) => tracing::info!(
                     version = program_version(),
                     profile = running.profile.id,
                     "this machine has confirmed its change"
                 ),
                 Err(error) => {
-                    state.note_trial_problem(format!("the change cannot be saved: {error}"));
+                    state.note_trial_problem(TrialProblem::NotSaved {
+                        error: error.to_string(),
+                    });
                 }
-            }
-            memory.confirmed_at = Instant::now();
+            },
         }
         Ok(())
     }
@@ -313,30 +286,33 @@ impl Agent {
         assigned: &Assignment,
         machine: &Machine,
         memory: &mut Memory,
-    ) -> Result<Result<(), String>, CallError> {
+    ) -> Result<Result<(), Refusal>, CallError> {
         let Updater { state, node, .. } = &self.updater;
         let mut applied = Applied {
             assignment: assigned.clone(),
             ..Applied::of(node.profile(&assigned.profile).await?)
         };
-        let disagreements = node.disagreements(&applied.profile);
-        if state.dirs.predates_cluster_config() && !disagreements.is_empty() {
-            return Ok(Err(format!(
-                "it has run with {} since before the cluster had a ClusterConfig; put these values there, or restart it without them",
-                disagreements.join(", ")
-            )));
-        }
-        let is_new_program = assigned.version != program_version();
-        let unsaved = |error: std::io::Error| format!("the change cannot be saved: {error}");
-        match node.needs_restart(&applied).await {
-            Err(why) if !is_new_program => {
-                return Ok(Err(kontiki_cluster::settings::with_field_names(&why)));
-            }
-            Ok(false) if !is_new_program => return Ok(state.adopt(applied).map_err(unsaved)),
-            _ => {}
-        }
+        let own_flags = match state.dirs.predates_cluster_config() {
+            true => node.disagreements(&applied.profile),
+            false => Vec::new(),
+        };
+        let unsaved = |error: std::io::Error| Refusal::NotSaved {
+            error: error.to_string(),
+        };
+        let needs_restart = node.needs_restart(&applied).await;
+        let acceptance = state
+            .facts(&state.running())
+            .accept(assigned, own_flags, needs_restart);
+        let (reboots, compares_checks) = match acceptance {
+            Acceptance::Refuse(why) => return Ok(Err(why)),
+            Acceptance::Adopt => return Ok(state.adopt(applied).map_err(unsaved)),
+            Acceptance::Try {
+                reboots,
+                compares_checks,
+            } => (reboots, compares_checks),
+        };
         applied.was_healthy = node.check_health().await?.is_none();
-        if !is_new_program && assigned.profile == state.running().profile.id {
+        if compares_checks {
             let failures = node.failed_checks().await?;
             let mut excused = machine.status.ignored_checks.clone();
             excused.extend(failures.iter().map(|f| f.check));
@@ -344,11 +320,10 @@ impl Agent {
         }
         // Otherwise the leader could not tell a machine that cuts itself off from one that is off.
         self.report(machine, true, memory).await?;
-        let reboots = is_new_program && state.dirs.is_image;
         if reboots {
             applied.reboot_from = Some(launcher::boot_id());
-            if let Err(why) = releases::prepare_reboot(&state.dirs, &assigned.version).await {
-                return Ok(Err(why));
+            if let Err(error) = releases::prepare_reboot(&state.dirs, &assigned.version).await {
+                return Ok(Err(Refusal::SlotNotWritten { error }));
             }
         }
         if let Err(error) = state.dirs.write(TRIAL, &applied) {
@@ -402,7 +377,7 @@ impl Agent {
             profile: running.profile.id,
             options: running.assignment.options,
             is_on_trial,
-            failure: memory.failure.clone(),
+            failure: memory.planner.failure.clone(),
             stage_failure: self.stage_failure.lock().clone(),
             disks: disks([&dirs.data, &dirs.config]),
             ..Observed::default()
@@ -457,25 +432,16 @@ impl Agent {
                 .get("", name)
                 .map(|m| m.status.clone())
                 .unwrap_or_default();
-            let stored = [TRIAL, PREVIOUS, ACTIVE]
-                .map(|file| state.dirs.read::<Applied>(file).map(|a| a.assignment));
-            let assigned = stored
-                .iter()
-                .chain([&status.assigned])
-                .flatten()
-                .map(|a| a.version.as_str());
-            let wanted: Vec<&str> = assigned
-                .chain(
-                    status
-                        .stage
-                        .iter()
-                        .flat_map(|s| [&*s.version, releases::PARTIAL_DIR]),
-                )
-                .collect();
-            if let Err(error) = state
-                .dirs
-                .remove_unused_releases(&status.finalized_version, &wanted)
-            {
+            let stored = [TRIAL, PREVIOUS, ACTIVE].map(|file| state.dirs.read::<Applied>(file));
+            let stored = Vec::from_iter(stored.into_iter().flatten().map(|a| a.assignment.version));
+            let running = state.running();
+            let is_kept = |name: &str| match name {
+                releases::PARTIAL_DIR => status.stage.is_some(),
+                version => state
+                    .facts(&running)
+                    .keeps_release(version, &stored, &status),
+            };
+            if let Err(error) = state.dirs.retain_releases(is_kept) {
                 tracing::warn!(%error, "an unused release cannot be removed");
             }
             let (mut delay, mut failure) = (STAGE_RETRY_INTERVAL, None);

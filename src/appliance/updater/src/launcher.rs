@@ -15,6 +15,7 @@ use kontiki_machine::release::program_version;
 use serde::Deserialize;
 
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, RESTORED_RELEASE, SLOTS, TRIAL, UpdaterDirs};
+use crate::planner::{StartAction, StartFacts, UndoReason, staged_release};
 
 /// The variables with which the installed program starts a staged one. The first has the process
 /// ID, as children inherit it.
@@ -23,8 +24,6 @@ const INSTALLED_PROGRAM: &str = "KONTIKI_INSTALLED_PROGRAM";
 const INSTALLED_VERSION: &str = "KONTIKI_INSTALLED_VERSION";
 /// The file in the run directory with the number of starts that have not ended in order.
 const STARTS_FILE: &str = "starts";
-/// A release that was just confirmed is undone after this many crashes.
-const CRASHES_MAX: u32 = 3;
 /// The time in which a program has to stop itself after its trial has run out.
 const STOP_SECONDS: u64 = 15;
 
@@ -108,7 +107,10 @@ pub fn begin_start(dirs: &UpdaterDirs) {
             if !undo(
                 dirs,
                 TRIAL,
-                &format!("{} does not start: {error}", head.version()),
+                &UndoReason::NotStarted {
+                    version: head.version().to_owned(),
+                    error: error.to_string(),
+                },
             ) {
                 break;
             }
@@ -120,16 +122,15 @@ pub fn begin_start(dirs: &UpdaterDirs) {
 /// Replaces the process with the program of the confirmed assignment, if that is a staged one.
 /// Commands that read the node's disk call it too.
 pub fn run_active_program(dirs: &UpdaterDirs) {
-    let active = dirs
-        .read::<Head>(ACTIVE)
-        .or_else(|| dirs.read(RESTORED_RELEASE))
-        .filter(|_| !is_launched() && !dirs.is_image);
-    // Without a staged program, the administrator has installed another release by hand.
-    if let Some(head) = active
-        .filter(|h| h.version() != program_version() && dirs.staged_program(h.version()).exists())
-    {
-        let error = exec_staged(dirs, head.version());
-        tracing::error!(%error, "{} does not start; going on with {}", head.version(), program_version());
+    if is_launched() || dirs.is_image {
+        return;
+    }
+    let heads = [ACTIVE, RESTORED_RELEASE].map(|file| dirs.read::<Head>(file));
+    let [active, restored] = heads.each_ref().map(|h| h.as_ref().map(Head::version));
+    let is_staged = |v: &str| v != program_version() && dirs.staged_program(v).exists();
+    if let Some(version) = staged_release(active, restored, is_staged) {
+        let error = exec_staged(dirs, version);
+        tracing::error!(%error, "{version} does not start; going on with {}", program_version());
     }
 }
 
@@ -157,42 +158,26 @@ fn undo_if_failed(dirs: &UpdaterDirs, crashes: u32) {
     {
         tracing::warn!(%error, "a rollback would need this release again");
     }
-    match dirs.read::<Head>(TRIAL) {
-        Some(trial) => match &trial.reboot_from {
-            // The boot loader watches over this trial.
-            Some(_) if trial.version() == program_version() => {}
-            // The reboot has not happened, and is asked for again.
-            Some(boot) if *boot == boot_id() => drop(dirs.remove(TRIAL)),
-            Some(_) => {
-                undo(
-                    dirs,
-                    TRIAL,
-                    &format!(
-                        "{} did not boot, or its node did not become ready",
-                        trial.version()
-                    ),
-                );
-                // The next attempt writes the slot again.
-                if let Some([_, other]) = slot_names() {
-                    let _stays_as_it_is = record_slot(dirs, other, None);
-                }
+    let trial = dirs.read::<Head>(TRIAL);
+    let facts = StartFacts {
+        program: program_version(),
+        boot_id: &boot_id(),
+        trial: trial
+            .as_ref()
+            .map(|t| (t.version(), t.reboot_from.as_deref())),
+        has_previous: dirs.cluster().join(PREVIOUS).exists(),
+        crashes,
+    };
+    match facts.plan() {
+        Some(StartAction::ForgetTrial) => drop(dirs.remove(TRIAL)),
+        Some(StartAction::UndoTrial(why)) => {
+            undo(dirs, TRIAL, &why);
+            // The next attempt writes the slot again.
+            if let (UndoReason::NotBooted { .. }, Some([_, other])) = (why, slot_names()) {
+                let _stays_as_it_is = record_slot(dirs, other, None);
             }
-            None if crashes > 0 => {
-                _ = undo(
-                    dirs,
-                    TRIAL,
-                    "the program crashed or hung with the change; its log has the last lines",
-                );
-            }
-            None => {}
-        },
-        None if crashes >= CRASHES_MAX && dirs.cluster().join(PREVIOUS).exists() => {
-            undo(
-                dirs,
-                ACTIVE,
-                &format!("the new release crashed {crashes} times; its log has the last lines"),
-            );
         }
+        Some(StartAction::ReturnToPrevious(why)) => _ = undo(dirs, ACTIVE, &why),
         None => {}
     }
 }
@@ -203,19 +188,20 @@ pub fn undo_trial(dirs: &UpdaterDirs, error: &str) -> bool {
     let is_own_trial = dirs
         .read::<Head>(TRIAL)
         .is_some_and(|trial| trial.reboot_from.is_none());
-    is_own_trial && undo(dirs, TRIAL, &format!("the node has stopped: {error}"))
+    let error = error.to_owned();
+    is_own_trial && undo(dirs, TRIAL, &UndoReason::Stopped { error })
 }
 
 /// Undoes the assignment in [`TRIAL`] or [`ACTIVE`], and keeps the reason for the report. Returns
 /// whether it did.
-pub(crate) fn undo(dirs: &UpdaterDirs, file: &str, why: &str) -> bool {
+pub(crate) fn undo(dirs: &UpdaterDirs, file: &str, why: &UndoReason) -> bool {
     let Some(head) = dirs.read::<Head>(file) else {
         return false;
     };
     tracing::error!("this machine undoes its last change: {why}");
     if let Err(error) = dirs.write(
         FAILURE,
-        &json!({"assignment": head.assignment, "message": why}),
+        &json!({"assignment": head.assignment, "message": why.to_string()}),
     ) {
         tracing::warn!(%error, "the reason is not saved");
     }

@@ -2,7 +2,8 @@
 //! with each new assignment, and undoes one that it cannot confirm.
 //!
 //! Entry points: [`launcher::begin_start`] is the first step of a node, [`NodeState`] has what it
-//! runs with, and [`Updater::start`] connects it to the cluster.
+//! runs with, and [`Updater::start`] connects it to the cluster. They execute what [`planner`]
+//! decides.
 //!
 //! Invariants: a start needs only the disk. A change is undone by removing a file, which works
 //! without the cluster, on a full disk, and whatever the new program does. The installed program
@@ -13,6 +14,7 @@ mod agent;
 mod dirs;
 pub mod epoch;
 pub mod launcher;
+pub mod planner;
 mod profile_files;
 mod releases;
 mod state;

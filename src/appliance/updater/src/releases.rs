@@ -100,24 +100,15 @@ impl UpdaterDirs {
         slots.remove(launcher::slot_names()?[1])?
     }
 
-    /// Removes the staged releases that are neither wanted, nor the way back. A slot of the node
-    /// image needs no copy.
-    pub(crate) fn remove_unused_releases(
-        &self,
-        finalized: &str,
-        wanted: &[&str],
-    ) -> io::Result<()> {
+    /// Removes the other entries of the directory of releases.
+    pub(crate) fn retain_releases(&self, is_kept: impl Fn(&str) -> bool) -> io::Result<()> {
         for entry in files::if_exists(fs::read_dir(self.releases()))?
             .into_iter()
             .flatten()
         {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let is_kept = match name == program_version() {
-                true => !self.is_image,
-                false => wanted.contains(&&*name) || name == finalized && !self.is_image,
-            };
-            if !is_kept {
+            if !is_kept(&name) {
                 fs::remove_dir_all(entry.path())?;
             }
         }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL, UpdaterDirs};
+use crate::planner::{Running, TrialProblem, UndoReason};
 use crate::{launcher, profile_files};
 
 /// An assignment with its profile, as it is stored.
@@ -69,7 +70,7 @@ pub struct NodeState {
     pub restart: CancellationToken,
     running: Mutex<Applied>,
     /// While it is on trial: why it is not confirmed yet.
-    trial: Mutex<Option<String>>,
+    trial: Mutex<Option<TrialProblem>>,
 }
 
 impl NodeState {
@@ -80,7 +81,7 @@ impl NodeState {
             dirs,
             restart: CancellationToken::new(),
             running: Mutex::new(running),
-            trial: Mutex::new(is_trial.then(|| "it has not reached the cluster".to_owned())),
+            trial: Mutex::new(is_trial.then_some(TrialProblem::NotConnected)),
         }
     }
 
@@ -89,11 +90,20 @@ impl NodeState {
         self.running.lock().clone()
     }
 
+    pub(crate) fn facts<'a>(&self, running: &'a Applied) -> Running<'a> {
+        Running {
+            program: program_version(),
+            assignment: &running.assignment,
+            is_on_trial: self.is_on_trial(),
+            is_image: self.dirs.is_image,
+        }
+    }
+
     pub(crate) fn is_on_trial(&self) -> bool {
         self.trial.lock().is_some()
     }
 
-    pub(crate) fn note_trial_problem(&self, problem: String) {
+    pub(crate) fn note_trial_problem(&self, problem: TrialProblem) {
         if let Some(why) = &mut *self.trial.lock() {
             *why = problem;
         }
@@ -110,7 +120,10 @@ impl NodeState {
                 && launcher::undo(
                     &self.dirs,
                     TRIAL,
-                    &format!("it was not healthy within {seconds} s: {why}"),
+                    &UndoReason::TimedOut {
+                        seconds,
+                        problem: why.clone(),
+                    },
                 )
             {
                 self.restart.cancel();
@@ -120,10 +133,12 @@ impl NodeState {
 
     /// Ends the trial.
     pub(crate) fn confirm(&self) -> io::Result<()> {
+        let running = self.running();
+        let running = self.facts(&running);
         let (mut trial, dirs) = (self.trial.lock(), &self.dirs);
         let earlier = dirs.read::<Applied>(ACTIVE);
         dirs.remove(PREVIOUS)?;
-        if !dirs.is_image && earlier.is_some_and(|e| e.assignment.version != program_version()) {
+        if earlier.is_some_and(|e| running.keeps_previous(&e.assignment)) {
             std::fs::hard_link(dirs.cluster().join(ACTIVE), dirs.cluster().join(PREVIOUS))?;
         }
         dirs.rename(TRIAL, ACTIVE)?;

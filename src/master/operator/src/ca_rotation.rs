@@ -1,8 +1,11 @@
 //! Decides when the CAs enter the next phase of a rotation, and publishes them to joining machines.
 
+use std::fmt;
+
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_client::Kubeconfig;
+use kontiki_cluster::{Machine, some_of};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::metadata;
@@ -11,10 +14,11 @@ use kontiki_pki::bootstrap::{
     CLUSTER_INFO_FORMER_CAS, CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE,
 };
 use kontiki_pki::rotation::Validity;
-use kontiki_pki::{ClusterKeys, RotationPhase, ca, kubeconfig};
+use kontiki_pki::{ClusterKeys, RevocationList, RotationPhase, ca, kubeconfig};
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind, if_exists};
 
-use crate::record::{RotationRequest, internal};
+use crate::machines::KnownMachine;
+use crate::record::{Record, RotationRequest, internal};
 
 /// A rotation starts by itself this long before the CA expires, or in the last fifth of its
 /// validity. Certificates are valid for a year, so all are replaced by then without any action.
@@ -22,11 +26,38 @@ const ROTATE_BEFORE: SignedDuration = SignedDuration::from_hours(400 * 24);
 /// When a phase that was undone is tried again.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
 
+/// What the certificates of the CAs say.
+pub(crate) struct CaFacts {
+    pub(crate) generation: u32,
+    pub(crate) pin: String,
+    /// The end of the CA that issues.
+    pub(crate) not_after: Timestamp,
+    last_trusted: Option<Validity>,
+}
+
+impl CaFacts {
+    pub(crate) fn of(keys: &ClusterKeys) -> Result<CaFacts, CallError> {
+        let trust = keys.trust();
+        let trusted = ca::split_bundle(&trust.ca_pem).unwrap_or_default();
+        Ok(CaFacts {
+            generation: trust.generation,
+            pin: ca::public_key_pin(&keys.ca_cert_pem).map_err(internal)?,
+            not_after: Validity::from_pem(&keys.ca_cert_pem)
+                .map_err(internal)?
+                .not_after,
+            last_trusted: trusted.last().and_then(|pem| Validity::from_pem(pem).ok()),
+        })
+    }
+}
+
 /// The request that the age of the CAs makes: to replace one that expires soon, or to retire one
 /// that has expired.
-pub(crate) fn automatic_request(keys: &ClusterKeys, now: Timestamp) -> Option<RotationRequest> {
-    let trusted = ca::split_bundle(&keys.trust().ca_pem).ok()?;
-    let validity = Validity::from_pem(trusted.last()?).ok()?;
+pub(crate) fn automatic_request(
+    keys: &ClusterKeys,
+    ca: &CaFacts,
+    now: Timestamp,
+) -> Option<RotationRequest> {
+    let validity = ca.last_trusted.as_ref()?;
     let remaining = validity.not_after.duration_since(now);
     let lifetime = validity.not_after.duration_since(validity.not_before);
     let retires = match keys.rotation_phase() {
@@ -45,8 +76,8 @@ pub(crate) fn automatic_request(keys: &ClusterKeys, now: Timestamp) -> Option<Ro
 }
 
 /// Why clients refuse the cluster, if the CA that issues has expired.
-pub(crate) fn expiry_problem(keys: &ClusterKeys, now: Timestamp) -> Option<String> {
-    let end = Validity::from_pem(&keys.ca_cert_pem).ok()?.not_after;
+pub(crate) fn expiry_problem(ca: &CaFacts, now: Timestamp) -> Option<String> {
+    let end = ca.not_after;
     (end < now).then(|| {
         format!(
             "the CA expired at {end}, so kubectl and pods refuse the API until it is replaced. That needs all masters, and a rollout that is not paused: see `kontiki certs list`"
@@ -54,7 +85,70 @@ pub(crate) fn expiry_problem(keys: &ClusterKeys, now: Timestamp) -> Option<Strin
     })
 }
 
+/// Why a request for a rotation is refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RotationRefusal {
+    NothingToRetire,
+    MasterDown { name: String },
+    InUse { users: Vec<String> },
+}
+
+impl fmt::Display for RotationRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NothingToRetire => write!(
+                f,
+                "there is no old CA to retire: run `kontiki certs rotate-ca` first, and let it finish"
+            ),
+            Self::MasterDown { name } => write!(
+                f,
+                "the master {name} is down or makes no report, and each phase needs all masters; delete its Machine if it is lost"
+            ),
+            Self::InUse { users } => write!(
+                f,
+                "the old CA is still used by {}. A client leaves this list ten seconds after it has connected from that address with a new certificate (`kontiki kubeconfig create` or `renew`); --force locks them out",
+                some_of(users, ", ")
+            ),
+        }
+    }
+}
+
 impl RotationRequest {
+    /// The request to store; `None` if the cluster has what it asks for.
+    pub(crate) fn admit(
+        &self,
+        record: &Record,
+        machines: &[KnownMachine],
+        revoked: &RevocationList,
+        is_forced: bool,
+    ) -> Result<Option<RotationRequest>, RotationRefusal> {
+        let keys = &record.current.keys;
+        let is_issuing = keys.rotation_phase() == Some(RotationPhase::Issuing);
+        if self.retires && !is_issuing {
+            return Err(RotationRefusal::NothingToRetire);
+        }
+        let mut masters = machines.iter().filter(|m| m.member.is_some());
+        let down = masters.find(|m| !m.is_available() || m.observed().is_none());
+        if let Some(master) = down.filter(|_| record.rotation.is_none()) {
+            return Err(RotationRefusal::MasterDown {
+                name: master.name.clone(),
+            });
+        }
+        if self.retires && !is_forced {
+            let present = machines.iter().filter(|m| m.takes_part());
+            let objects = Vec::from_iter(present.filter_map(|m| m.object.as_deref().cloned()));
+            let users = Machine::users_of_earlier_cas(&objects, revoked, keys.trust().generation);
+            if !users.is_empty() {
+                return Err(RotationRefusal::InUse { users });
+            }
+        }
+        // A request that is under way is not taken back by one that asks for less.
+        Ok((self.retires || !is_issuing).then(|| RotationRequest {
+            is_stolen: self.is_stolen || record.rotation.as_ref().is_some_and(|r| r.is_stolen),
+            ..self.clone()
+        }))
+    }
+
     /// Whether it needs no further phase. The keys have had at least one since it was made.
     pub(crate) fn is_fulfilled_by(&self, keys: &ClusterKeys) -> bool {
         keys.rotation_phase() == (!self.retires).then_some(RotationPhase::Issuing)
@@ -125,7 +219,7 @@ mod tests {
             .expect("keys");
         let retires = |keys, days: i64| {
             let now = Timestamp::now() + SignedDuration::from_hours(days * 24);
-            automatic_request(keys, now).map(|request| request.retires)
+            automatic_request(keys, &CaFacts::of(keys).unwrap(), now).map(|request| request.retires)
         };
         assert_eq!(
             [retires(&first, 3200), retires(&first, 3300)],
@@ -140,6 +234,7 @@ mod tests {
             [retires(&first, 6000), retires(&issuing, 6000)],
             [Some(false), Some(true)]
         );
+        let first = CaFacts::of(&first).unwrap();
         assert_eq!(expiry_problem(&first, Timestamp::now()), None);
         assert!(expiry_problem(&first, Timestamp::MAX).is_some());
     }

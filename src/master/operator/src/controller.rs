@@ -1,45 +1,45 @@
-//! [`ClusterController`]: the loop that compares the ClusterConfig with the record, and the record
-//! with the machines.
+//! [`ClusterController`]: the loop that collects the inventory of the cluster, and executes the
+//! plans for it.
 
-mod changes;
+mod executor;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions;
 use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
-use kontiki_cluster::gate::{self, Verdict};
-use kontiki_cluster::rollout::{DrainState, Goal, MachinePlan, MachineState, Outcome, Progress};
+use kontiki_cluster::reasons::MissingVirtualIp;
 use kontiki_cluster::{
-    API_VERSION, Assignment, CLUSTER_NAME, CaStatus, ClusterConfig, ClusterStatus, Machine,
-    MachineStatus, RevocationObject, Settings, cluster_configs, definitions, is_older, reason,
-    some_of,
+    API_VERSION, CLUSTER_NAME, ClusterConfig, Login, Machine, RevocationObject, Settings,
+    cluster_configs, definitions, is_older,
 };
-use kontiki_join::drain;
 use kontiki_json::{Value, json};
 use kontiki_machine::release::program_version;
-use kontiki_pki::rotation::Validity;
+use kontiki_model::core_v1::Secret;
 use kontiki_raft::Store;
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::views::NodeView as Node;
 use kontiki_reconcile::{
-    Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
-    PatchKind, Selection,
+    Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, Selection,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::ca_rotation::{self, CaFacts};
 use crate::health_monitor::HealthMonitor;
-use crate::machines::{self, FINALIZER, KnownMachine, merge_patch, set_finalizer};
+use crate::machines::{self, KnownMachine};
 use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
+use crate::planner::Planner;
+use crate::planner::plan::{Inventory, Next, TaskResults};
 use crate::probe_pod::PodProber;
 use crate::record::{ClusterState, Record, internal};
-use crate::{ca_rotation, epoch, staleness, status};
+use crate::staleness;
 
 /// The time between two passes while nothing changes, and while a machine does.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -50,9 +50,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const CLEAN_UP_INTERVAL: Duration = Duration::from_hours(1);
 
-/// What has to stay the same for the time of a health gate to run.
-type GateInputs = (Option<Assignment>, [bool; 3]);
-
 /// The controller of one term.
 pub(crate) struct ClusterController {
     operator: Arc<Operator>,
@@ -60,24 +57,16 @@ pub(crate) struct ClusterController {
     events: EventRecorder,
     metrics: Arc<ClusterMetrics>,
     health: HealthMonitor,
-    /// On the clock of `health`, while a rollout has no baseline yet.
-    measures_baseline_since: Option<Duration>,
+    planner: Planner,
     /// Notified when the status of the ClusterConfig is up to date.
     refreshed: Arc<Notify>,
     configs: Informer<ClusterConfig>,
     machines: Informer<Machine>,
     nodes: Informer<Node>,
     changed: Arc<Notify>,
-    /// Since when each machine has been in its state. A new leader starts its gates anew.
-    gates: HashMap<String, (GateInputs, Instant)>,
-    /// The spec that cannot be rolled out, why, and when that is checked again.
-    blocked: Option<(String, String, Instant)>,
-    /// Whether the last pass has left no machine with a change.
-    is_settled: bool,
     /// The cluster version and the profile for which the definitions and the CAs were published.
     published: Option<(String, String)>,
     next_clean_up: Instant,
-    leads_since: Instant,
 }
 
 /// Installs the definitions and writes the record, in a cluster that has none.
@@ -90,25 +79,9 @@ async fn initialize(
     if records.read().await?.is_none() {
         definitions::bundle().apply(client.api()).await?;
         let version = program_version().to_owned();
-        let mut record = Record {
-            cluster: records.store.cluster_id().to_owned(),
-            epoch: None,
-            current: ClusterState::new(
-                version.clone(),
-                settings.clone(),
-                BTreeMap::new(),
-                operator.parts.keys.clone(),
-            ),
-            rollout: None,
-            baseline: None,
-            failure: None,
-            rotation: None,
-            stolen_keys: None,
-            attempt: 0,
-            finalized: version,
-            snapshot: None,
-            revision: 0,
-        };
+        let keys = operator.parts.keys.clone();
+        let state = ClusterState::new(version, settings.clone(), BTreeMap::new(), keys);
+        let mut record = Record::new(records.store.cluster_id().to_owned(), state);
         records.write(&mut record).await?;
     }
     let one = ListParams {
@@ -161,17 +134,13 @@ impl ClusterController {
             nodes: prober.nodes.clone(),
             metrics: Arc::new(ClusterMetrics::new(&operator.parts.metrics)),
             health: HealthMonitor::new(prober, changed.clone(), tasks.clone()),
-            measures_baseline_since: None,
+            planner: Planner::default(),
             refreshed: Arc::default(),
             operator,
             client,
             changed,
-            gates: HashMap::new(),
-            blocked: None,
-            is_settled: false,
             published: None,
             next_clean_up: Instant::now(),
-            leads_since: Instant::now(),
         };
         let [on_config, on_machine, on_node] = [(); 3].map(|()| controller.changed.clone());
         controller
@@ -232,11 +201,8 @@ impl ClusterController {
     /// Returns whether a machine is changing.
     async fn pass(&mut self) -> Result<bool, CallError> {
         let record = self.operator.parts.records.read().await?;
-        let mut record = record.ok_or_else(|| internal("the cluster's record is gone"))?;
+        let record = record.ok_or_else(|| internal("the cluster's record is gone"))?;
         let config = self.config(&record).await?;
-        if epoch::release_held_upgrade(&mut record, &config) {
-            self.operator.parts.records.write(&mut record).await?;
-        }
         self.publish(&record).await?;
         let known = machines::combine(
             self.machines.list(),
@@ -244,66 +210,80 @@ impl ClusterController {
             &self.operator.members().await?,
         );
         self.health.observe(&known, &config.spec.rollout);
-        let stolen = self.replace_stolen_keys(&mut record, &config).await?;
-        let blocked = self
-            .choose_goal(&mut record, &config, &known)
-            .await?
-            .or(stolen);
-        let taking_part: Vec<&KnownMachine> = known.iter().filter(|m| m.takes_part()).collect();
-        let states = self.states(&taking_part).await;
-        let goal = goal(&record, &config);
-        let verdict = self.verdict(&mut record, &goal, &states).await?;
-        self.health.start_checks(&known, &verdict);
-        self.health.start_probe(&goal.limits, &verdict);
-        let (plans, mut outcome) = gate::plan(&goal, &states, &verdict);
-        if let Some(why) = virtual_ip_problem(&record)
-            .filter(|_| outcome == Outcome::Reached && record.changes_virtual_ip())
-        {
-            let is_over = states.iter().any(|s| {
-                s.member.is_some_and(|m| m.is_leader)
-                    && s.unchanged_for >= config.spec.rollout.trial_time()
-            });
-            outcome = if is_over {
-                Outcome::Failed(why)
-            } else {
-                Outcome::Waiting(why)
-            };
-        }
-        if self.end_rollout(&mut record, &config, &outcome).await? {
-            self.is_settled = false;
-            self.changed.notify_one();
-            return Ok(true);
-        }
-        self.is_settled = outcome == Outcome::Reached;
-        let by_name: HashMap<&str, &MachinePlan> =
-            states.iter().map(|s| &*s.name).zip(&plans).collect();
-        for machine in &known {
-            let plan = by_name.get(&*machine.name).copied();
-            // One Machine that cannot be written does not hold up the others.
-            match self.update_machine(machine, plan, &record, &config).await {
-                Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
-                Err(e) => tracing::warn!(
-                    machine = machine.name,
-                    error = error_chain(&e),
-                    "a Machine is not up to date"
-                ),
-                Ok(()) => {}
+        let ca = CaFacts::of(&record.current.keys)?;
+        let mut inventory = Inventory {
+            record: &record,
+            config: &config,
+            machines: &known,
+            health: &self.health.nodes,
+            ca: &ca,
+            logins: self.logins(&record, &config).await?,
+            missing_virtual_ip: missing_virtual_ip(&record),
+            store_problem: self.operator.parts.records.store.growth_refusal(),
+            lost_images: self.lost_images(&record, &known)?,
+            time: Timestamp::now(),
+            now: self.health.now(),
+            results: TaskResults::default(),
+        };
+        let mut downloads = Vec::new();
+        loop {
+            let plan = self.planner.plan(&inventory);
+            for action in plan.actions {
+                self.execute(action, &inventory).await?;
+            }
+            match plan.next {
+                Next::Run(task) => self.run_task(task, &mut inventory, &mut downloads).await?,
+                Next::NewPass => {
+                    self.changed.notify_one();
+                    return Ok(true);
+                }
+                Next::Measure { verdict, is_active } => {
+                    self.health.start_checks(&known, &verdict);
+                    self.health.start_probe(&config.spec.rollout, &verdict);
+                    self.clean_up().await?;
+                    return Ok(is_active);
+                }
             }
         }
-        let behind = states
-            .iter()
-            .zip(&plans)
-            .filter_map(|(s, p)| Some(format!("{}: {}", s.name, status::obstacle(&p.progress)?.1)));
-        let state = summarize(&record, &config, &outcome, blocked, behind.collect());
-        self.write_status(&record, &config, &known, state).await?;
-        self.clean_up().await?;
-        let is_changing = plans
-            .iter()
-            .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining));
-        Ok(is_changing
-            || verdict != Verdict::Open
-            || record.rotation.is_some() && record.rollout.is_some()
-            || known.iter().any(KnownMachine::is_deleting))
+    }
+
+    /// The logins that the spec names. A rotation does not depend on them.
+    async fn logins(
+        &self,
+        record: &Record,
+        config: &ClusterConfig,
+    ) -> Result<BTreeMap<String, Login>, CallError> {
+        let mut logins = BTreeMap::new();
+        if !record.is_rotating() {
+            for name in config.spec.settings.secrets() {
+                let secret = self
+                    .client
+                    .get_opt(known::secrets(), "kube-system", &name)
+                    .await?;
+                logins.extend(
+                    secret
+                        .as_ref()
+                        .and_then(login_of)
+                        .map(|login| (name, login)),
+                );
+            }
+        }
+        Ok(logins)
+    }
+
+    fn lost_images(
+        &self,
+        record: &Record,
+        known: &[KnownMachine],
+    ) -> Result<Vec<String>, CallError> {
+        let Some(epoch) = &record.epoch else {
+            return Ok(Vec::new());
+        };
+        let members = Vec::from_iter(known.iter().filter_map(|m| Some(m.member.as_ref()?.id)));
+        let images = &self.operator.parts.images;
+        images
+            .lost_names(epoch.revision, &members)
+            .map_err(CallError::Refused)
     }
 
     /// The ClusterConfig. It is created from the record if there is none.
@@ -344,200 +324,6 @@ impl ClusterController {
         Ok(())
     }
 
-    /// The input of the plan. The pods of cordoned nodes are asked to leave.
-    async fn states(&mut self, machines: &[&KnownMachine]) -> Vec<MachineState> {
-        let (mut states, mut gates) = (Vec::new(), HashMap::new());
-        for machine in machines {
-            let mut state = machine.state();
-            let has_confirmed =
-                matches!((&state.observed, &state.assigned), (Some(o), Some(a)) if o.runs(a));
-            let node = machine.node.as_deref();
-            let is_cordoned = node.is_some_and(machines::is_cordoned_for_reboot);
-            if is_cordoned {
-                state.drain = match drain::evict_pods(&self.client, &machine.name, false).await {
-                    Ok(pods) if pods.is_empty() => DrainState::Drained,
-                    Ok(pods) => DrainState::Waiting(pods),
-                    Err(error) => DrainState::Waiting(format!("its pods ({error})")),
-                };
-            }
-            let inputs = (
-                state.assigned.clone(),
-                [has_confirmed, state.is_available, is_cordoned],
-            );
-            let last = self.gates.remove(&machine.name);
-            let same = last.filter(|(before, _)| *before == inputs);
-            let gate = same.unwrap_or((inputs, Instant::now()));
-            state.unchanged_for = gate.1.elapsed();
-            gates.insert(machine.name.clone(), gate);
-            states.push(state);
-        }
-        self.gates = gates;
-        states
-    }
-
-    async fn update_machine(
-        &self,
-        machine: &KnownMachine,
-        plan: Option<&MachinePlan>,
-        record: &Record,
-        config: &ClusterConfig,
-    ) -> Result<(), CallError> {
-        let Some(object) = &machine.object else {
-            return Ok(());
-        };
-        let (resource, metadata) = (kontiki_cluster::machines(), &object.metadata);
-        let (client, name) = (&self.client, machine.name.as_str());
-        let now = Timestamp::now();
-        let has_finalizer = metadata.finalizers.iter().any(|f| f == FINALIZER);
-        let about = || ObjectRef::new(resource, metadata);
-        let mut change = plan.map_or(Some(("Absent", String::new())), |plan| {
-            status::obstacle(&plan.progress)
-        });
-        if machine.is_deleting() {
-            if !has_finalizer {
-                return Ok(());
-            }
-            // Admission does not check deletions by controllers, such as the garbage collector.
-            if !object.allows_removal() {
-                set_finalizer(client, resource, metadata, (FINALIZER, false)).await?;
-                let message = format!(
-                    "only the object is deleted, as it lacks the annotation {}=true; a machine that runs registers it again",
-                    kontiki_cluster::REMOVE_ANNOTATION
-                );
-                self.events.warning(about(), "NotRemoved", message);
-                return Ok(());
-            }
-            let Some(step) = machines::remove(&self.operator, client, machine, object).await?
-            else {
-                self.events.normal(about(), "Removed", "the machine has left the cluster, and its certificates are revoked; `kontiki reset` empties it");
-                return Ok(());
-            };
-            change = Some(("Removing", step));
-        } else if machine.is_abandoned(now) {
-            // Without the finalizer it is not revoked, so a node whose Node was deleted can return.
-            set_finalizer(client, resource, metadata, (FINALIZER, false)).await?;
-            let options = DeleteOptions::for_uid(&metadata.uid);
-            return client.delete(resource, "", name, &options).await;
-        } else if !has_finalizer {
-            let patched = set_finalizer(client, resource, metadata, (FINALIZER, true));
-            self.machines.cache_write_response(&patched.await?);
-        }
-        if let (Some(node), Some(plan)) = (&machine.node, plan)
-            && machines::is_cordoned_for_reboot(node) != plan.is_cordoned
-        {
-            let patch = machines::cordon_patch(node, plan.is_cordoned);
-            let patched = merge_patch(client, known::nodes(), name, &patch);
-            self.nodes.cache_write_response(&patched.await?);
-        }
-        let mut new = MachineStatus {
-            finalized_version: record.finalized.clone(),
-            ignored_checks: config.spec.rollout.ignored_checks.clone(),
-            raft: machine.raft_status(),
-            ..object.status.clone()
-        };
-        if let Some(plan) = plan.filter(|_| !machine.has_outdated_report()) {
-            (new.assigned, new.stage) = (plan.assigned.clone(), plan.stage.clone());
-        }
-        let failure = change.clone().filter(|(reason, _)| *reason == "Failed");
-        let mut all = status::of_machine(machine, change, now)
-            .map(|condition| conditions::set(&mut new.conditions, condition))
-            .into_iter();
-        if let Some((_, why)) = failure.filter(|_| all.nth(1) == Some(true)) {
-            self.events.warning(about(), "ChangeFailed", why);
-        }
-        let health = status::health_of(machine, self.health.state(name), now);
-        let failed = (health.reason == status::CHECKS_FAILED).then(|| health.message.clone());
-        if conditions::set(&mut new.conditions, health)
-            && let Some(why) = failed
-        {
-            self.events.warning(about(), status::CHECKS_FAILED, why);
-        }
-        if new != object.status {
-            let fields = json!(new).as_object().cloned().unwrap_or_default();
-            let patch: Vec<Value> = fields.into_iter().map(|(field, value)| json!({"op": "add", "path": format!("/status/{field}"), "value": value})).collect();
-            let patched = client.patch(resource, ("", name), "status", PatchKind::Json, &patch);
-            self.machines.cache_write_response(&patched.await?);
-        }
-        Ok(())
-    }
-
-    async fn write_status(
-        &self,
-        record: &Record,
-        config: &ClusterConfig,
-        known: &[KnownMachine],
-        state: (&str, String),
-    ) -> Result<(), CallError> {
-        let (keys, now) = (&record.current.keys, Timestamp::now());
-        let target = record.rollout.as_ref().map(|r| r.target.version.clone());
-        let rotation = record.rotation.as_ref();
-        let mut new = ClusterStatus {
-            observed_generation: config.metadata.generation,
-            version: record.current.version.clone(),
-            target_version: target.filter(|version| *version != record.current.version),
-            finalized_version: record.finalized.clone(),
-            snapshot: record.snapshot.clone(),
-            fixed: Settings::default().with_fixed_fields_of(&record.current.settings),
-            ca: CaStatus {
-                generation: keys.trust().generation,
-                pin: kontiki_pki::ca::public_key_pin(&keys.ca_cert_pem).map_err(internal)?,
-                not_after: Validity::from_pem(&keys.ca_cert_pem)
-                    .map_err(internal)?
-                    .not_after,
-                phase: keys.rotation_phase(),
-                is_rotating: rotation.is_some() || record.stolen_keys.is_some(),
-                failure: rotation.and_then(|r| r.failure.clone()).map(|(_, why)| why),
-            },
-            conditions: config.status.conditions.clone(),
-        };
-        let is_quiet = record.rollout.is_none() && self.leads_since.elapsed() > IDLE_INTERVAL;
-        let store_problem = self.operator.parts.records.store.growth_refusal();
-        let problem = store_problem.or_else(|| virtual_ip_problem(record).filter(|_| is_quiet));
-        let problem = problem.or_else(|| ca_rotation::expiry_problem(keys, now));
-        let mut restored = None;
-        if let Some(epoch) = &record.epoch {
-            let members = Vec::from_iter(known.iter().filter_map(|m| Some(m.member.as_ref()?.id)));
-            let images = &self.operator.parts.images;
-            let lost = images
-                .lost_names(epoch.revision, &members)
-                .map_err(CallError::Refused)?;
-            restored = Some(status::restored(&epoch.summary, &lost, now));
-        }
-        let measured = Vec::from_iter(known.iter().filter_map(|m| {
-            let state = self.health.state(&m.name)?;
-            Some(status::health_of(m, Some(state), now))
-        }));
-        let ignored = &config.spec.rollout.ignored_checks;
-        let healthy = status::cluster_health(known, &measured, ignored, problem, now);
-        for mut condition in [healthy]
-            .into_iter()
-            .chain(status::of_cluster(known, now))
-            .chain(restored)
-            .chain([status::up_to_date(state, now)])
-        {
-            // `kubectl wait` and GitOps tools ignore a condition of an earlier spec.
-            condition.other.insert(
-                "observedGeneration".into(),
-                config.metadata.generation.into(),
-            );
-            conditions::set(&mut new.conditions, condition);
-        }
-        self.metrics.export(&new, known);
-        if new != config.status {
-            let patch = json!([{"op": "add", "path": "/status", "value": new}]);
-            let patched = self.client.patch(
-                cluster_configs(),
-                ("", CLUSTER_NAME),
-                "status",
-                PatchKind::Json,
-                &patch,
-            );
-            self.configs.cache_write_response(&patched.await?);
-        }
-        self.refreshed.notify_one();
-        Ok(())
-    }
-
     /// Deletes the Revocations whose certificates have expired.
     async fn clean_up(&mut self) -> Result<(), CallError> {
         if Instant::now() >= self.next_clean_up {
@@ -564,75 +350,22 @@ impl ClusterController {
 }
 
 /// `None` if this master, which leads, has the virtual IP that it should have.
-fn virtual_ip_problem(record: &Record) -> Option<String> {
+fn missing_virtual_ip(record: &Record) -> Option<MissingVirtualIp> {
     let address = record.target().settings.get("api.virtualIP")?;
     let address: IpAddr = address.as_str()?.parse().ok()?;
     std::net::UdpSocket::bind((address, 0)).err()?;
-    Some(format!(
-        "the leader does not have the virtual IP {address}, which may be in use or on another link; its log says why"
-    ))
+    Some(MissingVirtualIp(address))
 }
 
-fn goal(record: &Record, config: &ClusterConfig) -> Goal {
-    let state = record.target();
-    Goal {
-        version: state.version.clone(),
-        master_profile: state.master_profile.clone(),
-        worker_profile: state.worker_profile.clone(),
-        attempt: record.attempt,
-        is_rollout: record.rollout.is_some(),
-        is_upgrade: state.version != record.current.version,
-        is_urgent: record.is_rotating() && record.rotation.as_ref().is_some_and(|r| r.is_stolen),
-        awaited_user: record.rollout.as_ref().and_then(|r| r.awaited_user.clone()),
-        limits: config.spec.rollout.clone(),
-    }
-}
-
-/// The reason and the message of the condition `UpToDate`.
-fn summarize(
-    record: &Record,
-    config: &ClusterConfig,
-    outcome: &Outcome,
-    obstacle: Option<(&'static str, String)>,
-    behind: Vec<String>,
-) -> (&'static str, String) {
-    let version = &record.current.version;
-    let is_idle = *outcome == Outcome::Reached && record.failure.is_none();
-    let held = record.held_upgrade().filter(|_| is_idle).map(|held| {
-        let why = format!(
-            "the upgrade to {} is from before the restore or recovery: `kontiki upgrade resume` runs it, and `kontiki upgrade rollback` stays at {version}",
-            held.version
-        );
-        (reason::BLOCKED, some_of([&why].into_iter().chain(&behind), "; "))
-    });
-    match (outcome, &record.failure, obstacle.or(held)) {
-        (Outcome::Waiting(step), _, _) if config.spec.rollout.paused => {
-            (reason::PAUSED, step.clone())
-        }
-        (Outcome::Waiting(step), Some(failure), _) if record.rollout.is_none() => {
-            (reason::ROLLING_BACK, format!("{}; {step}", failure.message))
-        }
-        (Outcome::Waiting(step), _, None) => (reason::PROGRESSING, step.clone()),
-        (Outcome::Waiting(step), _, Some((reason, why))) => (reason, format!("{why}; {step}")),
-        (_, _, Some(obstacle)) => obstacle,
-        (_, Some(failure), _) => {
-            let except = if behind.is_empty() {
-                String::new()
-            } else {
-                format!(", except {}", some_of(behind, "; "))
-            };
-            (
-                reason::ROLLED_BACK,
-                format!(
-                    "{}. The cluster runs {version} with the settings from before the change{except}",
-                    failure.message
-                ),
-            )
-        }
-        _ if behind.is_empty() => (
-            reason::UP_TO_DATE,
-            format!("all machines run {version} with these settings"),
-        ),
-        _ => (reason::MACHINES_BEHIND, some_of(behind, "; ")),
-    }
+/// The login in a Secret; `None` unless it has both keys.
+fn login_of(secret: &Value) -> Option<Login> {
+    let value = |key| {
+        let encoded = Secret::of(secret).data().entry(key).get();
+        let decoded = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
+        Some(decoded.trim_end_matches('\n').to_owned()).filter(|value| !value.is_empty())
+    };
+    Some(Login {
+        username: value("username")?,
+        password: value("password")?.into(),
+    })
 }

@@ -5,15 +5,15 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{
     CustomEndpoints, EndpointRequest, EndpointResponse,
 };
-use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, Machine, cluster_configs, some_of};
+use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, cluster_configs};
 use kontiki_json::{Value, json};
 use kontiki_pki::RotationPhase;
 use kontiki_reconcile::CallError;
 
 use crate::machines;
 use crate::operator::Operator;
+use crate::planner::upgrade::Upgrade;
 use crate::record::{Record, RotationRequest, refusal};
-use crate::upgrade::Upgrade;
 
 #[async_trait]
 impl CustomEndpoints for Operator {
@@ -49,14 +49,12 @@ impl Operator {
                     (self.record().await?, machines::list(self, client).await?);
                 let release_url = config.spec.release_url.as_deref();
                 let upgrade = Upgrade {
-                    operator: self,
-                    client,
                     record: &record,
                     machines: &machines,
                     version,
-                    release_url,
                 };
-                Ok(json!(upgrade.plan().await?.0))
+                let (facts, _) = self.inspect_upgrade(client, &upgrade, release_url).await?;
+                Ok(json!(upgrade.plan(&facts)))
             }
             ("POST", ["ca", step @ ("rotate" | "retire")]) => {
                 let request = RotationRequest {
@@ -90,50 +88,14 @@ impl Operator {
         let ((client, _), mut record) = (self.started()?, self.record().await?);
         let issuing = record.current.keys.trust().generation;
         let is_issuing = record.current.keys.rotation_phase() == Some(RotationPhase::Issuing);
-        if request.retires && !is_issuing {
-            return Err(refusal(
-                Reason::Conflict,
-                "there is no old CA to retire: run `kontiki certs rotate-ca` first, and let it finish",
-            ));
-        }
         let machines = machines::list(self, client).await?;
-        let mut masters = machines.iter().filter(|m| m.member.is_some());
-        if let Some(master) = masters
-            .find(|m| !m.is_available() || m.observed().is_none())
-            .filter(|_| record.rotation.is_none())
-        {
-            let why = format!(
-                "the master {} is down or makes no report, and each phase needs all masters; delete its Machine if it is lost",
-                master.name
-            );
-            return Err(refusal(Reason::Conflict, why));
-        }
-        if request.retires && !is_forced {
-            let objects: Vec<Machine> = machines
-                .iter()
-                .filter(|m| m.takes_part())
-                .filter_map(|m| m.object.as_deref().cloned())
-                .collect();
-            let users = Machine::users_of_earlier_cas(&objects, &self.parts.revocations, issuing);
-            if !users.is_empty() {
-                let users = some_of(users, ", ");
-                let why = format!(
-                    "the old CA is still used by {users}. A client leaves this list ten seconds after it has connected from that address with a new certificate (`kontiki kubeconfig create` or `renew`); --force locks them out"
-                );
-                return Err(refusal(Reason::Conflict, why));
-            }
-        }
+        let admitted = request.admit(&record, &machines, &self.parts.revocations, is_forced);
+        let admitted = admitted.map_err(|why| refusal(Reason::Conflict, why.to_string()))?;
         if request.is_stolen {
             crate::ca_rotation::delete_bootstrap_tokens(client).await?;
         }
-        // A request that is under way is not taken back by one that asks for less.
-        if request.retires || !is_issuing {
-            let is_stolen =
-                request.is_stolen || record.rotation.as_ref().is_some_and(|r| r.is_stolen);
-            record.rotation = Some(RotationRequest {
-                is_stolen,
-                ..request
-            });
+        if admitted.is_some() {
+            record.rotation = admitted;
             self.parts.records.write(&mut record).await?;
             // The rotation is stored, so nothing below may fail the request. The note wakes the
             // leader, which otherwise finds the rotation in its next pass.

@@ -66,6 +66,13 @@ pub fn rotation_step(keys: &ClusterKeys) -> u32 {
     keys.trust().generation * 3 + phase
 }
 
+/// The keys of a restored master. Workers and clients have the later CAs, and a retired one must
+/// stay retired.
+pub fn keys_to_keep<'a>(own: Option<&'a ClusterKeys>, saved: &'a ClusterKeys) -> &'a ClusterKeys {
+    own.filter(|own| rotation_step(own) >= rotation_step(saved))
+        .unwrap_or(saved)
+}
+
 /// Whether a CA that the earlier keys trust may have been stolen. The retirement of a stolen CA
 /// ends the chain of cross-signed certificates.
 pub fn may_be_stolen(earlier: &ClusterKeys, later: &ClusterKeys) -> bool {

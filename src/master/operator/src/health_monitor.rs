@@ -9,10 +9,11 @@ use jiff::Timestamp;
 use kontiki_base::Tasks;
 use kontiki_cluster::RolloutSpec;
 use kontiki_cluster::checks::{CHECK_TIME_MAX, HealthCheck, HealthReport};
-use kontiki_cluster::gate::{Hold, Verdict};
+use kontiki_cluster::gate::Verdict;
 use kontiki_cluster::health::{
     CHECK_INTERVAL, ClusterHealth, HealthState, NodeAnswer, NodeHealth, ProbeResult, peers_of,
 };
+use kontiki_cluster::reasons::Hold;
 use kontiki_network::node_view::MODE_ANNOTATION;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
@@ -102,26 +103,13 @@ impl HealthMonitor {
                 Finished::CleanUp => self.is_probing = false,
             }
         }
-        for machine in machines.iter().filter(|m| m.is_measured()) {
-            let node = before.remove(&machine.name);
-            let mut node = node.unwrap_or_else(|| NodeHealth::new(now));
-            node.ignore(&limits.ignored_checks);
-            if machine.observed().is_some_and(|o| o.is_on_trial) {
-                node.restart_streaks(now);
-            }
-            self.nodes.insert(machine.name.clone(), node);
-        }
+        self.nodes = follow_machines(before, machines, limits, now);
     }
 
     /// Starts the checks that are due.
     pub(crate) fn start_checks(&mut self, machines: &[KnownMachine], verdict: &Verdict) {
         let now = self.now();
-        let interval = if *verdict == Verdict::Open {
-            CHECK_INTERVAL
-        } else {
-            let seconds = 1 + self.nodes.len() as u64 / GATE_CHECKS_PER_SECOND;
-            CHECK_INTERVAL.min(Duration::from_secs(seconds))
-        };
+        let interval = check_interval(&self.nodes, verdict);
         // While the mode changes, nodes with different modes need not reach one another.
         let mut rings: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for machine in machines {
@@ -175,7 +163,8 @@ impl HealthMonitor {
             self.late_pods = probe_pod::late_pods(&prober.pods.list(), Timestamp::now());
         }
         if !limits.ignored_checks.contains(&HealthCheck::PodStart)
-            && let Some((name, image)) = self.next_probe(now, verdict)
+            && let Some((name, image)) =
+                next_probe(&self.nodes, &self.late_pods, now, Timestamp::now(), verdict)
         {
             let limit = limits.trial_time().max(PROBE_TIME_MIN);
             self.is_probing = true;
@@ -184,27 +173,6 @@ impl HealthMonitor {
                 Finished::Probe(name, now, result)
             });
         }
-    }
-
-    /// The node and the image. A gate has the prober to itself.
-    fn next_probe(&self, now: Duration, verdict: &Verdict) -> Option<(String, String)> {
-        let all = self.nodes.iter();
-        let usable = all.filter_map(|(name, node)| Some((name, node, node.probe_image()?)));
-        for (index, (name, node, image)) in usable.enumerate() {
-            let is_due = if let Verdict::Held(Hold::Probing(awaited)) = verdict {
-                awaited == name && node.is_probe_due(now, true, None)
-            } else {
-                // Any node serves to check the scheduler.
-                let unscheduled = self.late_pods.get(UNSCHEDULED).filter(|_| index == 0);
-                let since = self.late_pods.get(name).max(unscheduled);
-                let age = since.map(|since| probe_pod::age(*since, Timestamp::now()));
-                node.is_probe_due(now, false, age)
-            };
-            if is_due {
-                return Some((name.clone(), image.to_owned()));
-            }
-        }
-        None
     }
 
     /// Without `starts_pass`, the result waits for the next pass.
@@ -220,6 +188,62 @@ impl HealthMonitor {
         };
         self.tasks.spawn_transient_until_cancelled("health", task);
     }
+}
+
+/// The measurements of those machines that are measured now.
+pub(crate) fn follow_machines(
+    mut before: ClusterHealth,
+    machines: &[KnownMachine],
+    limits: &RolloutSpec,
+    now: Duration,
+) -> ClusterHealth {
+    let mut nodes = ClusterHealth::new();
+    for machine in machines.iter().filter(|m| m.is_measured()) {
+        let node = before.remove(&machine.name);
+        let mut node = node.unwrap_or_else(|| NodeHealth::new(now));
+        node.ignore(&limits.ignored_checks);
+        if machine.observed().is_some_and(|o| o.is_on_trial) {
+            node.restart_streaks(now);
+        }
+        nodes.insert(machine.name.clone(), node);
+    }
+    nodes
+}
+
+pub(crate) fn check_interval(nodes: &ClusterHealth, verdict: &Verdict) -> Duration {
+    if *verdict == Verdict::Open {
+        CHECK_INTERVAL
+    } else {
+        let seconds = 1 + nodes.len() as u64 / GATE_CHECKS_PER_SECOND;
+        CHECK_INTERVAL.min(Duration::from_secs(seconds))
+    }
+}
+
+/// The node and the image. A gate has the prober to it
+pub(crate) fn next_probe(
+    nodes: &ClusterHealth,
+    late_pods: &BTreeMap<String, Timestamp>,
+    now: Duration,
+    time: Timestamp,
+    verdict: &Verdict,
+) -> Option<(String, String)> {
+    let all = nodes.iter();
+    let usable = all.filter_map(|(name, node)| Some((name, node, node.probe_image()?)));
+    for (index, (name, node, image)) in usable.enumerate() {
+        let is_due = if let Verdict::Held(Hold::Probing(awaited)) = verdict {
+            awaited == name && node.is_probe_due(now, true, None)
+        } else {
+            // Any node serves to check the scheduler.
+            let unscheduled = late_pods.get(UNSCHEDULED).filter(|_| index == 0);
+            let since = late_pods.get(name).max(unscheduled);
+            let age = since.map(|since| probe_pod::age(*since, time));
+            node.is_probe_due(now, false, age)
+        };
+        if is_due {
+            return Some((name.clone(), image.to_owned()));
+        }
+    }
+    None
 }
 
 fn network_mode(machine: &KnownMachine) -> Option<&str> {

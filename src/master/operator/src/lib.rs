@@ -3,6 +3,7 @@
 //!
 //! Entry points: [`Operator`] has the parts of a master that they need, and serves their endpoints;
 //! [`start`] runs them. [`RecordStore`] gives a master its profile. [`epoch`] follows a restore.
+//! `planner` decides without I/O, and `controller` executes its plans.
 //!
 //! Invariants: one record in the store has the state that the cluster has reached, and the one that
 //! it is rolling out. Each step is a write of that record or of one Machine, and follows from what
@@ -19,6 +20,7 @@ mod health_monitor;
 mod machines;
 mod metrics;
 mod operator;
+mod planner;
 mod probe_pod;
 mod record;
 mod staleness;

@@ -1,4 +1,4 @@
-//! Puts together what the leader knows of each machine, cordons nodes, and removes machines.
+//! Puts together what the leader knows of each machine, and cordons nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,14 +8,13 @@ use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember};
-use kontiki_cluster::{API_VERSION, Machine, RETRY_ANNOTATION, RaftStatus, machines, revocations};
-use kontiki_join::drain;
+use kontiki_cluster::{Machine, RETRY_ANNOTATION, RaftStatus, machines};
 use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
 use kontiki_reconcile::views::NodeView as Node;
-use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind};
+use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
 
 use crate::operator::Operator;
 
@@ -24,8 +23,6 @@ pub(crate) const FINALIZER: &str = "kontiki.dev/remove-machine";
 const CORDON_ANNOTATION: &str = "kontiki.dev/was-cordoned";
 /// A master with more entries to apply does not count as available.
 const LAG_MAX: u64 = 1000;
-/// The validity of certificates that a machine has not reported.
-const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24);
 
 /// The status and the message of the condition `Ready`.
 pub(crate) fn readiness(node: &Node) -> (&str, &str) {
@@ -45,6 +42,28 @@ pub(crate) fn cordon_patch(node: &Node, is_cordoned: bool) -> Value {
     let was_cordoned = before.is_some_and(|value| value == "true");
     let annotation = is_cordoned.then(|| node.spec.unschedulable.to_string());
     json!({"metadata": {"annotations": {CORDON_ANNOTATION: annotation}}, "spec": {"unschedulable": is_cordoned || was_cordoned}})
+}
+
+/// Why a machine is not ready.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unready {
+    Absent,
+    NotMember,
+    Unhealthy,
+    Unreachable,
+    NotReady,
+}
+
+impl Unready {
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::Absent => "Absent",
+            Self::NotMember => "NotMember",
+            Self::Unhealthy => "Unhealthy",
+            Self::Unreachable => "Unreachable",
+            Self::NotReady => "NotReady",
+        }
+    }
 }
 
 /// The Machine, the Node and the Raft member of one name.
@@ -132,17 +151,19 @@ impl KnownMachine {
     }
 
     /// The reason and the message of its condition `Ready`, unless it is ready.
-    pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
+    pub(crate) fn problem(&self) -> Option<(Unready, String)> {
         let role = self.observed().and_then(|o| o.role);
         let was_master = role.is_some_and(kontiki_machine::MachineRole::is_master);
         match (&self.member, &self.node) {
-            (None, None) => return Some(("Absent", "it has not joined, or has left".into())),
+            (None, None) => {
+                return Some((Unready::Absent, "it has not joined, or has left".into()));
+            }
             (None, _) if was_master => {
-                return Some(("NotMember", "it was removed from the masters".into()));
+                return Some((Unready::NotMember, "it was removed from the masters".into()));
             }
             (Some(member), _) => match member_problem(member) {
-                Some(problem) if member.healthy => return Some(("Unhealthy", problem)),
-                Some(problem) => return Some(("Unreachable", problem)),
+                Some(problem) if member.healthy => return Some((Unready::Unhealthy, problem)),
+                Some(problem) => return Some((Unready::Unreachable, problem)),
                 None => {}
             },
             _ => {}
@@ -152,12 +173,18 @@ impl KnownMachine {
             let why = format!(
                 "{name} has not reported since the restore or recovery: it is off, lacks the address of a master, or has to join again"
             );
-            return Some(("Unreachable", why));
+            return Some((Unready::Unreachable, why));
         }
         match readiness(self.node.as_ref()?) {
             ("True", _) => None,
-            ("False", why) => Some(("NotReady", format!("the Node {name} is not ready: {why}"))),
-            _ => Some(("Unreachable", format!("the Node {name} does not report"))),
+            ("False", why) => Some((
+                Unready::NotReady,
+                format!("the Node {name} is not ready: {why}"),
+            )),
+            _ => Some((
+                Unready::Unreachable,
+                format!("the Node {name} does not report"),
+            )),
         }
     }
 
@@ -165,7 +192,7 @@ impl KnownMachine {
     pub(crate) fn is_available(&self) -> bool {
         match &self.member {
             Some(m) => member_problem(m).is_none() && m.lag.is_some_and(|lag| lag < LAG_MAX),
-            None => matches!(self.problem(), None | Some(("NotReady", _))),
+            None => matches!(self.problem(), None | Some((Unready::NotReady, _))),
         }
     }
 
@@ -246,62 +273,4 @@ pub(crate) async fn set_finalizer(
     finalizers.extend(is_set.then_some(name));
     let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": metadata.resource_version}});
     merge_patch(client, resource, &metadata.name, &patch).await
-}
-
-/// Takes the next step in the removal of a machine. Returns what it waits for, or `None` when the
-/// machine is gone.
-pub(crate) async fn remove(
-    operator: &Operator,
-    client: &Client,
-    machine: &KnownMachine,
-    object: &Machine,
-) -> Result<Option<String>, CallError> {
-    let (name, store) = (&machine.name, &operator.parts.records.store);
-    // The pods of a node that does not run never terminate; they go with the Node.
-    if let Some(node) = &machine.node
-        && readiness(node).0 != "Unknown"
-    {
-        if !node.spec.unschedulable {
-            let cordon = json!({"spec": {"unschedulable": true}});
-            merge_patch(client, known::nodes(), name, &cordon).await?;
-        }
-        let pods = drain::evict_pods(client, name, true).await?;
-        if !pods.is_empty() {
-            return Ok(Some(format!(
-                "waiting for the eviction of {pods}; a PodDisruptionBudget may block it"
-            )));
-        }
-    }
-    if let Some(member) = &machine.member {
-        if member.id == store.node_id() {
-            store.transfer_leadership().await;
-            return Ok(Some("it leads, and another master has to remove it".into()));
-        }
-        return Ok(Some(match store.remove_member(member.id).await {
-            Ok(()) => "it is no longer a master".into(),
-            Err(error) => format!("it cannot be removed from the masters: {error}"),
-        }));
-    }
-    // A node can change its report, so the revocation does not depend on it.
-    let certificates = machine.observed().into_iter().flat_map(|o| &o.certificates);
-    let expires = certificates
-        .map(|c| c.certificate.not_after)
-        .fold(Timestamp::now() + CERTIFICATE_LIFETIME, Timestamp::max);
-    let revocation = json!({
-        "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"name": format!("machine-{}", object.metadata.uid)},
-        "spec": {"user": format!("system:node:{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
-    });
-    match client.create(revocations(), "", &revocation).await {
-        Ok(_) => return Ok(Some("its certificates are revoked".into())),
-        Err(e) if e.is_already_exists() => {}
-        Err(e) => return Err(e),
-    }
-    // This is a step after the revocation, so that the kubelet does not register the Node again.
-    if machine.node.is_some() {
-        client
-            .delete(known::nodes(), "", name, &DeleteOptions::default())
-            .await?;
-    }
-    set_finalizer(client, machines(), &object.metadata, (FINALIZER, false)).await?;
-    Ok(None)
 }

@@ -46,13 +46,6 @@ pub(crate) struct ClusterState {
     pub(crate) worker_profile: String,
 }
 
-impl PartialEq for ClusterState {
-    fn eq(&self, other: &ClusterState) -> bool {
-        (&self.version, &self.settings, &self.logins, &self.keys)
-            == (&other.version, &other.settings, &other.logins, &other.keys)
-    }
-}
-
 impl ClusterState {
     pub(crate) fn new(
         version: String,
@@ -197,6 +190,24 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// The record of a new cluster.
+    pub(crate) fn new(cluster: String, current: ClusterState) -> Record {
+        Record {
+            cluster,
+            epoch: None,
+            finalized: current.version.clone(),
+            current,
+            rollout: None,
+            baseline: None,
+            failure: None,
+            rotation: None,
+            stolen_keys: None,
+            attempt: 0,
+            snapshot: None,
+            revision: 0,
+        }
+    }
+
     /// The state that the machines should run: that of the rollout, or else the current one.
     pub(crate) fn target(&self) -> &ClusterState {
         self.rollout.as_ref().map_or(&self.current, |r| &r.target)

@@ -61,7 +61,7 @@ pub(crate) fn obstacle(progress: &Progress) -> Option<(&'static str, String)> {
         Progress::Draining => ("Draining", "its pods are leaving before a reboot"),
         Progress::Changing => ("Changing", "it tries a change"),
         Progress::Unreachable => ("Unreachable", "it changes when it is back"),
-        Progress::Failed(why) => ("Failed", why.as_str()),
+        Progress::Failed(why) => return Some(("Failed", why.to_string())),
     };
     Some((reason, message.to_owned()))
 }
@@ -83,7 +83,11 @@ pub(crate) fn of_machine(
     change: Option<(&str, String)>,
     now: Timestamp,
 ) -> [Condition; 3] {
-    let ready = machine.problem().unwrap_or(("Ready", String::new()));
+    let ready = machine
+        .problem()
+        .map_or(("Ready", String::new()), |(why, message)| {
+            (why.reason(), message)
+        });
     let ignored = machine.observed().map(|o| o.ignored_options.clone());
     [
         condition("Ready", "Ready", ready, now),

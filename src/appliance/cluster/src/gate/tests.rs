@@ -1,7 +1,7 @@
 //! Rolls a setting out to a master without a node and three workers, one step per second.
 
 use super::*;
-use crate::checks::HealthReport;
+use crate::checks::{CheckFailure, HealthReport};
 use crate::health::NodeAnswer;
 use crate::machine::{Assignment, Observed};
 use crate::rollout::RaftMember;

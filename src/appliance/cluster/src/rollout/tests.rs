@@ -166,7 +166,11 @@ impl Cluster {
 }
 
 fn text(outcome: &Outcome) -> String {
-    format!("{outcome:?}")
+    match outcome {
+        Outcome::Waiting(why) => why.to_string(),
+        Outcome::Failed(why) => why.to_string(),
+        Outcome::Reached => String::new(),
+    }
 }
 
 #[test]
@@ -185,7 +189,12 @@ fn a_failed_gate_stops_and_the_way_back_begins_with_the_workers() {
     assert_eq!(
         c.run(),
         (
-            Outcome::Failed("w3: it fails".into()),
+            Outcome::Failed(RolloutFailure::Machine {
+                name: "w3".into(),
+                why: MachineFailure::Reported {
+                    message: "it fails".into()
+                }
+            }),
             "m2 m3 m1 w1 w2+w3".into()
         )
     );
@@ -221,10 +230,7 @@ fn no_machine_changes_before_all_have_the_release() {
     };
     c.observed("w1").stage_failure = Some(failure.clone());
     c.step();
-    assert_eq!(
-        c.step(),
-        Outcome::Waiting("staging 2.0.0 on w1 (no room)".into())
-    );
+    assert_eq!(text(&c.step()), "staging 2.0.0 on w1 (no room)");
     failure.is_retried = false;
     c.observed("w1").stage_failure = Some(failure);
     let (outcome, order) = c.run();
@@ -292,7 +298,9 @@ fn a_reboot_waits_for_the_drain_and_ends_it() {
     while c.machine("w2").drain == DrainState::NotStarted {
         c.step();
     }
-    c.machine("w2").drain = DrainState::Waiting("shop/db".into());
+    c.machine("w2").drain = DrainState::Waiting(RemainingPods::Listed {
+        names: "shop/db".into(),
+    });
     let (outcome, order) = c.run();
     assert!(
         text(&outcome).contains("w2: shop/db did not leave within 600 s") && !order.contains("w2"),

@@ -10,7 +10,7 @@ use kontiki_base::files;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_model::discovery_v1::EndpointSlice;
-use kontiki_operator::epoch::{NOTHING_KEPT, may_be_stolen, rotation_step};
+use kontiki_operator::epoch::{NOTHING_KEPT, keys_to_keep, may_be_stolen};
 use kontiki_pki::{ClusterKeys, encryption};
 use kontiki_raft::backup::{StoppedStore, check_data_dir_is_empty};
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
@@ -96,11 +96,7 @@ pub(crate) async fn restore(
         updater.begin_membership()?;
     }
     updater.add_pending_epoch(pending)?;
-    // Workers and clients have the later CAs, and a retired one must stay retired.
-    let kept_keys = own_keys
-        .as_ref()
-        .filter(|own| rotation_step(own) >= rotation_step(&section.keys))
-        .unwrap_or(&section.keys);
+    let kept_keys = keys_to_keep(own_keys.as_ref(), &section.keys);
     kept_keys.install(&dir)?;
     encryption::add_to_file(&config.dirs().recovery_file(), keys.keys())?;
     // The membership record is written before the store, so that the next start after an

@@ -1,0 +1,231 @@
+//! Executes the actions and tasks of a plan. It decides nothing.
+
+use kontiki_api::catalogue::known;
+use kontiki_base::error_chain;
+use kontiki_cluster::reasons::RemainingPods;
+use kontiki_cluster::rollout::DrainState;
+use kontiki_cluster::{CLUSTER_NAME, cluster_configs, machines, revocations};
+use kontiki_join::drain;
+use kontiki_json::{Value, json};
+use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef, PatchKind};
+
+use super::ClusterController;
+use crate::ca_rotation;
+use crate::machines::{FINALIZER, KnownMachine, merge_patch, set_finalizer};
+use crate::planner::plan::{Action, Inventory, MachineAction, Notice, Task};
+use crate::planner::upgrade::Upgrade;
+use crate::record::internal;
+use crate::upgrade::RemoteRelease;
+
+impl ClusterController {
+    pub(super) async fn execute(
+        &self,
+        action: Action<'_>,
+        inventory: &Inventory<'_>,
+    ) -> Result<(), CallError> {
+        let config = inventory.config;
+        match action {
+            Action::WriteRecord(mut record) => {
+                self.operator.parts.records.write(&mut record).await?
+            }
+            Action::WriteStatus(new) => {
+                self.metrics.export(&new, inventory.machines);
+                if *new != config.status {
+                    let patch = json!([{"op": "add", "path": "/status", "value": new}]);
+                    let patched = self.client.patch(
+                        cluster_configs(),
+                        ("", CLUSTER_NAME),
+                        "status",
+                        PatchKind::Json,
+                        &patch,
+                    );
+                    self.configs.cache_write_response(&patched.await?);
+                }
+                self.refreshed.notify_one();
+            }
+            Action::Notify(notice) => {
+                match &notice {
+                    Notice::Normal(_, message) => tracing::info!("{message}"),
+                    Notice::Warning(_, message) => tracing::warn!("{message}"),
+                }
+                self.notify(ObjectRef::new(cluster_configs(), &config.metadata), notice);
+            }
+            Action::SaveNewKeys => {
+                if let Err(error) = self.operator.started()?.1.take_now().await {
+                    tracing::warn!(
+                        error = error_chain(&error),
+                        "there is no snapshot with the new keys yet"
+                    );
+                }
+            }
+            Action::Machine(machine, actions) => {
+                match self.update_machine(machine, actions).await {
+                    Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
+                    Err(e) => tracing::warn!(
+                        machine = machine.name,
+                        error = error_chain(&e),
+                        "a Machine is not up to date"
+                    ),
+                    Ok(()) => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn notify(&self, about: ObjectRef, notice: Notice) {
+        match notice {
+            Notice::Normal(reason, message) => self.events.normal(about, reason, message),
+            Notice::Warning(reason, message) => self.events.warning(about, reason, message),
+        }
+    }
+
+    async fn update_machine(
+        &self,
+        machine: &KnownMachine,
+        actions: Vec<MachineAction>,
+    ) -> Result<(), CallError> {
+        let Some(metadata) = machine.object.as_ref().map(|o| &o.metadata) else {
+            return Ok(());
+        };
+        let client = &self.client;
+        let name = machine.name.as_str();
+        for action in actions {
+            match action {
+                MachineAction::SetFinalizer(is_set) => {
+                    let patched =
+                        set_finalizer(client, machines(), metadata, (FINALIZER, is_set)).await?;
+                    // Without it, the object may be gone.
+                    if is_set {
+                        self.machines.cache_write_response(&patched);
+                    }
+                }
+                MachineAction::PatchNode(patch) => {
+                    let patched = merge_patch(client, known::nodes(), name, &patch);
+                    self.nodes.cache_write_response(&patched.await?);
+                }
+                MachineAction::WriteStatus(new) => {
+                    let fields = json!(new).as_object().cloned().unwrap_or_default();
+                    let add = |(field, value)| json!({"op": "add", "path": format!("/status/{field}"), "value": value});
+                    let patch: Vec<Value> = fields.into_iter().map(add).collect();
+                    let patched =
+                        client.patch(machines(), ("", name), "status", PatchKind::Json, &patch);
+                    self.machines.cache_write_response(&patched.await?);
+                }
+                MachineAction::DeleteNode => {
+                    let options = DeleteOptions::default();
+                    client.delete(known::nodes(), "", name, &options).await?;
+                }
+                MachineAction::DeleteMachine => {
+                    let options = DeleteOptions::for_uid(&metadata.uid);
+                    client.delete(machines(), "", name, &options).await?;
+                }
+                MachineAction::TransferLeadership => {
+                    let store = &self.operator.parts.records.store;
+                    store.transfer_leadership().await;
+                }
+                MachineAction::Notify(notice) => {
+                    self.notify(ObjectRef::new(machines(), metadata), notice)
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `downloads` carries releases from the inspection of an upgrade to its preparation.
+    pub(super) async fn run_task(
+        &self,
+        task: Task<'_>,
+        inventory: &mut Inventory<'_>,
+        downloads: &mut Vec<RemoteRelease>,
+    ) -> Result<(), CallError> {
+        let ClusterController {
+            operator, client, ..
+        } = self;
+        let parts = &operator.parts;
+        let results = &mut inventory.results;
+        match task {
+            Task::ReplaceEncryptionKeys => {
+                ca_rotation::delete_bootstrap_tokens(client).await?;
+                let rotated = parts.encryption.rotate_key().await;
+                if rotated.is_ok() {
+                    let replaced = parts.encryption.replace_recovery_key().await;
+                    replaced.map_err(CallError::Refused)?;
+                }
+                results.encryption_keys = Some(rotated.map(drop).map_err(|e| e.to_string()));
+            }
+            Task::ReplaceTokenKeys { before } => {
+                let replaced = parts.service_account_keys.replace_keys_before(before).await;
+                results.token_keys = Some(replaced.map(drop).map_err(|e| e.to_string()));
+            }
+            Task::PrepareCas {
+                is_stolen,
+                rewraps_token_keys,
+            } => {
+                let rewrapped = parts.encryption.rewrap_keys().await;
+                rewrapped.map_err(CallError::Refused)?;
+                if rewraps_token_keys {
+                    let rewrapped = parts.service_account_keys.rewrap_keys().await;
+                    rewrapped.map_err(CallError::Refused)?;
+                }
+                let keys = inventory.record.current.keys.in_next_phase(is_stolen);
+                results.next_cas = Some(keys.map_err(internal)?);
+            }
+            Task::InspectUpgrade { version } => {
+                let upgrade = Upgrade {
+                    record: inventory.record,
+                    machines: inventory.machines,
+                    version,
+                };
+                let url = inventory.config.spec.release_url.as_deref();
+                let (facts, remote) = operator.inspect_upgrade(client, &upgrade, url).await?;
+                results.upgrade = Some(facts);
+                *downloads = remote;
+            }
+            Task::PrepareUpgrade { takes_snapshot } => {
+                let prepared = operator.prepare_upgrade(std::mem::take(downloads), takes_snapshot);
+                results.preparation = Some(prepared.await);
+            }
+            Task::Drain {
+                machine,
+                is_removal,
+            } => {
+                let state = match self.drain(machine, is_removal).await {
+                    Ok(names) if names.is_empty() => DrainState::Drained,
+                    Ok(names) => DrainState::Waiting(RemainingPods::Listed { names }),
+                    Err(error) => DrainState::Waiting(RemainingPods::EvictionFailed {
+                        error: error.to_string(),
+                    }),
+                };
+                results
+                    .drains
+                    .insert((machine.name.clone(), is_removal), state);
+            }
+            Task::RemoveMember { id } => {
+                let removed = parts.records.store.remove_member(id).await;
+                results
+                    .member_removals
+                    .insert(id, removed.map_err(|e| e.to_string()));
+            }
+            Task::Revoke { name, revocation } => {
+                let existed = match client.create(revocations(), "", &revocation).await {
+                    Ok(_) => Ok(false),
+                    Err(e) if e.is_already_exists() => Ok(true),
+                    Err(e) => Err(e.to_string()),
+                };
+                results.revocations.insert(name.to_owned(), existed);
+            }
+        }
+        // A download can take minutes.
+        inventory.now = self.health.now();
+        Ok(())
+    }
+
+    async fn drain(&self, machine: &KnownMachine, is_removal: bool) -> Result<String, CallError> {
+        if is_removal && machine.node.as_ref().is_some_and(|n| !n.spec.unschedulable) {
+            let cordon = json!({"spec": {"unschedulable": true}});
+            merge_patch(&self.client, known::nodes(), &machine.name, &cordon).await?;
+        }
+        drain::evict_pods(&self.client, &machine.name, is_removal).await
+    }
+}

@@ -1,0 +1,178 @@
+//! [`Planner`]: compares the ClusterConfig with the record, and the record with the machines. It
+//! has no I/O, clock or randomness, so the simulation runs it as the controller does.
+
+mod changes;
+mod machine;
+pub(crate) mod plan;
+mod summary;
+mod timers;
+pub(crate) mod upgrade;
+
+use std::ops::ControlFlow::{Break, Continue};
+use std::time::Duration;
+
+use kontiki_cluster::ClusterConfig;
+use kontiki_cluster::gate::{self, GateInput, Verdict};
+use kontiki_cluster::reasons::{RolloutFailure, Wait};
+use kontiki_cluster::rollout::{Goal, MachineState, Outcome, Progress};
+
+use self::changes::GoalChooser;
+use self::plan::{Action, Inventory, Next, Plan, Step, commit};
+use self::timers::MachineTimers;
+use crate::machines::KnownMachine;
+use crate::record::Record;
+use crate::status;
+
+/// What a leader remembers between passes. A new leader begins without it, which only costs time.
+#[derive(Default)]
+pub(crate) struct Planner {
+    chooser: GoalChooser,
+    timers: MachineTimers,
+    /// While a rollout has no baseline yet.
+    measures_baseline_since: Option<Duration>,
+}
+
+impl Planner {
+    pub(crate) fn plan<'a>(&mut self, inventory: &Inventory<'a>) -> Plan<'a> {
+        let (Break(plan) | Continue(plan)) = self.steps(inventory);
+        plan
+    }
+
+    fn steps<'a>(&mut self, inventory: &Inventory<'a>) -> Step<'a, Plan<'a>> {
+        let Inventory {
+            record,
+            config,
+            machines,
+            ..
+        } = *inventory;
+        let obstacle = self.chooser.choose(inventory)?;
+        let mut removals = Vec::new();
+        let mut drains = Vec::new();
+        for machine in machines {
+            removals.push(machine::removal(inventory, machine)?);
+            if machine.takes_part() {
+                drains.push((machine, machine::drain_for_reboot(inventory, machine)?));
+            }
+        }
+        let mut states = Vec::from_iter(drains.into_iter().map(|(machine, drain)| MachineState {
+            drain,
+            ..machine.state()
+        }));
+        let goal = goal(record, config);
+        self.timers.observe(&mut states, inventory.now);
+        let verdict = self.verdict(inventory, &goal, &states)?;
+        let (plans, outcome) = gate::plan(&goal, &states, &verdict);
+        let outcome = await_virtual_ip(inventory, &states, outcome);
+        self.chooser.conclude(inventory, &outcome)?;
+
+        let mut actions = Vec::from_iter(self.chooser.notice.take().map(Action::Notify));
+        let mut remaining = plans.iter();
+        for (machine, removal) in machines.iter().zip(removals) {
+            let plan = machine.takes_part().then(|| remaining.next()).flatten();
+            actions.push(Action::Machine(
+                machine,
+                machine::update(inventory, machine, plan, removal),
+            ));
+        }
+        let behind = states
+            .iter()
+            .zip(&plans)
+            .filter_map(|(s, p)| Some(format!("{}: {}", s.name, status::obstacle(&p.progress)?.1)));
+        let state = summary::summarize(
+            record,
+            config,
+            &outcome,
+            obstacle.as_ref(),
+            behind.collect(),
+        );
+        actions.push(Action::WriteStatus(summary::cluster_status(
+            inventory, state,
+        )));
+        let is_active = plans
+            .iter()
+            .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining))
+            || verdict != Verdict::Open
+            || matches!(obstacle, Some(summary::Obstacle::Unsettled { .. }))
+            || record.rotation.is_some() && record.rollout.is_some()
+            || machines.iter().any(KnownMachine::is_deleting);
+        Continue(Plan {
+            actions,
+            next: Next::Measure { verdict, is_active },
+        })
+    }
+
+    /// The state of the health gate. A rollout first gets its baseline.
+    fn verdict<'a>(
+        &mut self,
+        inventory: &Inventory<'a>,
+        goal: &Goal,
+        machines: &[MachineState],
+    ) -> Step<'a, Verdict> {
+        let Inventory {
+            record,
+            health,
+            now,
+            ..
+        } = *inventory;
+        let since = self.measures_baseline_since.take().unwrap_or(now);
+        if !gate::applies_to(goal) {
+            return Continue(Verdict::Open);
+        }
+        let input = GateInput {
+            goal,
+            machines,
+            health,
+            now,
+        };
+        if let Some(baseline) = &record.baseline {
+            return Continue(input.judge(baseline));
+        }
+        match input.baseline(since) {
+            Ok(baseline) => {
+                let mut record = record.clone();
+                record.baseline = Some(baseline);
+                commit(record, [])
+            }
+            Err(hold) => {
+                self.measures_baseline_since = Some(since);
+                Continue(Verdict::Held(hold))
+            }
+        }
+    }
+}
+
+/// A change of the virtual IP is complete when the leader has the address.
+fn await_virtual_ip(
+    inventory: &Inventory<'_>,
+    machines: &[MachineState],
+    outcome: Outcome,
+) -> Outcome {
+    let is_due = outcome == Outcome::Reached && inventory.record.changes_virtual_ip();
+    let Some(missing) = inventory.missing_virtual_ip.filter(|_| is_due) else {
+        return outcome;
+    };
+    let limit = inventory.config.spec.rollout.trial_time();
+    if machines
+        .iter()
+        .any(|s| s.member.is_some_and(|m| m.is_leader) && s.unchanged_for >= limit)
+    {
+        Outcome::Failed(RolloutFailure::VirtualIp(missing))
+    } else {
+        Outcome::Waiting(Wait::VirtualIp(missing))
+    }
+}
+
+fn goal(record: &Record, config: &ClusterConfig) -> Goal {
+    let state = record.target();
+    Goal {
+        version: state.version.clone(),
+        master_profile: state.master_profile.clone(),
+        worker_profile: state.worker_profile.clone(),
+        attempt: record.attempt,
+        is_rollout: record.rollout.is_some(),
+        is_upgrade: state.version != record.current.version,
+        is_urgent: record.is_rotating() && record.rotation.as_ref().is_some_and(|r| r.is_stolen),
+        awaited_user: record.rollout.as_ref().and_then(|r| r.awaited_user.clone()),
+        limits: config.spec.rollout.clone(),
+    }
+}
