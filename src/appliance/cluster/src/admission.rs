@@ -71,7 +71,11 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
     }
 }
 
-fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>, String> {
+/// The part of [`check`] that needs only the two versions of the ClusterConfig.
+///
+/// # Errors
+/// Why the change is refused.
+pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>, String> {
     let finalized = old
         .spec
         .finalized_version

@@ -62,7 +62,10 @@ pub struct GateInput<'a> {
 
 impl GateInput<'_> {
     fn nodes(&self) -> Vec<(&MachineState, &NodeHealth)> {
-        let available = self.machines.iter().filter(|m| m.is_available);
+        let available = self
+            .machines
+            .iter()
+            .filter(|m| m.is_available && !self.goal.passes_over(m));
         Vec::from_iter(available.filter_map(|m| Some((m, self.health.get(&m.name)?))))
     }
 
@@ -107,20 +110,52 @@ impl GateInput<'_> {
         Ok(baseline)
     }
 
+    fn runs_goal(&self, machine: &MachineState) -> bool {
+        machine.is_available
+            && rollout::has_goal(self.goal, machine)
+            && machine.observed.as_ref().is_some_and(|o| !o.is_on_trial)
+    }
+
+    fn is_spared(&self, machine: &MachineState) -> bool {
+        self.goal.spares_workers && machine.member.is_none()
+    }
+
+    /// The machine with whose change the soak has begun.
+    pub fn last_changed(&self) -> Option<&MachineState> {
+        let counted = self
+            .machines
+            .iter()
+            .filter(|m| !self.is_spared(m) && !self.goal.passes_over(m));
+        counted
+            .filter(|m| self.runs_goal(m) && rollout::has_attempt(self.goal, m))
+            .min_by_key(|m| m.unchanged_for)
+    }
+
+    /// Whether the masters can be the cause of a failure on a worker that has not changed: another
+    /// worker has it too, or none could tell. Pressure on a single node is that node's own.
+    fn is_corroborated(&self, name: &str, check: HealthCheck, baseline: &Baseline) -> bool {
+        let has_passed = |m: &MachineState| {
+            baseline
+                .failed_checks
+                .get(&m.name)
+                .is_some_and(|failed| !failed.contains(&check))
+        };
+        let others = self
+            .machines
+            .iter()
+            .filter(|m| self.is_spared(m) && m.name != name && has_passed(m));
+        let mut others = others.filter_map(|m| self.health.get(&m.name)).peekable();
+        match others.peek() {
+            None => check != HealthCheck::Capacity,
+            Some(_) => others.any(|health| health.failures().any(|(f, _)| f.check == check)),
+        }
+    }
+
     /// Compares the nodes that run the goal with the baseline. A change of only the masters leaves
     /// all workers at the goal, so its effect on them counts from the first master on.
     pub fn judge(&self, baseline: &Baseline) -> Verdict {
         let goal = self.goal;
-        let runs_goal = |m: &MachineState| {
-            m.is_available
-                && rollout::has_goal(goal, m)
-                && m.observed.as_ref().is_some_and(|o| !o.is_on_trial)
-        };
-        let changed = self
-            .machines
-            .iter()
-            .filter(|m| runs_goal(m) && rollout::has_attempt(goal, m));
-        let quiet_for = changed.map(|m| m.unchanged_for).min();
+        let quiet_for = self.last_changed().map(|m| m.unchanged_for);
         let Some(quiet_for) = quiet_for.filter(|_| !baseline.failed_checks.is_empty()) else {
             return Verdict::Open;
         };
@@ -129,7 +164,7 @@ impl GateInput<'_> {
         let mut regressed = None;
         let mut probing = None;
         let mut checking = None;
-        for (machine, health) in self.nodes().into_iter().filter(|(m, _)| runs_goal(m)) {
+        for (machine, health) in self.nodes().into_iter().filter(|(m, _)| self.runs_goal(m)) {
             let name = &machine.name;
             let Some(failed_before) = baseline.failed_checks.get(name) else {
                 continue;
@@ -142,6 +177,15 @@ impl GateInput<'_> {
                 let limit = match check {
                     HealthCheck::PodStart if !is_probed => continue,
                     _ if failed_before.contains(&check) => continue,
+                    // No baseline has seen it pass, and it cannot be ignored.
+                    HealthCheck::Unknown => continue,
+                    // Only one node is probed.
+                    HealthCheck::PodStart => goal.limits.trial_time(),
+                    _ if self.is_spared(machine)
+                        && !self.is_corroborated(name, check, baseline) =>
+                    {
+                        continue;
+                    }
                     HealthCheck::Kubelet => goal.limits.trial_time() + NODE_LOSS_TIME,
                     _ => goal.limits.trial_time(),
                 };
@@ -179,9 +223,9 @@ pub fn plan(
     let mut goal = goal.clone();
     goal.limits.paused |= *verdict != Verdict::Open;
     let (plans, outcome) = rollout::plan(&goal, machines);
-    let is_changing = plans
-        .iter()
-        .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining));
+    let is_changing = machines.iter().zip(&plans).any(|(m, p)| {
+        !goal.passes_over(m) && matches!(p.progress, Progress::Changing | Progress::Draining)
+    });
     let outcome = match (verdict, outcome) {
         (Verdict::Open, outcome) | (_, outcome @ Outcome::Failed(_)) => outcome,
         (Verdict::Failed(regression), _) => {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::checks::{CheckFailure, HealthCheck, HealthReport};
+use crate::untrusted::clean_text;
 
 /// The time between two checks of a node that works, and of one that does not.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -18,8 +19,6 @@ const PROBE_INTERVAL: Duration = Duration::from_mins(2);
 const PROBE_BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// With two peers, one broken node does not make its neighbour fail.
 pub const PEERS_MAX: usize = 2;
-/// Longer messages of nodes are cut.
-const MESSAGE_CHARS_MAX: usize = 400;
 
 /// The nodes that are measured, by name.
 pub type ClusterHealth = BTreeMap<String, NodeHealth>;
@@ -104,7 +103,11 @@ impl NodeHealth {
             // Silence says nothing about the other checks.
             NodeAnswer::Silent(why) => self.record_failure(at, HealthCheck::Kubelet, &why),
             NodeAnswer::Unsupported => self.streaks.clear(),
-            NodeAnswer::Report(report) => {
+            NodeAnswer::Report(mut report) => {
+                // The leader measures these itself.
+                report
+                    .failures
+                    .retain(|f| !matches!(f.check, HealthCheck::Kubelet | HealthCheck::PodStart));
                 self.streaks.retain(|check, _| {
                     *check == HealthCheck::PodStart
                         || report.failures.iter().any(|f| f.check == *check)
@@ -131,7 +134,7 @@ impl NodeHealth {
         let streak = FailureStreak {
             first_at: self.streaks.get(&check).map_or(at, |s| s.first_at),
             last_at: at,
-            message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
+            message: clean_text(message),
         };
         self.streaks.insert(check, streak);
     }

@@ -22,6 +22,7 @@ pub mod reasons;
 mod revocation;
 pub mod rollout;
 pub mod settings;
+pub mod untrusted;
 
 use kontiki_api::{Resource, interned};
 
@@ -32,7 +33,8 @@ pub use config::{
 };
 pub use machine::{
     Assignment, AssignmentFailure, BackupReport, DiskReport, Machine, MachineCertificate,
-    MachineStatus, Observed, REMOVE_ANNOTATION, RaftStatus, SeenClient, StageFailure, StageRequest,
+    MachineStatus, Observed, REMOVE_ANNOTATION, RaftStatus, SKIP_ANNOTATION, SeenClient,
+    StageFailure, StageRequest,
 };
 pub use profile::{Login, Profile};
 pub use revocation::RevocationObject;

@@ -13,9 +13,12 @@ use kontiki_pki::CertificateSummary;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::HealthCheck;
+use crate::untrusted::clean_field;
 
 /// The deletion of a Machine removes its machine only if this annotation is `true`.
 pub const REMOVE_ANNOTATION: &str = "kontiki.dev/remove";
+/// With the value `true`, rollouts neither wait for this worker nor fail because of it.
+pub const SKIP_ANNOTATION: &str = "kontiki.dev/skip";
 
 #[view]
 pub struct Machine {
@@ -46,7 +49,8 @@ pub struct MachineStatus {
 
 /// A node must not hide its Machine from the leader with a report that cannot be decoded.
 fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Observed>, D::Error> {
-    Ok(Observed::deserialize(&Value::deserialize(from)?).ok())
+    let report = clean_field("observed", &Value::deserialize(from)?);
+    Ok(Observed::deserialize(&report).ok())
 }
 
 /// What a machine should run.

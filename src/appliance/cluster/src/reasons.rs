@@ -177,6 +177,7 @@ pub enum MachineFailure {
         message: String,
     },
     SlowDownload,
+    Overdue,
     Unconfirmed {
         seconds: u64,
     },
@@ -197,6 +198,7 @@ impl fmt::Display for MachineFailure {
                 wanted,
                 message,
             } => write!(f, "it runs {running}, and cannot stage {wanted}: {message}"),
+            Self::Overdue => write!(f, "its reports or checks keep changing"),
             Self::SlowDownload => write!(f, "it did not download the release in time"),
             Self::Unconfirmed { seconds } => {
                 write!(f, "it has not confirmed the change within {seconds} s")
@@ -231,6 +233,17 @@ impl fmt::Display for RolloutFailure {
                 "no request of {user} has arrived within {seconds} s, so the change may have locked that user out"
             ),
             Self::VirtualIp(missing) => missing.fmt(f),
+        }
+    }
+}
+
+impl RolloutFailure {
+    /// The machine that is the cause.
+    pub fn machine(&self) -> Option<&str> {
+        match self {
+            Self::Machine { name, .. } => Some(name),
+            Self::Regressed(regression) => Some(&regression.node),
+            Self::LockedOut { .. } | Self::VirtualIp(_) => None,
         }
     }
 }

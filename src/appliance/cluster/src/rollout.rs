@@ -27,6 +27,9 @@ const REPORT_TIME: Duration = Duration::from_secs(90);
 const REBOOT_TIME: Duration = Duration::from_mins(20);
 const STAGE_TIME: Duration = Duration::from_mins(30);
 
+/// So many workers that run a change outweigh one that reports its failure. One of them may lie.
+const WITNESSES_MIN: usize = 2;
+
 /// What all machines should run.
 #[derive(Clone, Debug, Default)]
 pub struct Goal {
@@ -44,10 +47,58 @@ pub struct Goal {
     pub is_upgrade: bool,
     /// Whether it goes on without workers on which it fails, as they may be hostile.
     pub is_urgent: bool,
+    /// Whether the rollout changes only the masters.
+    pub spares_workers: bool,
     /// The rollout fails unless a changed master receives a request with this user name.
     pub awaited_user: Option<String>,
     /// The limits of time and number.
     pub limits: RolloutSpec,
+}
+
+impl Goal {
+    /// Whether the failure of this machine can undo the goal.
+    fn depends_on(&self, machine: &MachineState) -> bool {
+        let is_exempt =
+            self.is_urgent || self.spares_workers || machine.standing == Standing::Skipped;
+        self.is_rollout && (machine.member.is_some() || !is_exempt)
+    }
+
+    /// Whether the others go on without this worker. It changes when they have finished.
+    pub fn passes_over(&self, machine: &MachineState) -> bool {
+        machine.member.is_none()
+            && machine.standing != Standing::Awaited
+            && !self.depends_on(machine)
+    }
+
+    /// For how long a machine may hold up the others in all. A report can restart every other
+    /// timer, but not this one.
+    pub fn delay_max(&self, machine: &MachineState) -> Duration {
+        let change = self.limits.trial_time() + REPORT_TIME;
+        if self.is_urgent {
+            return change;
+        }
+        // The cluster's change, its own options, and the gate.
+        let mut limit = (change + self.limits.soak_time()) * 3;
+        if self.is_upgrade {
+            limit += STAGE_TIME;
+        }
+        if machine.observed.as_ref().is_some_and(Observed::is_image) {
+            limit += REBOOT_TIME + Duration::from_secs(self.limits.drain_timeout_seconds.into());
+        }
+        limit
+    }
+}
+
+/// Whether a goal waits for a machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Standing {
+    /// It does.
+    #[default]
+    Awaited,
+    /// The machine has used up its [`Goal::delay_max`].
+    Overdue,
+    /// The worker has [`crate::SKIP_ANNOTATION`], or an architecture for which no release exists.
+    Skipped,
 }
 
 /// A master in the Raft membership.
@@ -95,6 +146,8 @@ pub struct MachineState {
     /// For how long this leader has seen the same assignment, confirmation, availability and
     /// cordon.
     pub unchanged_for: Duration,
+    /// Whether it is waited for.
+    pub standing: Standing,
 }
 
 /// Where a machine stands.
@@ -147,24 +200,12 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
                 is_wanted: &dyn Fn(&MachineState, &Progress) -> bool|
      -> Vec<usize> {
         (0..machines.len())
+            .filter(|i| !goal.passes_over(&machines[*i]))
             .filter(|i| is_wanted(&machines[*i], &plans[*i].progress))
             .collect()
     };
-    if goal.is_rollout {
-        for (machine, plan) in machines.iter().zip(&plans) {
-            // The failure of a machine's own options is not one of the rollout.
-            if let (Progress::Failed(why), false) = (
-                &plan.progress,
-                has_goal(goal, machine) && machine.is_available
-                    || goal.is_urgent && machine.member.is_none(),
-            ) {
-                let outcome = Outcome::Failed(RolloutFailure::Machine {
-                    name: machine.name.clone(),
-                    why: why.clone(),
-                });
-                return (plans, outcome);
-            }
-        }
+    if let Some(failure) = failure(goal, machines, &plans) {
+        return (plans, Outcome::Failed(failure));
     }
     let staging = with(&plans, &|_, p| matches!(p, Progress::Staging(_)));
     if goal.is_upgrade && !staging.is_empty() {
@@ -199,6 +240,11 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
     } else if let Some(outcome) = await_user(goal, machines).filter(|_| masters.is_empty()) {
         outcome
     } else if workers.is_empty() {
+        for (machine, plan) in machines.iter().zip(&mut plans) {
+            if !goal.is_rollout && !goal.limits.paused && is_open(machine, &plan.progress) {
+                advance(goal, machine, plan);
+            }
+        }
         Outcome::Reached
     } else {
         let done = with(&plans, &|m, p| {
@@ -235,6 +281,41 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
     (plans, outcome)
 }
 
+/// Why the rollout has to be undone.
+fn failure(
+    goal: &Goal,
+    machines: &[MachineState],
+    plans: &[MachinePlan],
+) -> Option<RolloutFailure> {
+    let counted = machines
+        .iter()
+        .zip(plans)
+        .filter(|(m, _)| goal.depends_on(m));
+    let mut failed = counted
+        .clone()
+        .filter_map(|(m, plan)| match &plan.progress {
+            // The failure of a machine's own options is not one of the rollout.
+            Progress::Failed(why) if !(has_goal(goal, m) && m.is_available) => {
+                Some((m, why.clone()))
+            }
+            _ => (m.standing == Standing::Overdue).then_some((m, MachineFailure::Overdue)),
+        });
+    let (machine, why) = failed.next()?;
+    let witnesses = counted.filter(|(m, plan)| {
+        m.member.is_none() && plan.progress == Progress::Done && has_attempt(goal, m)
+    });
+    // Such a worker has undone the change by itself, and stays behind.
+    let is_outvoted = machine.member.is_none()
+        && matches!(why, MachineFailure::Reported { .. })
+        && machine.standing == Standing::Awaited
+        && failed.next().is_none()
+        && witnesses.count() >= WITNESSES_MIN;
+    (!is_outvoted).then(|| RolloutFailure::Machine {
+        name: machine.name.clone(),
+        why,
+    })
+}
+
 fn profile_of<'a>(goal: &'a Goal, machine: &MachineState) -> &'a str {
     if machine.member.is_some() {
         &goal.master_profile
@@ -247,7 +328,8 @@ fn attempt_of(goal: &Goal, machine: &MachineState) -> String {
     format!("{}/{}", goal.attempt, machine.retry)
 }
 
-pub(crate) fn has_attempt(goal: &Goal, machine: &MachineState) -> bool {
+/// Whether the assignment of a machine was made for this attempt.
+pub fn has_attempt(goal: &Goal, machine: &MachineState) -> bool {
     machine
         .assigned
         .as_ref()

@@ -412,7 +412,9 @@ impl Agent {
         self.machine.cache_write_response(&response);
         memory.reported = Some((
             report,
-            Observed::deserialize(&response["status"]["observed"]).ok(),
+            Machine::deserialize(&response)
+                .ok()
+                .and_then(|m| m.status.observed),
         ));
         Ok(())
     }

@@ -7,8 +7,9 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember};
-use kontiki_cluster::{Machine, RETRY_ANNOTATION, RaftStatus, machines};
+use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember, Standing};
+use kontiki_cluster::untrusted::clean_text;
+use kontiki_cluster::{Machine, RETRY_ANNOTATION, RaftStatus, SKIP_ANNOTATION, machines};
 use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
@@ -23,6 +24,8 @@ pub(crate) const FINALIZER: &str = "kontiki.dev/remove-machine";
 const CORDON_ANNOTATION: &str = "kontiki.dev/was-cordoned";
 /// A master with more entries to apply does not count as available.
 const LAG_MAX: u64 = 1000;
+/// Those for which a release can exist.
+const ARCHITECTURES: [&str; 3] = ["amd64", "arm64", std::env::consts::ARCH];
 
 /// The status and the message of the condition `Ready`.
 pub(crate) fn readiness(node: &Node) -> (&str, &str) {
@@ -141,6 +144,29 @@ impl KnownMachine {
             || !self.is_deleting() && self.node.is_some() && self.observed().is_some()
     }
 
+    /// See [`Standing::Skipped`].
+    pub(crate) fn is_skipped(&self) -> bool {
+        let intent = self
+            .object
+            .as_ref()
+            .and_then(|m| m.metadata.annotations.get(SKIP_ANNOTATION));
+        let is_unknown = self
+            .observed()
+            .is_some_and(|o| !ARCHITECTURES.contains(&&*o.architecture));
+        self.member.is_none() && (is_unknown || intent.is_some_and(|value| value == "true"))
+    }
+
+    /// Adds the way around a worker to an obstacle that it causes.
+    pub(crate) fn with_remedy(&self, obstacle: String) -> String {
+        if self.member.is_some() {
+            return obstacle;
+        }
+        let name = &self.name;
+        format!(
+            "{obstacle}. To go on without {name}, run `kubectl annotate machine.kontiki.dev {name} {SKIP_ANNOTATION}=true` and try again"
+        )
+    }
+
     /// Whether the leader asks it for its health checks.
     pub(crate) fn is_measured(&self) -> bool {
         let role = self.observed().and_then(|o| o.role);
@@ -179,7 +205,7 @@ impl KnownMachine {
             ("True", _) => None,
             ("False", why) => Some((
                 Unready::NotReady,
-                format!("the Node {name} is not ready: {why}"),
+                format!("the Node {name} is not ready: {}", clean_text(why)),
             )),
             _ => Some((
                 Unready::Unreachable,
@@ -231,6 +257,11 @@ impl KnownMachine {
                 .unwrap_or_default(),
             drain: DrainState::NotStarted,
             unchanged_for: std::time::Duration::ZERO,
+            standing: if self.is_skipped() {
+                Standing::Skipped
+            } else {
+                Standing::Awaited
+            },
         }
     }
 

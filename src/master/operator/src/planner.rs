@@ -18,7 +18,7 @@ use kontiki_cluster::rollout::{Goal, MachineState, Outcome, Progress};
 
 use self::changes::GoalChooser;
 use self::plan::{Action, Inventory, Next, Plan, Step, commit};
-use self::timers::MachineTimers;
+use self::timers::{Delays, MachineTimers};
 use crate::machines::KnownMachine;
 use crate::record::Record;
 use crate::status;
@@ -28,6 +28,7 @@ use crate::status;
 pub(crate) struct Planner {
     chooser: GoalChooser,
     timers: MachineTimers,
+    delays: Delays,
     /// While a rollout has no baseline yet.
     measures_baseline_since: Option<Duration>,
 }
@@ -60,9 +61,17 @@ impl Planner {
         }));
         let goal = goal(record, config);
         self.timers.observe(&mut states, inventory.now);
-        let verdict = self.verdict(inventory, &goal, &states)?;
+        self.delays.observe(&goal, &mut states, inventory.now);
+        let gate = GateInput {
+            goal: &goal,
+            machines: &states,
+            health: inventory.health,
+            now: inventory.now,
+        };
+        let verdict = self.verdict(record, &gate)?;
         let (plans, outcome) = gate::plan(&goal, &states, &verdict);
         let outcome = await_virtual_ip(inventory, &states, outcome);
+        self.delays.record(&gate, &verdict, &outcome);
         self.chooser.conclude(inventory, &outcome)?;
 
         let mut actions = Vec::from_iter(self.chooser.notice.take().map(Action::Notify));
@@ -102,28 +111,11 @@ impl Planner {
     }
 
     /// The state of the health gate. A rollout first gets its baseline.
-    fn verdict<'a>(
-        &mut self,
-        inventory: &Inventory<'a>,
-        goal: &Goal,
-        machines: &[MachineState],
-    ) -> Step<'a, Verdict> {
-        let Inventory {
-            record,
-            health,
-            now,
-            ..
-        } = *inventory;
-        let since = self.measures_baseline_since.take().unwrap_or(now);
-        if !gate::applies_to(goal) {
+    fn verdict<'a>(&mut self, record: &Record, input: &GateInput<'_>) -> Step<'a, Verdict> {
+        let since = self.measures_baseline_since.take().unwrap_or(input.now);
+        if !gate::applies_to(input.goal) {
             return Continue(Verdict::Open);
         }
-        let input = GateInput {
-            goal,
-            machines,
-            health,
-            now,
-        };
         if let Some(baseline) = &record.baseline {
             return Continue(input.judge(baseline));
         }
@@ -171,7 +163,11 @@ fn goal(record: &Record, config: &ClusterConfig) -> Goal {
         attempt: record.attempt,
         is_rollout: record.rollout.is_some(),
         is_upgrade: state.version != record.current.version,
-        is_urgent: record.is_rotating() && record.rotation.as_ref().is_some_and(|r| r.is_stolen),
+        spares_workers: state.version == record.current.version
+            && state.worker_profile == record.current.worker_profile,
+        // Also between two phases, as the next one waits for the machines.
+        is_urgent: (record.is_rotating() || record.rollout.is_none())
+            && record.rotation.as_ref().is_some_and(|r| r.is_stolen),
         awaited_user: record.rollout.as_ref().and_then(|r| r.awaited_user.clone()),
         limits: config.spec.rollout.clone(),
     }

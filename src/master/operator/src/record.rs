@@ -213,6 +213,16 @@ impl Record {
         self.rollout.as_ref().map_or(&self.current, |r| &r.target)
     }
 
+    /// The state that has the profile with this ID.
+    pub(crate) fn state_of(&self, id: &str, is_master: bool) -> Option<&ClusterState> {
+        [&self.current, self.target()]
+            .into_iter()
+            .find(|state| match is_master {
+                true => state.master_profile == id,
+                false => state.worker_profile == id,
+            })
+    }
+
     /// Whether the rollout is a phase of a CA rotation.
     pub(crate) fn is_rotating(&self) -> bool {
         self.target().keys != self.current.keys
@@ -313,10 +323,8 @@ impl RecordStore {
     /// There is none, or the store is unavailable.
     pub async fn profile(&self, id: &str, is_master: bool) -> Result<Profile, CallError> {
         let record = self.read().await?;
-        let states = record.iter().flat_map(|r| [&r.current, r.target()]);
-        let found = states
-            .map(|state| state.profile(is_master))
-            .find(|profile| profile.id == id);
+        let state = record.as_ref().and_then(|r| r.state_of(id, is_master));
+        let found = state.map(|state| state.profile(is_master));
         found.ok_or_else(|| refusal(Reason::NotFound, format!("the profile {id} is not in use")))
     }
 

@@ -14,6 +14,7 @@ fn goal(worker_profile: &str) -> Goal {
         master_profile: "new".into(),
         worker_profile: worker_profile.into(),
         attempt: 1,
+        spares_workers: worker_profile == "old",
         is_rollout: true,
         ..Goal::default()
     }
@@ -158,4 +159,16 @@ fn an_earlier_failure_excuses_no_other_check() {
         None => Some(HealthCheck::Gateway),
     });
     assert_eq!(found, (Some(HealthCheck::Services), "m1 w1".into()));
+}
+
+#[test]
+fn one_unchanged_worker_and_an_invented_check_stop_nothing() {
+    let on_w2 = |check| {
+        move |name: &str, changed: &Changed| (name == "w2" && !changed.is_empty()).then_some(check)
+    };
+    assert_eq!(
+        run(&goal("old"), on_w2(HealthCheck::Capacity)),
+        (None, "m1".into())
+    );
+    assert_eq!(run(&goal("new"), on_w2(HealthCheck::Unknown)), complete());
 }

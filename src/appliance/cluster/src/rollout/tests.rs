@@ -352,3 +352,26 @@ fn no_worker_can_stop_an_urgent_rollout() {
     assert_eq!(c.run().0, Outcome::Reached);
     assert_eq!(c.observed("w2").version, "2.0.0");
 }
+
+#[test]
+fn a_worker_stops_a_rollout_unless_it_is_outvoted_or_skipped() {
+    for (failing, standing, is_reached) in [
+        ("w1", Standing::Awaited, false),
+        ("w1", Standing::Skipped, true),
+        ("w4", Standing::Awaited, true),
+    ] {
+        let mut c = cluster(1, 5);
+        c.failing = failing;
+        c.machine(failing).standing = standing;
+        assert_eq!(c.run().0 == Outcome::Reached, is_reached, "{failing}");
+    }
+}
+
+#[test]
+fn a_skipped_worker_changes_after_the_rollout() {
+    let mut c = cluster(1, 2);
+    c.machine("w1").standing = Standing::Skipped;
+    assert_eq!(c.run(), (Outcome::Reached, "m1 w2".into()));
+    c.end_rollout_at("2.0.0");
+    assert_eq!(c.run(), (Outcome::Reached, "w1".into()));
+}

@@ -268,7 +268,14 @@ impl GoalChooser {
                 commit(new, then)
             }
             (Outcome::Failed(why), Some(Rollout { target, .. })) => {
-                let message = format!("{} has failed: {why}", describe(record, target));
+                let mut message = format!("{} has failed: {why}", describe(record, target));
+                if let Some(cause) = inventory
+                    .machines
+                    .iter()
+                    .find(|m| why.machine() == Some(&m.name))
+                {
+                    message = cause.with_remedy(message);
+                }
                 let notice = Notice::Warning("RolloutFailed", format!("{message}; it is undone"));
                 let mut new = record.clone();
                 match new.rotation.as_mut().filter(|_| record.is_rotating()) {

@@ -66,7 +66,10 @@ impl Upgrade<'_> {
 
     /// The machines that run another release, with their reports.
     fn changing(&self) -> impl Iterator<Item = (&KnownMachine, &Observed)> {
-        let machines = self.machines.iter().filter(|m| m.takes_part());
+        let machines = self
+            .machines
+            .iter()
+            .filter(|m| m.takes_part() && !m.is_skipped());
         let reports = machines.filter_map(|m| Some((m, m.observed()?)));
         reports.filter(|(_, observed)| observed.version != self.version)
     }
@@ -88,7 +91,17 @@ impl Upgrade<'_> {
         }
         for (architecture, found) in &facts.releases {
             let trusted = format!("{version} for {architecture} has a trusted signature");
-            check("release", found.clone().map(|_| trusted));
+            let needing = self
+                .changing()
+                .filter(|(_, o)| o.architecture == *architecture && !o.has_version(version));
+            let first = needing.min_by_key(|(m, _)| m.member.is_none());
+            check(
+                "release",
+                match (found.clone(), first) {
+                    (Err(why), Some((machine, _))) => Err(machine.with_remedy(why)),
+                    (found, _) => found.map(|_| trusted),
+                },
+            );
         }
         check("versions", self.check_skew(&releases));
         if !releases.is_empty() {
@@ -138,10 +151,10 @@ impl Upgrade<'_> {
         for (machine, observed) in self.changing() {
             let required = release_for(releases, observed).map(|r| r.upgrades_from.to_string());
             if let Some(required) = required.filter(|r| is_older(&observed.version, r)) {
-                obstacles.push(format!(
+                obstacles.push(machine.with_remedy(format!(
                     "{} runs {}, and the release needs {required} or later: upgrade to that first, or delete the Machine if it is lost",
                     machine.name, observed.version
-                ));
+                )));
             }
         }
         unless(
@@ -169,10 +182,10 @@ impl Upgrade<'_> {
                 &[PROGRAM_FILE]
             };
             if let Some(missing) = own.iter().find(|name| !release.files.contains_key(**name)) {
-                obstacles.push(format!(
+                obstacles.push(machine.with_remedy(format!(
                     "{} needs {missing}, which the release does not have",
                     machine.name
-                ));
+                )));
             }
             // A master also keeps the releases for the others.
             let kept = releases
@@ -185,12 +198,12 @@ impl Upgrade<'_> {
                 .first()
                 .map(|disk| disk.capacity_bytes / 100 * 100u64.saturating_sub(disk.used_percent));
             if let Some(free) = free.filter(|free| *free < needed) {
-                obstacles.push(format!(
+                obstacles.push(machine.with_remedy(format!(
                     "{} has {} MiB free, and needs {} MiB",
                     machine.name,
                     free >> 20,
                     needed.div_ceil(1 << 20)
-                ));
+                )));
             }
         }
         unless(&obstacles, "all machines have room for the release")
