@@ -23,6 +23,8 @@ mod operator;
 mod planner;
 mod probe_pod;
 mod record;
+#[cfg(test)]
+mod simulation;
 mod staleness;
 mod status;
 mod upgrade;

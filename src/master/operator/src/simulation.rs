@@ -1,0 +1,100 @@
+//! Deterministic simulation of the life cycle: the planners of the operator and of the updater run
+//! a model of a cluster through operations and faults that follow from a seed.
+//!
+//! `make sim LIFECYCLE=1 SEEDS=10000` runs seeds, and `SEED=7 TRACE=1` replays one. [`operations`]
+//! overlap at random; then the faults end, and [`remedies`] does what the status asks for until the
+//! cluster has converged. [`leader`] and [`agent`] stand in for the executors, and decide nothing.
+
+mod agent;
+mod cas;
+mod invariants;
+mod leader;
+mod lies;
+mod operations;
+mod remedies;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use parking_lot::Mutex;
+use rand::RngExt;
+
+use self::world::{Checked, World};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// A run stops after this many.
+const VIOLATIONS_MAX: usize = 20;
+
+fn run(world: &mut World) -> Checked {
+    world.advance(15)?;
+    for _ in 0..world.rng.random_range(3..=12) {
+        world.operate()?;
+        let seconds = world.pick(&[0, 5, 10, 20, 40, 80, 160, 320]);
+        world.advance(seconds)?;
+    }
+    world.converge()
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// `FIRST..LAST`, or the number of seeds from 1 on.
+fn seeds() -> RangeInclusive<u64> {
+    let text = variable("KONTIKI_SIM_SEEDS").unwrap_or("100".into());
+    let (first, last) = text.split_once("..").unwrap_or(("1", &text));
+    first.parse().expect("a seed")..=last.parse().expect("a seed")
+}
+
+#[test]
+fn seeds_have_no_violation() {
+    let is_traced = variable("KONTIKI_SIM_TRACE").is_some();
+    let remaining = Mutex::new(seeds());
+    let totals = Mutex::new(BTreeMap::<String, u64>::new());
+    let violations = Mutex::new(BTreeMap::new());
+    let work = || {
+        while violations.lock().len() < VIOLATIONS_MAX {
+            let Some(seed) = remaining.lock().next() else {
+                return;
+            };
+            let mut world = World::new(seed, is_traced);
+            world.count("seeds");
+            if let Err(violation) = run(&mut world) {
+                violations.lock().insert(seed, violation);
+            }
+            for (what, count) in world.statistics {
+                *totals.lock().entry(what).or_default() += count;
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+    for (what, count) in totals.into_inner() {
+        eprintln!("{count:>10} {what}");
+    }
+    for (seed, violation) in &*violations.lock() {
+        eprintln!("seed {seed}: {violation}");
+    }
+    assert!(
+        violations.lock().is_empty(),
+        "replay one with: make sim LIFECYCLE=1 SEED=N TRACE=1"
+    );
+}
+
+#[test]
+fn a_seed_replays_with_other_keys() {
+    let history = || {
+        Vec::from_iter((1..=5).map(|seed| {
+            let mut world = World::new(seed, false);
+            (run(&mut world), world.now, world.statistics)
+        }))
+    };
+    // Each thread generates its own keys.
+    assert_eq!(std::thread::spawn(history).join().unwrap(), history());
+}
