@@ -31,6 +31,14 @@ pub struct Baseline {
     pub probe_node: Option<String>,
 }
 
+impl Baseline {
+    fn has_passed(&self, node: &str, check: HealthCheck) -> bool {
+        self.failed_checks
+            .get(node)
+            .is_some_and(|failed| !failed.contains(&check))
+    }
+}
+
 /// The state of the gate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -134,21 +142,35 @@ impl GateInput<'_> {
     /// Whether the masters can be the cause of a failure on a worker that has not changed: another
     /// worker has it too, or none could tell. Pressure on a single node is that node's own.
     fn is_corroborated(&self, name: &str, check: HealthCheck, baseline: &Baseline) -> bool {
-        let has_passed = |m: &MachineState| {
-            baseline
-                .failed_checks
-                .get(&m.name)
-                .is_some_and(|failed| !failed.contains(&check))
-        };
         let others = self
             .machines
             .iter()
-            .filter(|m| self.is_spared(m) && m.name != name && has_passed(m));
+            .filter(|m| self.is_spared(m) && m.name != name && baseline.has_passed(&m.name, check));
         let mut others = others.filter_map(|m| self.health.get(&m.name)).peekable();
         match others.peek() {
             None => check != HealthCheck::Capacity,
             Some(_) => others.any(|health| health.failures().any(|(f, _)| f.check == check)),
         }
+    }
+
+    /// The node of the baseline's probe, or another if that one will not show the change's effect.
+    fn probe_node(&self, baseline: &Baseline) -> Option<&str> {
+        let first = baseline
+            .probe_node
+            .as_ref()
+            .filter(|_| self.uses_probes())?;
+        let is_usable = |(m, health): &(&MachineState, &NodeHealth)| {
+            if !self.runs_goal(m) {
+                let has_failed = rollout::has_attempt(self.goal, m)
+                    && m.observed.as_ref().is_some_and(|o| o.failure.is_some());
+                return m.name == *first && !self.is_spared(m) && !has_failed;
+            }
+            health.probe_image().is_some() && baseline.has_passed(&m.name, HealthCheck::PodStart)
+        };
+        let usable = self.nodes().into_iter().filter(is_usable);
+        usable
+            .map(|(m, _)| m.name.as_str())
+            .min_by_key(|name| name != first)
     }
 
     /// Compares the nodes that run the goal with the baseline. A change of only the masters leaves
@@ -161,6 +183,7 @@ impl GateInput<'_> {
         };
         let changed_at = self.now.saturating_sub(quiet_for);
         let soaked_at = changed_at + goal.limits.soak_time();
+        let probe_node = self.probe_node(baseline);
         let mut regressed = None;
         let mut probing = None;
         let mut checking = None;
@@ -169,9 +192,7 @@ impl GateInput<'_> {
             let Some(failed_before) = baseline.failed_checks.get(name) else {
                 continue;
             };
-            let is_probed = self.uses_probes()
-                && baseline.probe_node.as_ref() == Some(name)
-                && health.probe_image().is_some();
+            let is_probed = probe_node == Some(name);
             for (failure, time) in health.failures() {
                 let check = failure.check;
                 let limit = match check {

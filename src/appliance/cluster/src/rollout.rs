@@ -143,8 +143,8 @@ pub struct MachineState {
     pub retry: String,
     /// The progress of its drain.
     pub drain: DrainState,
-    /// For how long this leader has seen the same assignment, confirmation, availability and
-    /// cordon.
+    /// For how long this leader has seen the same attempt, assignment, confirmation, availability
+    /// and cordon.
     pub unchanged_for: Duration,
     /// Whether it is waited for.
     pub standing: Standing,
@@ -195,7 +195,7 @@ pub enum Outcome {
 
 /// The plan for each machine, in their order, and the state of the whole.
 pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcome) {
-    let mut plans: Vec<MachinePlan> = machines.iter().map(|m| assess(goal, m)).collect();
+    let mut plans: Vec<MachinePlan> = machines.iter().map(|m| assess(goal, m, machines)).collect();
     let with = |plans: &[MachinePlan],
                 is_wanted: &dyn Fn(&MachineState, &Progress) -> bool|
      -> Vec<usize> {
@@ -374,8 +374,8 @@ fn wanted(goal: &Goal, machine: &MachineState, observed: &Observed) -> Assignmen
     wanted
 }
 
-/// Where a machine stands, without regard to the others.
-fn assess(goal: &Goal, machine: &MachineState) -> MachinePlan {
+/// Where a machine stands, before any gets its turn.
+fn assess(goal: &Goal, machine: &MachineState, all: &[MachineState]) -> MachinePlan {
     let mut plan = MachinePlan {
         progress: Progress::Unreachable,
         assigned: machine.assigned.clone(),
@@ -388,10 +388,11 @@ fn assess(goal: &Goal, machine: &MachineState) -> MachinePlan {
     let wanted = wanted(goal, machine, observed);
     let last = machine.assigned.as_ref();
     let is_unfinished = last.is_some_and(|a| !observed.runs(a) && observed.failure_of(a).is_none());
+    // A worker that was lost in an earlier trial says nothing about this rollout.
+    let may_be_restarting = observed.is_on_trial && (machine.member.is_some() || !goal.is_rollout);
     let was_started = is_unfinished
-        && (machine.is_available
-            || observed.is_on_trial
-            || machine.drain != DrainState::NotStarted);
+        && (machine.is_available || may_be_restarting || machine.drain != DrainState::NotStarted)
+        && (machine.member.is_none() || keeps_quorum(machine, all));
     plan.progress = match last.filter(|a| a.has_same_effect(&wanted)) {
         Some(last) if observed.runs(last) && !has_attempt(goal, machine) => Progress::Done,
         Some(last) if has_attempt(goal, machine) => follow(goal, machine, observed, last),
@@ -500,6 +501,18 @@ fn advance(goal: &Goal, machine: &MachineState, plan: &mut MachinePlan) {
     }
 }
 
+fn voters(machines: &[MachineState]) -> impl Iterator<Item = &MachineState> {
+    machines
+        .iter()
+        .filter(|m| m.member.is_some_and(|m| m.is_voter))
+}
+
+/// Whether a master may restart. With fewer than three voters, every restart interrupts the API.
+fn keeps_quorum(master: &MachineState, all: &[MachineState]) -> bool {
+    let others = voters(all).filter(|m| m.is_available && m.name != master.name);
+    others.count() > voters(all).count() / 2 || voters(all).all(|m| m.is_available)
+}
+
 /// Starts one master if none is changing and the others are a quorum. Returns what is waited for.
 fn start_next_master(
     goal: &Goal,
@@ -516,22 +529,14 @@ fn start_next_master(
     };
     let next = *open.iter().min_by_key(rank).expect("a master is open");
     let (machine, plan) = (&machines[next], &mut plans[next]);
-    let is_voter = |m: &&MachineState| m.member.is_some_and(|m| m.is_voter);
-    let voters = machines.iter().filter(is_voter);
-    let others = voters
-        .clone()
-        .filter(|m| m.is_available && m.name != machine.name)
-        .count();
-    // With fewer than three voters, every restart interrupts the API.
-    let has_quorum = others > voters.clone().count() / 2 || voters.clone().all(|m| m.is_available);
     let name = machine.name.clone();
     match plan.progress {
         Progress::Changing => {}
         Progress::Unreachable if machine.is_available => return Wait::SilentMaster { name },
         Progress::Unreachable => return Wait::AbsentMaster { name },
         Progress::Pending if goal.limits.paused => return Wait::PausedMaster { name },
-        _ if !has_quorum => {
-            let down = voters
+        _ if !keeps_quorum(machine, machines) => {
+            let down = voters(machines)
                 .filter(|m| !m.is_available)
                 .map(|m| m.name.clone())
                 .collect();

@@ -60,7 +60,7 @@ impl Planner {
             ..machine.state()
         }));
         let goal = goal(record, config);
-        self.timers.observe(&mut states, inventory.now);
+        self.timers.observe(&goal, &mut states, inventory.now);
         self.delays.observe(&goal, &mut states, inventory.now);
         let gate = GateInput {
             goal: &goal,
@@ -69,7 +69,13 @@ impl Planner {
             now: inventory.now,
         };
         let verdict = self.verdict(record, &gate)?;
-        let (plans, outcome) = gate::plan(&goal, &states, &verdict);
+        let (mut plans, outcome) = gate::plan(&goal, &states, &verdict);
+        // Even a machine that is drained or changing waits, or the baseline would excuse the harm.
+        if self.measures_baseline_since.is_some() {
+            for (plan, state) in plans.iter_mut().zip(&states) {
+                plan.assigned.clone_from(&state.assigned);
+            }
+        }
         let outcome = await_virtual_ip(inventory, &states, outcome);
         self.delays.record(&gate, &verdict, &outcome);
         self.chooser.conclude(inventory, &outcome)?;
@@ -117,7 +123,12 @@ impl Planner {
             return Continue(Verdict::Open);
         }
         if let Some(baseline) = &record.baseline {
-            return Continue(input.judge(baseline));
+            let verdict = input.judge(baseline);
+            let is_excused = input
+                .machines
+                .iter()
+                .any(|m| runs_withdrawn_change(record, m));
+            return Continue(if is_excused { Verdict::Open } else { verdict });
         }
         match input.baseline(since) {
             Ok(baseline) => {
@@ -131,6 +142,14 @@ impl Planner {
             }
         }
     }
+}
+
+/// Such a master can harm every node, so its correction is judged only when it has arrived there.
+fn runs_withdrawn_change(record: &Record, machine: &MachineState) -> bool {
+    let report = machine.observed.as_ref();
+    machine.member.is_some()
+        && machine.is_available
+        && report.is_some_and(|o| record.state_of(&o.profile, true).is_none())
 }
 
 /// A change of the virtual IP is complete when the leader has the address.

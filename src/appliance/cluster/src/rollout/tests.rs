@@ -375,3 +375,14 @@ fn a_skipped_worker_changes_after_the_rollout() {
     c.end_rollout_at("2.0.0");
     assert_eq!(c.run(), (Outcome::Reached, "w1".into()));
 }
+
+#[test]
+fn a_master_on_trial_is_not_sent_back_at_the_cost_of_the_quorum() {
+    let mut c = cluster(3, 0);
+    while !c.observed("m2").is_on_trial {
+        c.step();
+    }
+    c.machine("m3").is_available = false;
+    c.end_rollout_at("1.0.0");
+    assert_eq!(c.run().1, "m2");
+}

@@ -11,6 +11,7 @@ use kontiki_cluster::rollout::{DrainState, Goal, MachineState, Outcome, Standing
 /// What has to stay the same for the time of a gate to run.
 #[derive(PartialEq)]
 struct GateInputs {
+    attempt: u64,
     assigned: Option<Assignment>,
     has_confirmed: bool,
     is_available: bool,
@@ -23,11 +24,12 @@ pub(super) struct MachineTimers(BTreeMap<String, (GateInputs, Duration)>);
 
 impl MachineTimers {
     /// Sets [`MachineState::unchanged_for`].
-    pub(super) fn observe(&mut self, machines: &mut [MachineState], now: Duration) {
+    pub(super) fn observe(&mut self, goal: &Goal, machines: &mut [MachineState], now: Duration) {
         let mut before = std::mem::take(&mut self.0);
         for machine in machines {
             let both = machine.observed.as_ref().zip(machine.assigned.as_ref());
             let inputs = GateInputs {
+                attempt: goal.attempt,
                 assigned: machine.assigned.clone(),
                 has_confirmed: both.is_some_and(|(o, a)| o.runs(a)),
                 is_available: machine.is_available,
