@@ -65,13 +65,15 @@ pub enum HealthState {
 #[derive(Clone, Debug)]
 struct FailureStreak {
     first_at: Duration,
+    /// The part of it in which the node was restarting.
+    excused: Duration,
     last_at: Duration,
     message: String,
 }
 
 impl FailureStreak {
     fn length(&self) -> Duration {
-        self.last_at.saturating_sub(self.first_at)
+        self.last_at.saturating_sub(self.first_at + self.excused)
     }
 }
 
@@ -131,8 +133,10 @@ impl NodeHealth {
     }
 
     fn record_failure(&mut self, at: Duration, check: HealthCheck, message: &str) {
+        let before = self.streaks.get(&check);
         let streak = FailureStreak {
-            first_at: self.streaks.get(&check).map_or(at, |s| s.first_at),
+            first_at: before.map_or(at, |s| s.first_at),
+            excused: before.map_or(Duration::ZERO, |s| s.excused),
             last_at: at,
             message: clean_text(message),
         };
@@ -144,10 +148,11 @@ impl NodeHealth {
         self.streaks.retain(|check, _| !checks.contains(check));
     }
 
-    /// Counts failures from now on, as the node is restarting with a change.
-    pub fn restart_streaks(&mut self, now: Duration) {
+    /// Counts failures from now on, as the node is restarting with a change. That is its own word,
+    /// so it excuses no more than the time of a trial.
+    pub fn restart_streaks(&mut self, now: Duration, trial_time: Duration) {
         for streak in self.streaks.values_mut() {
-            streak.first_at = now;
+            streak.excused = now.saturating_sub(streak.first_at).min(trial_time);
         }
     }
 

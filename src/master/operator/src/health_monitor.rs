@@ -203,7 +203,7 @@ pub(crate) fn follow_machines(
         let mut node = node.unwrap_or_else(|| NodeHealth::new(now));
         node.ignore(&limits.ignored_checks);
         if machine.observed().is_some_and(|o| o.is_on_trial) {
-            node.restart_streaks(now);
+            node.restart_streaks(now, limits.trial_time());
         }
         nodes.insert(machine.name.clone(), node);
     }

@@ -98,3 +98,10 @@ fn a_seed_replays_with_other_keys() {
     // Each thread generates its own keys.
     assert_eq!(std::thread::spawn(history).join().unwrap(), history());
 }
+
+#[test]
+fn seeds_that_have_found_bugs_pass() {
+    for seed in [647, 874, 987, 1280, 1436, 1804, 1917, 2614] {
+        assert_eq!(run(&mut World::new(seed, false)), Ok(()), "seed {seed}");
+    }
+}
