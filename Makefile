@@ -107,9 +107,15 @@ conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E
 	  $(call option,--masters,$(MASTERS)) $(call option,--only,$(ONLY)) $(call option,--set,$(SET)) $(call option,--skip,$(SKIP)) $(call option,--jobs,$(JOBS)) \
 	  $(call option,--resume,$(RESUME)) $(call option,--manifests,$(MANIFESTS))
 
-sim: setup-build ## The store's engine on simulated machines, seed by seed: make sim SEEDS=10000 (or SEEDS=5..9, or SEED=7 TRACE=1)
+sim: setup-build ## The store's engine on simulated machines, seed by seed: make sim SEEDS=10000 (or SEEDS=5..9, or SEED=7 TRACE=1); with LIFECYCLE=1, the operator and the updater
+ifneq ($(filter-out 0,$(LIFECYCLE)),)
+	KONTIKI_SIM_SEEDS=$(if $(SEED),$(SEED)..$(SEED),$(or $(SEEDS),1000)) KONTIKI_SIM_TRACE=$(TRACE) \
+	  cargo test --locked -p kontiki-operator --lib $(foreach crate,operator cluster,--config profile.dev.package.kontiki-$(crate).opt-level=1) \
+	  simulation::seeds_have_no_violation -- --nocapture
+else
 	cargo build --release --locked -p kontiki-sim
 	$(RELEASE_DIR)/sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000)) $(if $(TRACE),--trace)
+endif
 
 comma := ,
 FUZZ_NAMES = $(subst $(comma), ,$(ONLY))
