@@ -30,7 +30,22 @@ const VIOLATIONS_MAX: usize = 20;
 
 fn run(world: &mut World) -> Checked {
     world.advance(15)?;
-    for _ in 0..world.rng.random_range(3..=12) {
+    round(world, 3..=12)?;
+    // Few single rounds get as far as the restore of a finalized release.
+    if world.rng.random_ratio(1, 5) {
+        if world.rng.random() && world.finalize() {
+            world.advance(20)?;
+        }
+        if world.leader.is_some() {
+            world.take_snapshot();
+        }
+        round(world, 2..=5)?;
+    }
+    Ok(())
+}
+
+fn round(world: &mut World, operations: RangeInclusive<i32>) -> Checked {
+    for _ in 0..world.rng.random_range(operations) {
         world.operate()?;
         let seconds = world.pick(&[0, 5, 10, 20, 40, 80, 160, 320]);
         world.advance(seconds)?;

@@ -166,10 +166,7 @@ impl World {
                 return Ok(config.spec.version.as_ref() != Some(version)
                     && self.ask_for(Some(version.clone())));
             }
-            Operation::Finalize => {
-                return Ok(status.version != status.finalized_version
-                    && self.edit(|c| c.spec.finalized_version = Some(status.version.clone())));
-            }
+            Operation::Finalize => return Ok(self.finalize()),
             Operation::Pause => return Ok(self.edit(|c| c.spec.rollout.paused = true)),
             Operation::Resume => return Ok(self.ask_for(None)),
             Operation::Rotate => return Ok(self.request_rotation(false, false)),
@@ -200,6 +197,12 @@ impl World {
             }
         }
         Ok(true)
+    }
+
+    pub(super) fn finalize(&mut self) -> bool {
+        let status = &self.store.config.status;
+        status.version != status.finalized_version
+            && self.edit(|c| c.spec.finalized_version = Some(c.status.version.clone()))
     }
 
     /// Whether a quorum can exist without it.
