@@ -128,14 +128,14 @@ impl GateInput<'_> {
         self.goal.spares_workers && machine.member.is_none()
     }
 
-    /// The machine with whose change the soak has begun.
+    /// The machine with whose change the soak has begun. It may have it from an earlier attempt.
     pub fn last_changed(&self) -> Option<&MachineState> {
         let counted = self
             .machines
             .iter()
             .filter(|m| !self.is_spared(m) && !self.goal.passes_over(m));
         counted
-            .filter(|m| self.runs_goal(m) && rollout::has_attempt(self.goal, m))
+            .filter(|m| self.runs_goal(m))
             .min_by_key(|m| m.unchanged_for)
     }
 

@@ -172,6 +172,11 @@ impl NodeHealth {
         self.pause_image.is_some()
     }
 
+    /// Whether the last probe has failed.
+    pub fn fails_probes(&self) -> bool {
+        self.streaks.contains_key(&HealthCheck::PodStart)
+    }
+
     /// Whether others can expect an answer from it. A silent node may be off.
     pub fn may_be_pinged(&self) -> bool {
         self.checked_at.is_none() || self.has_report()

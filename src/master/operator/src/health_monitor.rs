@@ -198,8 +198,13 @@ pub(crate) fn follow_machines(
     now: Duration,
 ) -> ClusterHealth {
     let mut nodes = ClusterHealth::new();
-    for machine in machines.iter().filter(|m| m.is_measured()) {
+    for machine in machines.iter().filter(|m| m.takes_part()) {
         let node = before.remove(&machine.name);
+        // No check would find that failure again, so it outlasts a restart.
+        if !machine.is_measured() && !node.as_ref().is_some_and(NodeHealth::fails_probes) {
+            continue;
+        }
+
         let mut node = node.unwrap_or_else(|| NodeHealth::new(now));
         node.ignore(&limits.ignored_checks);
         if machine.observed().is_some_and(|o| o.is_on_trial) {

@@ -26,7 +26,7 @@ impl ClusterController {
         let config = inventory.config;
         match action {
             Action::WriteRecord(mut record) => {
-                self.operator.parts.records.write(&mut record).await?
+                self.operator.parts.records.write(&mut record).await?;
             }
             Action::WriteStatus(new) => {
                 self.metrics.export(&new, inventory.machines);
@@ -125,7 +125,7 @@ impl ClusterController {
                     store.transfer_leadership().await;
                 }
                 MachineAction::Notify(notice) => {
-                    self.notify(ObjectRef::new(machines(), metadata), notice)
+                    self.notify(ObjectRef::new(machines(), metadata), notice);
                 }
             }
         }

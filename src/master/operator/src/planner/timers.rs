@@ -99,10 +99,10 @@ impl Delays {
             _ if gate.goal.limits.paused => return,
             Outcome::Reached => self.caused.clear(),
             Outcome::Waiting(Wait::Workers { changing, .. }) => {
-                self.awaited.extend(changing.clone())
+                self.awaited.extend(changing.clone());
             }
             Outcome::Waiting(Wait::Staging { machines, .. }) => {
-                self.awaited.extend(machines.iter().map(|m| m.name.clone()))
+                self.awaited.extend(machines.iter().map(|m| m.name.clone()));
             }
             _ => {}
         }

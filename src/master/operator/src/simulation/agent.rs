@@ -84,7 +84,7 @@ impl World {
         match facts.plan() {
             Some(StartAction::ForgetTrial) => disk.trial = None,
             Some(StartAction::UndoTrial(why) | StartAction::ReturnToPrevious(why)) => {
-                self.undo(index, &why)
+                self.undo(index, &why);
             }
             None => {}
         }

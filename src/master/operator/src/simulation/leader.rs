@@ -270,7 +270,7 @@ impl World {
             Task::ReplaceEncryptionKeys => results.encryption_keys = replaced,
             Task::ReplaceTokenKeys { .. } => results.token_keys = replaced,
             Task::PrepareCas { is_stolen, .. } => {
-                results.next_cas = Some(Cas::of(&inventory.record.current.keys).next(is_stolen))
+                results.next_cas = Some(Cas::of(&inventory.record.current.keys).next(is_stolen));
             }
             Task::InspectUpgrade { version } => {
                 let upgrade = Upgrade {

@@ -123,7 +123,7 @@ impl World {
                 self.stop(index, Power::From(self.now + seconds));
             }
             Operation::CrashWithinPlan => {
-                self.writes_until_crash = Some(self.rng.random_range(0..12))
+                self.writes_until_crash = Some(self.rng.random_range(0..12));
             }
             Operation::StaleView => self.stale_until = self.now + 20,
             Operation::DiskPressure => self.hosts[index].pressure_until = self.now + seconds,
@@ -449,7 +449,7 @@ impl World {
                 _ = self
                     .store
                     .revocations
-                    .insert(name, from_value(patch).unwrap())
+                    .insert(name, from_value(patch).unwrap());
             }
         }
     }
