@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checks::HealthCheck;
 use crate::health::{ClusterHealth, NodeHealth, ProbeResult};
+use crate::machine::Observed;
 use crate::reasons::{Hold, Regression, RolloutFailure, Wait};
 use crate::rollout::{self, Goal, MachinePlan, MachineState, Outcome, Progress};
 
@@ -119,9 +120,16 @@ impl GateInput<'_> {
     }
 
     fn runs_goal(&self, machine: &MachineState) -> bool {
+        // The harm of a release that it is about to leave is not that of the goal.
+        let version = &self.goal.version;
+        let stays = |o: &Observed| o.version == *version || !o.has_version(version);
+
         machine.is_available
             && rollout::has_goal(self.goal, machine)
-            && machine.observed.as_ref().is_some_and(|o| !o.is_on_trial)
+            && machine
+                .observed
+                .as_ref()
+                .is_some_and(|o| !o.is_on_trial && stays(o))
     }
 
     fn is_spared(&self, machine: &MachineState) -> bool {

@@ -211,7 +211,7 @@ impl GoalChooser {
                 (None, Some(Ok(snapshot))) => {
                     self.blocked = None;
                     new.snapshot = snapshot.or(new.snapshot.take());
-                    // Machines keep one earlier release, so the way back ends at the one that runs now.
+                    // Machines keep one earlier release, so the way back ends at the running one.
                     if is_upgrade {
                         new.finalized.clone_from(&record.current.version);
                     }
