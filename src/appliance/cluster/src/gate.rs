@@ -169,9 +169,10 @@ impl GateInput<'_> {
             .filter(|_| self.uses_probes())?;
         let is_usable = |(m, health): &(&MachineState, &NodeHealth)| {
             if !self.runs_goal(m) {
-                let has_failed = rollout::has_attempt(self.goal, m)
-                    && m.observed.as_ref().is_some_and(|o| o.failure.is_some());
-                return m.name == *first && !self.is_spared(m) && !has_failed;
+                // Once its turn has come, its report cannot postpone the probe.
+                return m.name == *first
+                    && !self.is_spared(m)
+                    && !rollout::has_attempt(self.goal, m);
             }
             health.probe_image().is_some() && baseline.has_passed(&m.name, HealthCheck::PodStart)
         };

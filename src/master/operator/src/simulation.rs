@@ -116,7 +116,9 @@ fn a_seed_replays_with_other_keys() {
 
 #[test]
 fn seeds_that_have_found_bugs_pass() {
-    for seed in [250, 647, 874, 987, 1280, 1436, 1804, 1917, 2614, 4476, 5140] {
+    for seed in [
+        250, 283, 647, 874, 987, 1280, 1436, 1804, 1917, 2614, 4476, 5140,
+    ] {
         assert_eq!(run(&mut World::new(seed, false)), Ok(()), "seed {seed}");
     }
 }
