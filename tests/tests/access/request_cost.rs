@@ -178,21 +178,22 @@ fn using_up_the_budget_does_not_bypass_a_policy_that_ignores_failures() -> Resul
         "failurePolicy": "Ignore",
         "matchConstraints": {"resourceRules": [rule]},
         // Cheap by the cost model of CEL, whose own limit is a failure of the policy.
-        "validations": [{"expression": "object.data.a.matches('b{1000}')"}],
+        "validations": [{"expression": "object.data.a.matches('1[01]{1000}[a-z]')"}],
     });
     let binding = json!({"policyName": "a", "validationActions": ["Deny"]});
     for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
         master.create(&path, [json!({"metadata": {"name": "a"}, "spec": spec})])?;
     }
-    let status = |bytes: usize| {
-        let object = json!({"metadata": {"name": "a"}, "data": {"a": "a".repeat(bytes)}});
+    let status = |numbers: usize| {
+        let digits = String::from_iter((0..numbers).map(|n| format!("{n:b}")));
+        let object = json!({"metadata": {"name": "a"}, "data": {"a": digits}});
         master.dry_run(None, CONFIG_MAPS, &object)
     };
     wait::until("the policy applies", DEADLINE, || {
         ensure!(status(1)? == 422);
         Ok(())
     })?;
-    assert_eq!(status(200_000)?, 413);
+    assert_eq!(status(15_000)?, 413);
     Ok(())
 }
