@@ -75,7 +75,7 @@ impl WriteQueue {
         }
         self.core.counters.txns.fetch_add(1, Ordering::Relaxed);
         let permit = self.reserve(bytes).await?;
-        self.pace_if_disk_is_full(bytes).await?;
+        self.pace_if_space_is_short(bytes).await?;
         let (result, outcome) = oneshot::channel();
         let queued = QueuedTxn {
             txn,
@@ -111,14 +111,17 @@ impl WriteQueue {
         }
     }
 
-    async fn pace_if_disk_is_full(&self, bytes: usize) -> Result<(), StoreError> {
+    async fn pace_if_space_is_short(&self, bytes: usize) -> Result<(), StoreError> {
         let core = &self.core;
         let is_full = core.disk.was_full() || core.findings.borrow().are_disks_full;
-        if !is_full {
+        if !is_full && !core.disk.was_short() {
             return Ok(());
         }
         let free_bytes = core.disk.measure().free_bytes;
-        let delay = self.pacer.lock().admit(bytes, free_bytes, Instant::now());
+        let delay = self
+            .pacer
+            .lock()
+            .admit(bytes, free_bytes, is_full, Instant::now());
         let delay = delay.ok_or_else(|| self.overloaded_error())?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;

@@ -1,5 +1,5 @@
 //! [`DiskBudget`] divides a file system among the parts of the store, and [`WritePacer`] limits the
-//! writes to a full one.
+//! writes to one that is nearly full.
 //!
 //! RocksDB frees space only by writing new files first, and writes files when it opens. So on a
 //! small disk the parts together stay near a half of it.
@@ -17,6 +17,10 @@ const SMALL_TXN_BYTES_MAX: usize = 4096;
 const PACE_DIVISOR: u64 = 128;
 const PACE_BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 const PACE_BYTES_PER_SECOND_MAX: u64 = 2 * MIB;
+/// With less free space, writes at full speed fill a disk before compactions can free any.
+pub(crate) const PACED_FREE_BYTES_MAX: u64 = 512 * MIB;
+/// As [`PACE_DIVISOR`], for such a disk that is not full yet.
+const EARLY_PACE_DIVISOR: u64 = 48;
 /// The writes of this time pass at once.
 const PACE_BURST: Duration = Duration::from_secs(1);
 
@@ -92,6 +96,7 @@ impl WritePacer {
         &mut self,
         bytes: usize,
         free_bytes: u64,
+        is_full: bool,
         now: Instant,
     ) -> Option<Duration> {
         let due = if bytes <= SMALL_TXN_BYTES_MAX {
@@ -103,8 +108,11 @@ impl WritePacer {
         if backlog > QUEUE_WAIT_MAX {
             return None;
         }
-        let rate =
-            (free_bytes / PACE_DIVISOR).clamp(PACE_BYTES_PER_SECOND_MIN, PACE_BYTES_PER_SECOND_MAX);
+        let rate = if is_full {
+            (free_bytes / PACE_DIVISOR).clamp(PACE_BYTES_PER_SECOND_MIN, PACE_BYTES_PER_SECOND_MAX)
+        } else {
+            (free_bytes / EARLY_PACE_DIVISOR).max(PACE_BYTES_PER_SECOND_MIN)
+        };
         *due = Some(now + backlog + Duration::from_micros(bytes as u64 * 1_000_000 / rate));
         Some(backlog.saturating_sub(PACE_BURST))
     }
@@ -133,7 +141,8 @@ mod tests {
     fn large_writes_wait_and_are_refused_while_small_ones_pass() {
         let mut pacer = WritePacer::default();
         let now = Instant::now();
-        let mut wait_seconds = |bytes, at| pacer.admit(bytes, 64 * MIB, at).map(|d| d.as_secs());
+        let mut wait_seconds =
+            |bytes, at| pacer.admit(bytes, 64 * MIB, true, at).map(|d| d.as_secs());
         let waits = [1 << 20; 4].map(|bytes| wait_seconds(bytes, now));
         assert_eq!(waits, [Some(0), Some(1), Some(3), None]);
         assert_eq!(wait_seconds(600, now), Some(0));

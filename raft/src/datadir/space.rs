@@ -15,7 +15,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::budget::DiskBudget;
+use super::budget::{DiskBudget, PACED_FREE_BYTES_MAX};
 use crate::platform::{self, FileSystemSpace};
 
 const RESERVE_FILE: &str = "RESERVE";
@@ -80,6 +80,12 @@ impl DiskSpace {
     /// Whether the last measurement has found the file system full.
     pub(crate) fn was_full(&self) -> bool {
         self.state.borrow().is_full
+    }
+
+    /// Whether the last measurement has found so little space that writes are paced.
+    pub(crate) fn was_short(&self) -> bool {
+        self.state.borrow().free_bytes
+            < platform::byte_limit_scaled_in_simulation(PACED_FREE_BYTES_MAX)
     }
 
     /// The limits for the size that the last measurement has found.
