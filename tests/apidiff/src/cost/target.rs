@@ -41,7 +41,7 @@ pub(super) struct CostSample {
     pub(super) is_anonymous: bool,
     /// The size of one request.
     pub(super) bytes: usize,
-    requests: usize,
+    pub(super) requests: usize,
     /// 0 if the server has ended the stream or the connection.
     pub(super) status: u16,
     pub(super) cost: ProcessCost,
