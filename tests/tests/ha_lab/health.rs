@@ -60,6 +60,15 @@ fn a_threshold_that_keeps_pods_away_is_undone() -> Result<()> {
 }
 
 #[test]
+fn a_limit_that_leaves_no_room_for_pods_is_undone() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = healthy(&lab)?;
+    let spec = json!({"machineDefaults": {"maxPods": 1}});
+    is_undone(&admin, &spec, "raise maxPods")?;
+    a_pod_starts(&admin)
+}
+
+#[test]
 fn a_scheduler_that_takes_no_pods_is_undone() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;

@@ -31,6 +31,10 @@ const API_SERVICE_PORT: u16 = 443;
 const CONNECT_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 const PRESSURES: [&str; 3] = ["MemoryPressure", "DiskPressure", "PIDPressure"];
+/// A node that can allocate less takes hardly any pod.
+const MILLI_CPU_MIN: i64 = 100;
+const MEMORY_BYTES_MIN: i64 = 32 << 20;
+const PODS_MIN: usize = 5;
 
 /// The error says what is wrong.
 type Checked = Result<(), String>;
@@ -209,10 +213,17 @@ fn failures_in_status(node: &NodeView, has_network: bool) -> Vec<CheckFailure> {
         failures.push(CheckFailure { check, message });
     }
     let allocatable = Resources::from_list(&node.status.allocatable);
-    if allocatable.milli_cpu <= 0 || allocatable.memory_bytes <= 0 {
+    if allocatable.milli_cpu < MILLI_CPU_MIN || allocatable.memory_bytes < MEMORY_BYTES_MIN {
         failures.push(CheckFailure {
             check: HealthCheck::Capacity,
-            message: "no CPU or no memory is left for pods; lower kubeReserved, systemReserved or evictionHard".into(),
+            message: "too little CPU or memory is left for pods; lower kubeReserved, systemReserved or evictionHard".into(),
+        });
+    }
+    let pods = node.status.allocatable.get("pods");
+    if pods.is_some_and(|pods| pods.parse::<usize>().is_ok_and(|pods| pods < PODS_MIN)) {
+        failures.push(CheckFailure {
+            check: HealthCheck::Capacity,
+            message: format!("it takes fewer than {PODS_MIN} pods; raise maxPods"),
         });
     }
     failures
@@ -238,5 +249,20 @@ mod tests {
         assert_eq!(failed("Ready", "False", "1Gi", true), capacity);
         assert_eq!(failed("Ready", "True", "0", true), capacity);
         assert_eq!(failed("DiskPressure", "True", "1Gi", false), capacity);
+    }
+
+    #[test]
+    fn a_node_needs_room_for_a_few_small_pods() {
+        for (cpu, memory, pods, count) in [
+            ("100m", "32Mi", "5", 0),
+            ("1m", "1Gi", "110", 1),
+            ("2", "1Mi", "110", 1),
+            ("2", "1Gi", "1", 1),
+        ] {
+            let node =
+                json!({"status": {"allocatable": {"cpu": cpu, "memory": memory, "pods": pods}}});
+            let node: NodeView = kontiki_json::from_value(node).expect("a Node");
+            assert_eq!(failures_in_status(&node, true).len(), count);
+        }
     }
 }
