@@ -145,6 +145,25 @@ fn lost_packets_between_ready_nodes_show_in_the_status() -> Result<()> {
     admin.kontiki("status").map(drop)
 }
 
+#[test]
+fn a_firewall_that_rejects_packets_to_pods_shows_in_the_status() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    let admin = healthy(&lab)?;
+    let spec =
+        json!({"nodeName": "worker-1", "containers": [{"name": "c", "image": pause::IMAGE}]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec});
+    admin.apply(&pod.to_string())?;
+    admin.wait_for("get pods", "Running")?;
+    on_worker(
+        &lab,
+        "nft 'add table inet fw; add chain inet fw f { type filter hook forward priority 0; }; add rule inet fw f ct state new reject'",
+    )?;
+    reports(&admin, HEALTHY, "False")?;
+    refused(admin.kontiki("status"), "worker-1 answers a ping")?;
+    on_worker(&lab, "nft delete table inet fw")?;
+    reports(&admin, HEALTHY, "True")
+}
+
 /// Also prints the cost of a run on the path of the leader. The figure includes all else
 /// that the node's process does meanwhile.
 #[test]

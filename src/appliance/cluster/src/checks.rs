@@ -22,7 +22,7 @@ pub enum HealthCheck {
     Components,
     /// It is ready, has no pressure, and has resources for pods.
     Capacity,
-    /// Full packets reach the pod range of another node.
+    /// Full packets reach the pod range of another node, and its pods answer.
     PodNetwork,
     /// The Service `kubernetes` accepts a connection.
     Services,
@@ -73,6 +73,7 @@ pub struct HealthReport {
 
 impl HealthReport {
     /// The part of a kubelet's diagnostics that has the report, with pings to these nodes.
+    /// Addresses of their pods may follow, which an earlier release skips as unknown nodes.
     pub fn part(peers: &[&str]) -> String {
         [&[PART][..], peers].concat().join(SEPARATOR)
     }

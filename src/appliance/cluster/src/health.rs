@@ -19,6 +19,8 @@ const PROBE_INTERVAL: Duration = Duration::from_mins(2);
 const PROBE_BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// With two peers, one broken node does not make its neighbour fail.
 pub const PEERS_MAX: usize = 2;
+/// So many pods of each peer are pinged, as a pod may ignore pings.
+pub const PODS_PER_PEER_MAX: usize = 3;
 
 /// The nodes that are measured, by name.
 pub type ClusterHealth = BTreeMap<String, NodeHealth>;

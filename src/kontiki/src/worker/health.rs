@@ -1,7 +1,7 @@
 //! [`NodeChecks`]: checks on this node what users depend on, whenever the leader or a trial asks.
 //! A run costs the same in a cluster of any size, and writes nothing.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +10,10 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, select_ok};
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason};
+use kontiki_base::HasIpFamily;
 use kontiki_cluster::checks::{CHECK_TIME_MAX, CheckFailure, HealthCheck, HealthReport};
-use kontiki_cluster::health::PEERS_MAX;
+use kontiki_cluster::health::{PEERS_MAX, PODS_PER_PEER_MAX};
+use kontiki_host::neighbours::ping::ping;
 use kontiki_json::{Value, json};
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_proxy::ProxyMode;
@@ -80,6 +82,20 @@ async fn in_time(check: HealthCheck, run: BoxFuture<'_, Checked>) -> Option<Chec
     result.err().map(|message| CheckFailure { check, message })
 }
 
+/// For each of the words that is the address of a peer's pod: the peer, and whether the pod answers.
+async fn ping_pods(peers: &[Arc<PeerNodeView>], words: &[&str]) -> Vec<(String, bool)> {
+    let mut pings = Vec::new();
+    for peer in peers {
+        let addresses = words.iter().filter_map(|word| word.parse::<IpAddr>().ok());
+        let on_peer = |ip: &IpAddr| peer.pod_range(ip.family()).is_some_and(|r| r.contains(ip));
+        for address in addresses.filter(on_peer).take(PODS_PER_PEER_MAX) {
+            let node = peer.metadata.name.clone();
+            pings.push(async move { (node, ping(address, 0).await.unwrap_or(false)) });
+        }
+    }
+    join_all(pings).await
+}
+
 impl NodeChecks {
     async fn run(&self, peers: &[&str]) -> HealthReport {
         let results = join_all([
@@ -127,7 +143,8 @@ impl NodeChecks {
         }
     }
 
-    /// Fails only if no peer answers: otherwise the fault is the peer's.
+    /// Fails only if no peer answers, or no pod of those that do: otherwise the fault is the
+    /// peer's or the pod's.
     async fn pod_network(&self, names: &[&str]) -> Checked {
         let Some(nodes) = &self.peers else {
             return Ok(());
@@ -137,7 +154,18 @@ impl NodeChecks {
         for name in names.iter().take(PEERS_MAX) {
             peers.extend(nodes.get("", name));
         }
-        let losses = network_probes::ping_nodes(&self.config, own.as_deref(), &peers).await;
+        let (losses, mut pods) = tokio::join!(
+            network_probes::ping_nodes(&self.config, own.as_deref(), &peers),
+            ping_pods(&peers, names)
+        );
+        pods.retain(|(node, _)| !losses.0.contains_key(node));
+        if let Some((node, _)) = pods.first()
+            && !pods.iter().any(|(_, answers)| *answers)
+        {
+            return Err(format!(
+                "{node} answers a ping, and its pods do not; look there for a firewall that blocks forwarded packets (`nft list ruleset`)"
+            ));
+        }
         let is_cut_off = losses.0.len() == peers.len();
         let problem = losses.problem(&self.config).filter(|_| is_cut_off);
         problem.map_or(Ok(()), Err)

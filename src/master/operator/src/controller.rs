@@ -35,6 +35,7 @@ use crate::health_monitor::HealthMonitor;
 use crate::machines::{self, KnownMachine};
 use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
+use crate::ping_targets::PingTargets;
 use crate::planner::Planner;
 use crate::planner::plan::{Inventory, Next, TaskResults};
 use crate::probe_pod::PodProber;
@@ -127,13 +128,14 @@ impl ClusterController {
             pods: informers.get(known::pods(), all(), tasks.token()),
             nodes: informers.get(known::nodes(), all(), tasks.token()),
         };
+        let targets = PingTargets::new(informers, tasks);
         let controller = ClusterController {
             events: EventRecorder::start(tasks, client.clone(), COMPONENT, node, clock),
             configs: Informer::start(tasks, api, cluster_configs(), all()),
             machines: Informer::start(tasks, api, kontiki_cluster::machines(), all()),
             nodes: prober.nodes.clone(),
             metrics: Arc::new(ClusterMetrics::new(&operator.parts.metrics)),
-            health: HealthMonitor::new(prober, changed.clone(), tasks.clone()),
+            health: HealthMonitor::new(prober, targets, changed.clone(), tasks.clone()),
             planner: Planner::default(),
             refreshed: Arc::default(),
             operator,

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::machines::KnownMachine;
+use crate::ping_targets::PingTargets;
 use crate::probe_pod::{self, PodProber, UNSCHEDULED};
 
 /// Further requests wait.
@@ -41,6 +42,7 @@ enum Finished {
 pub(crate) struct HealthMonitor {
     pub(crate) nodes: ClusterHealth,
     prober: PodProber,
+    targets: PingTargets,
     tasks: Tasks,
     changed: Arc<Notify>,
     started: Instant,
@@ -55,10 +57,16 @@ pub(crate) struct HealthMonitor {
 
 impl HealthMonitor {
     /// `changed` is notified of results that may change a condition.
-    pub(crate) fn new(prober: PodProber, changed: Arc<Notify>, tasks: Tasks) -> HealthMonitor {
+    pub(crate) fn new(
+        prober: PodProber,
+        targets: PingTargets,
+        changed: Arc<Notify>,
+        tasks: Tasks,
+    ) -> HealthMonitor {
         HealthMonitor {
             nodes: ClusterHealth::new(),
             prober,
+            targets,
             tasks,
             changed,
             started: Instant::now(),
@@ -110,6 +118,7 @@ impl HealthMonitor {
     pub(crate) fn start_checks(&mut self, machines: &[KnownMachine], verdict: &Verdict) {
         let now = self.now();
         let interval = check_interval(&self.nodes, verdict);
+        self.targets.refresh(now);
         // While the mode changes, nodes with different modes need not reach one another.
         let mut rings: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for machine in machines {
@@ -130,7 +139,9 @@ impl HealthMonitor {
             let name = machine.name.clone();
             let ring = network_mode(machine).and_then(|mode| rings.get(mode));
             let peers = ring.map(|ring| peers_of(&name, ring)).unwrap_or_default();
-            let path = format!("/diagnostics/{}", HealthReport::part(&peers));
+            let pods = self.targets.on_nodes(&peers);
+            let pinged = [peers, Vec::from_iter(pods.iter().map(String::as_str))].concat();
+            let path = format!("/diagnostics/{}", HealthReport::part(&pinged));
             let client = self.prober.client.clone();
             let permits = self.permits.clone();
             let is_undecided = self.state(&name) == Some(HealthState::Undecided);

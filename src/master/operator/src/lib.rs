@@ -20,6 +20,7 @@ mod health_monitor;
 mod machines;
 mod metrics;
 mod operator;
+mod ping_targets;
 mod planner;
 mod probe_pod;
 mod record;
