@@ -82,6 +82,28 @@ fn a_scheduler_that_takes_no_pods_is_undone() -> Result<()> {
 }
 
 #[test]
+fn a_dead_webhook_for_pods_is_named_and_stops_no_rollout() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = healthy(&lab)?;
+    let rules = json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}]);
+    let webhook = json!({
+        "name": "dead.example.com", "rules": rules, "clientConfig": {"url": "https://127.0.0.1:1"},
+        "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+    });
+    let object = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "metadata": {"name": "dead"}, "webhooks": [webhook],
+    });
+    admin.apply(&object.to_string())?;
+    reports(&admin, HEALTHY, "False")?;
+    refused(admin.kontiki("status"), "dead.example.com")?;
+    admin.patch_spec(CONFIG, &json!({"machineDefaults": {"maxPods": 42}}))?;
+    admin.wait_for_state("UpToDate")?;
+    admin.kubectl("delete validatingwebhookconfiguration dead")?;
+    reports(&admin, HEALTHY, "True")
+}
+
+#[test]
 fn an_ingress_port_that_is_in_use_is_undone() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;

@@ -41,7 +41,7 @@ pub enum NodeAnswer {
 pub enum ProbeResult {
     /// It ran.
     Started,
-    /// The node is full or not ready, or admission has refused the pod.
+    /// The node is full or not ready, or a policy has refused the pod.
     Skipped,
     /// It did not run, for this reason.
     Failed(String),

@@ -123,7 +123,15 @@ impl ClusterController {
         let clock = Arc::new(SystemClock);
         let all = Selection::default;
         let changed = Arc::new(Notify::new());
+        let webhooks = ["mutating", "validating"].map(|kind| {
+            let plural = format!("{kind}webhookconfigurations");
+            let resource =
+                kontiki_api::catalogue::by_name("admissionregistration.k8s.io", "v1", &plural)
+                    .expect("webhook configurations are in resources.tsv");
+            informers.get(resource, all(), tasks.token())
+        });
         let prober = PodProber {
+            webhooks,
             client: client.clone(),
             pods: informers.get(known::pods(), all(), tasks.token()),
             nodes: informers.get(known::nodes(), all(), tasks.token()),

@@ -35,7 +35,7 @@ const PROBE_TIME_MIN: Duration = Duration::from_secs(20);
 enum Finished {
     Check(String, Duration, NodeAnswer),
     Probe(String, Duration, ProbeResult),
-    CleanUp,
+    NoResult,
 }
 
 /// The measurements of one term.
@@ -108,7 +108,7 @@ impl HealthMonitor {
                         .entry(name)
                         .and_modify(|node| node.record_probe(at, result));
                 }
-                Finished::CleanUp => self.is_probing = false,
+                Finished::NoResult => self.is_probing = false,
             }
         }
         self.nodes = follow_machines(before, machines, limits, now);
@@ -160,28 +160,43 @@ impl HealthMonitor {
         }
         let now = self.now();
         let prober = self.prober.clone();
-        if now >= self.next_pod_scan {
+        let is_scan_due = now >= self.next_pod_scan;
+        if is_scan_due {
             self.next_pod_scan = now + CHECK_INTERVAL;
             // An earlier leader has left it.
             if prober.has_pod() {
                 self.is_probing = true;
                 self.spawn(false, async move {
                     prober.delete_pod().await;
-                    Finished::CleanUp
+                    Finished::NoResult
                 });
                 return;
             }
             self.late_pods = probe_pod::late_pods(&prober.pods.list(), Timestamp::now());
         }
-        if !limits.ignored_checks.contains(&HealthCheck::PodStart)
-            && let Some((name, image)) =
-                next_probe(&self.nodes, &self.late_pods, now, Timestamp::now(), verdict)
+        if limits.ignored_checks.contains(&HealthCheck::PodStart) {
+            return;
+        }
+        if let Some((name, image)) =
+            next_probe(&self.nodes, &self.late_pods, now, Timestamp::now(), verdict)
         {
             let limit = limits.trial_time().max(PROBE_TIME_MIN);
             self.is_probing = true;
             self.spawn(true, async move {
                 let result = prober.probe(&name, &image, limit).await;
                 Finished::Probe(name, now, result)
+            });
+        } else if is_scan_due
+            && prober.has_webhooks()
+            && let Some((name, image)) = dry_run_target(&self.nodes)
+        {
+            // A pod that cannot be created is never late.
+            self.is_probing = true;
+            self.spawn(false, async move {
+                match prober.dry_run(&name, &image).await {
+                    Some(failure) => Finished::Probe(name, now, failure),
+                    None => Finished::NoResult,
+                }
             });
         }
     }
@@ -260,6 +275,16 @@ pub(crate) fn next_probe(
         }
     }
     None
+}
+
+/// The node and the image. `None` while probes fail, as those are repeated anyway.
+fn dry_run_target(nodes: &ClusterHealth) -> Option<(String, String)> {
+    if nodes.values().any(NodeHealth::fails_probes) {
+        return None;
+    }
+    nodes
+        .iter()
+        .find_map(|(name, node)| Some((name.clone(), node.probe_image()?.to_owned())))
 }
 
 fn network_mode(machine: &KnownMachine) -> Option<&str> {

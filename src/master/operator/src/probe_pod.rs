@@ -11,7 +11,10 @@ use kontiki_cluster::health::ProbeResult;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::views::NodeView;
-use kontiki_reconcile::{CallError, Client, DeleteOptions, Informer, if_exists};
+use kontiki_reconcile::{
+    CallError, Client, DeleteOptions, Informer, NO_SUBRESOURCE, OwnershipView, Request, Verb,
+    if_exists,
+};
 use tokio::time::{Instant, sleep};
 
 const NAMESPACE: &str = "kube-system";
@@ -19,6 +22,8 @@ const NAME: &str = "kontiki-probe";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A pod that is pending for this long is late.
 const LATE_TIME: Duration = Duration::from_secs(60);
+/// From this code on, a refusal is a fault, and not the decision of a policy.
+const SERVER_ERROR: u16 = 500;
 /// Stands for the node of a pod that has none.
 pub(crate) const UNSCHEDULED: &str = "";
 
@@ -75,6 +80,8 @@ pub(crate) struct PodProber {
     pub(crate) client: Client,
     pub(crate) pods: Informer<Pod>,
     pub(crate) nodes: Informer<NodeView>,
+    /// The mutating and the validating configurations.
+    pub(crate) webhooks: [Informer<OwnershipView>; 2],
 }
 
 impl PodProber {
@@ -93,10 +100,33 @@ impl PodProber {
         }
     }
 
+    pub(crate) fn has_webhooks(&self) -> bool {
+        self.webhooks.iter().any(|all| !all.is_empty())
+    }
+
+    /// Sends the pod through admission, and writes nothing. `None` unless admission is broken.
+    pub(crate) async fn dry_run(&self, node: &str, image: &str) -> Option<ProbeResult> {
+        let request = Request {
+            verb: Verb::Create,
+            resource: known::pods(),
+            namespace: NAMESPACE.to_owned(),
+            name: String::new(),
+            subresource: NO_SUBRESOURCE,
+            query: vec![("dryRun", "All".to_owned())],
+            body: manifest(node, image).to_string().into(),
+        };
+        let error = self.client.api().call(request).await.err()?;
+        (error.api_error()?.code() >= SERVER_ERROR).then(|| not_created(&error))
+    }
+
     /// Starts the pod on a node, waits for it, and deletes it.
     pub(crate) async fn probe(&self, node: &str, image: &str, limit: Duration) -> ProbeResult {
-        if !self.is_ready(node) || self.is_full(node) {
+        if !self.is_ready(node) {
             return ProbeResult::Skipped;
+        }
+        if self.is_full(node) {
+            let failure = self.dry_run(node, image).await;
+            return failure.unwrap_or(ProbeResult::Skipped);
         }
         if self.has_pod() {
             self.delete_pod().await;
@@ -104,11 +134,11 @@ impl PodProber {
         let pod = manifest(node, image);
         match self.client.create(known::pods(), NAMESPACE, &pod).await {
             Ok(created) => self.pods.cache_write_response(&created),
-            Err(CallError::Refused(error)) => {
+            Err(CallError::Refused(error)) if error.code() < SERVER_ERROR => {
                 tracing::warn!(%error, "the start of pods is not checked: the probe pod is refused");
                 return ProbeResult::Skipped;
             }
-            Err(error) => return ProbeResult::Failed(format!("no pod can be created: {error}")),
+            Err(error) => return not_created(&error),
         }
         let result = self.wait_for_start(node, Instant::now() + limit).await;
         self.delete_pod().await;
@@ -145,6 +175,10 @@ impl PodProber {
             }
         }
     }
+}
+
+fn not_created(error: &CallError) -> ProbeResult {
+    ProbeResult::Failed(format!("no pod can be created: {error}"))
 }
 
 fn why_not_started(pod: &Pod) -> String {
