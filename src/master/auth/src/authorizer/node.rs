@@ -134,6 +134,7 @@ fn authorize_related_object(
     let object = || objects.get(attributes.group, resource, namespace, name);
 
     let is_related = match resource {
+        "persistentvolumes" if is_own_or_absent_local_volume(node, name, objects) => true,
         "persistentvolumes" => object().is_some_and(|v| {
             let claim = PersistentVolume::of(&v).spec().claim_ref();
             is_used(
@@ -165,6 +166,20 @@ fn authorize_related_object(
     is_related
         .then_some(())
         .ok_or_else(|| format!("no relationship found between node '{node}' and this object"))
+}
+
+/// A kubelet compares its directories with their volumes, also if no pod uses them.
+fn is_own_or_absent_local_volume(node: &str, name: &str, objects: &dyn ObjectReader) -> bool {
+    name.starts_with(kontiki_api::local_volumes::VOLUME_NAME_PREFIX)
+        && objects
+            .get("", "persistentvolumes", "", name)
+            .is_none_or(|volume| {
+                kontiki_model::metadata(&volume)
+                    .annotations()
+                    .entry("kontiki.dev/local-volume-node")
+                    .opt()
+                    == Some(node)
+            })
 }
 
 /// Whether a PersistentVolume that a pod of the node claims references the Secret.
@@ -387,6 +402,7 @@ mod tests {
         ("patch persistentvolumeclaims/status a/c2", false),
         ("get persistentvolumes /v1", true),
         ("get persistentvolumes /v2", false),
+        ("get persistentvolumes /pvc-gone", true),
         ("get volumeattachments.storage.k8s.io /at1", true),
         ("get volumeattachments.storage.k8s.io /at2", false),
         ("create serviceaccounts/token a/p1-account", true),

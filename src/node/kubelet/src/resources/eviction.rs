@@ -45,6 +45,9 @@ use usage::{PodUsageReader, WritableLayerUsage};
 
 /// How often the signals are read.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// How often the directories of deleted volumes are compared with the PersistentVolumes.
+const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// How long the next eviction waits for the previous pod to release its resources.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEAN_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -93,13 +96,27 @@ impl EvictionManager {
     pub(crate) fn start(mut self, tasks: &Tasks) {
         // Removing a large volume takes long, and must not delay an eviction for memory.
         let (deleted, host) = (self.deleted_volumes.clone(), self.host.clone());
+        let client = self.workers.context.client.clone();
         tasks.spawn_until_cancelled("deleted-volumes", async move {
+            let mut next_check = Instant::now();
             loop {
-                let (deleted, host) = (deleted.clone(), host.clone());
-                blocking::run(move || deleted.purge_expired(&*host, jiff::Timestamp::now())).await;
+                let (volumes, stats) = (deleted.clone(), host.clone());
+                let is_full = blocking::run(move || volumes.is_disk_needed(&*stats)).await;
+                if is_full || Instant::now() >= next_check {
+                    next_check = Instant::now() + VOLUME_CHECK_INTERVAL;
+                    // A full disk does not wait for the API server, which may need the space.
+                    if deleted.recover_needed(&client).await || is_full {
+                        let (deleted, host) = (deleted.clone(), host.clone());
+                        blocking::run(move || {
+                            deleted.purge_expired(&*host, jiff::Timestamp::now())
+                        })
+                        .await;
+                    }
+                }
                 tokio::time::sleep(INTERVAL).await;
             }
         });
+        self.report_orphaned_volumes(tasks);
         tasks.spawn_until_cancelled("eviction", async move {
             loop {
                 let evicted = self.synchronize().await;
@@ -110,6 +127,21 @@ impl EvictionManager {
                     self.workers.context.node_health.borrow().pressure == [Pressure::Disk].into();
                 if evicted.is_empty() || is_only_disk {
                     tokio::time::sleep(INTERVAL).await;
+                }
+            }
+        });
+    }
+
+    fn report_orphaned_volumes(&self, tasks: &Tasks) {
+        let (volumes, context) = (self.deleted_volumes.clone(), self.workers.context.clone());
+        tasks.spawn_until_cancelled("orphaned-volumes", async move {
+            loop {
+                tokio::time::sleep(ORPHAN_CHECK_INTERVAL).await;
+                for dir in volumes.orphans(&context.client).await {
+                    let remedy = "create it to use the data, or remove the directory";
+                    let message = format!("{} has no PersistentVolume: {remedy}", dir.display());
+                    let node = ObjectRef::node(&context.config.node_name);
+                    context.recorder.warning(node, "OrphanedVolume", message);
                 }
             }
         });
@@ -139,8 +171,18 @@ impl EvictionManager {
     /// Reads the signals after deleted volumes have made room, so that these never cause
     /// `DiskPressure`, which keeps new pods away for minutes.
     async fn purge_and_observe(&self) -> NodeSignals {
-        let (context, host) = (self.workers.context.clone(), self.host.clone());
+        let (node, needs_room) = self.observe_room(None).await;
+        if !needs_room {
+            return node;
+        }
         let deleted = self.deleted_volumes.clone();
+        deleted.recover_needed(&self.workers.context.client).await;
+        self.observe_room(Some(deleted)).await.0
+    }
+
+    /// Reads the signals, and whether the disk of the volumes needed room, which `deleted` makes.
+    async fn observe_room(&self, deleted: Option<Arc<DeletedVolumes>>) -> (NodeSignals, bool) {
+        let (context, host) = (self.workers.context.clone(), self.host.clone());
         let image_dir = self.images.directory().await;
         blocking::run(move || {
             let config = &context.config;
@@ -160,11 +202,12 @@ impl EvictionManager {
             };
             let read = || read_signals(&context, &*host, image_dir.as_deref());
             let node = read();
-            if !needs_room(&node) {
-                return node;
-            }
+            let is_needed = needs_room(&node);
+            let Some(deleted) = deleted.filter(|_| is_needed) else {
+                return (node, is_needed);
+            };
             deleted.purge_while(|_| needs_room(&read()));
-            read()
+            (read(), true)
         })
         .await
     }

@@ -2,19 +2,25 @@
 //! needed.
 //!
 //! `NAME` becomes `deleted-SECONDS-NAME`, with the Unix time of its deletion. It stays beside the
-//! other volumes, so no new volume gets the ID of its quota project. All calls block.
+//! other volumes, so no new volume gets the ID of its quota project. Calls that are not async block.
+//!
+//! A restore rewinds the PersistentVolumes but not the directories, so the two are compared.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kontiki_api::local_volumes::is_volume_or_snapshot_name;
+use kontiki_api::catalogue::known;
+use kontiki_api::local_volumes::{VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_base::error_chain;
+use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
 
 use super::size_limits::SizeLimits;
-use super::{VolumeError, dir_entry_names, remove_if_present};
+use super::{VolumeError, dir_entry_names, existence_marker, remove_if_present};
+use crate::blocking;
 use crate::node::host_stats::{FileSystemStats, HostStats};
 
 const PREFIX: &str = "deleted-";
@@ -25,6 +31,33 @@ const RETENTION_SECONDS: i64 = 24 * 60 * 60;
 const FREE_PERCENT_MIN: u64 = 10;
 /// XFS frees the blocks of removed files in the background.
 const FREE_SPACE_DELAY: Duration = Duration::from_millis(50);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[view]
+struct Volume {
+    metadata: ObjectMeta,
+    spec: VolumeSpec,
+    status: VolumeStatus,
+}
+
+#[view]
+struct VolumeSpec {
+    persistent_volume_reclaim_policy: String,
+}
+
+#[view]
+struct VolumeStatus {
+    phase: String,
+}
+
+impl Volume {
+    /// A volume still exists for a moment after the removal of its directory.
+    fn needs_directory(&self) -> bool {
+        let phase = self.status.phase.as_str();
+        let is_ending = self.metadata.is_deleting() || matches!(phase, "Released" | "Failed");
+        phase == "Bound" || !is_ending || self.spec.persistent_volume_reclaim_policy == "Retain"
+    }
+}
 
 /// The time of deletion and the former name of each directory with a prefix, the oldest first.
 fn list(root: &Path, prefix: &str) -> Vec<(i64, String)> {
@@ -95,11 +128,68 @@ impl DeletedVolumes {
         }
     }
 
+    /// Recovers the directories whose volumes exist again; this precedes every purge. Returns false
+    /// if one of them may be left.
+    pub(crate) async fn recover_needed(&self, client: &Client) -> bool {
+        let root = self.root.clone();
+        let mut is_complete = true;
+        for (_, name) in blocking::run(move || list(&root, PREFIX)).await {
+            if !name.starts_with(VOLUME_NAME_PREFIX) {
+                continue;
+            }
+            let read = client.get_opt::<Volume>(known::persistentvolumes(), "", &name);
+            match tokio::time::timeout(READ_TIMEOUT, read).await {
+                Ok(Ok(Some(volume))) if volume.needs_directory() => {}
+                Ok(Ok(_)) => continue,
+                // The volume is not one of this node.
+                Ok(Err(CallError::Refused(e))) if e.0.code == 403 => continue,
+                _ => return false,
+            }
+            let (limits, dir) = (self.limits.clone(), self.root.join(&name));
+            let recovered = blocking::run(move || {
+                // If the directory is lost after all, no empty one replaces it.
+                existence_marker::write(&dir);
+                if dir.is_dir() {
+                    Ok(false)
+                } else {
+                    recover(&limits, &dir)
+                }
+            });
+            if let Err(e) = recovered.await {
+                tracing::warn!(
+                    directory = name,
+                    error = error_chain(&e),
+                    "cannot recover a deleted volume"
+                );
+                is_complete = false;
+            }
+        }
+        is_complete
+    }
+
+    /// The directories of volumes that have no PersistentVolume. Nothing removes them.
+    pub(crate) async fn orphans(&self, client: &Client) -> Vec<PathBuf> {
+        let root = self.root.clone();
+        let mut orphans = Vec::new();
+        for name in blocking::run(move || dir_entry_names(&root)).await {
+            if name.starts_with(VOLUME_NAME_PREFIX) {
+                let read = client.get_opt::<Volume>(known::persistentvolumes(), "", &name);
+                if matches!(tokio::time::timeout(READ_TIMEOUT, read).await, Ok(Ok(None))) {
+                    orphans.push(self.root.join(&name));
+                }
+            }
+        }
+        orphans
+    }
+
+    pub(crate) fn is_disk_needed(&self, host: &dyn HostStats) -> bool {
+        host.file_system(&self.root).is_some_and(is_nearly_full)
+    }
+
     /// Removes the directories whose day is over, and further ones while their disk is nearly full.
     pub(crate) fn purge_expired(&self, host: &dyn HostStats, now: Timestamp) {
         self.purge_while(|deleted_at| {
-            now.as_second() - deleted_at >= RETENTION_SECONDS
-                || host.file_system(&self.root).is_some_and(is_nearly_full)
+            now.as_second() - deleted_at >= RETENTION_SECONDS || self.is_disk_needed(host)
         });
     }
 
@@ -140,6 +230,8 @@ impl DeletedVolumes {
 #[cfg(test)]
 mod tests {
     use kontiki_host::project_quotas::FakeProjectQuotas;
+    use kontiki_json::json;
+    use kontiki_reconcile::fake::FakeApi;
 
     use super::*;
     use crate::node::host_stats::FakeStats;
@@ -168,5 +260,32 @@ mod tests {
         deleted.purge_expired(&host, at(25));
         assert_eq!(dir_entry_names(root), ["pvc-2"]);
         assert!(root.join("pvc-2/rows").exists());
+    }
+
+    #[tokio::test]
+    async fn after_a_restore_volumes_are_recovered_and_orphans_are_named() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path().join("volumes");
+        for name in [
+            "deleted-1-pvc-1",
+            "deleted-1-pvc-2",
+            "deleted-1-pvc-3",
+            "pvc-4",
+        ] {
+            std::fs::create_dir_all(root.join(name).join("rows")).expect("created");
+        }
+        let api = FakeApi::default();
+        for (name, phase) in [("pvc-1", "Bound"), ("pvc-2", "Released")] {
+            let volume = json!({"metadata": {"name": name}, "status": {"phase": phase}});
+            api.put(known::persistentvolumes(), volume);
+        }
+        let client = Client::new(api.api(), "test");
+        let limits = Arc::new(SizeLimits::new(Arc::new(FakeProjectQuotas::default())));
+        let deleted = DeletedVolumes::new(root.clone(), limits);
+        assert!(deleted.recover_needed(&client).await);
+        deleted.purge_while(|_| true);
+        assert!(root.join("pvc-1/rows").exists());
+        assert_eq!(dir_entry_names(&root).len(), 2);
+        assert_eq!(deleted.orphans(&client).await, [root.join("pvc-4")]);
     }
 }
