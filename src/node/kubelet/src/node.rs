@@ -1,5 +1,6 @@
 //! The machine and its Node object: hardware, health, status, Lease and shutdown.
 
+mod drift;
 pub mod health;
 pub(crate) mod host;
 pub mod host_stats;

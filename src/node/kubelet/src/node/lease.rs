@@ -42,12 +42,21 @@ async fn renew_periodically(node: &WorkerContext) {
                 if failures.is_multiple_of(FAILURES_PER_WARNING) {
                     tracing::warn!(
                         error = error_chain(&e),
-                        "cannot renew the node's lease; its pods keep running. If the masters have new addresses, restart it with `kontiki join NEW-ADDRESS:6443`"
+                        "cannot renew the node's lease; its pods keep running. {}",
+                        advice(&e)
                     );
                 }
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }
+    }
+}
+
+fn advice(error: &CallError) -> &'static str {
+    if error.is_not_found() {
+        "Its Node was deleted, or is not in a restored snapshot; the kubelet registers it again"
+    } else {
+        "If the masters have new addresses, restart it with `kontiki join NEW-ADDRESS:6443`"
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::config::KubeletConfig;
 use crate::config::threshold::Pressure;
+use crate::node::drift::StatusDrift;
 use crate::node::health::NodeHealth;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::Condition;
@@ -295,6 +296,8 @@ async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_po
     let mut changes = node.node_health.subscribe();
     let mut health = NodeHealth::default();
     let mut must_report = false;
+    let own_node = node.informers.own_node(&node.config.node_name, &node.tasks);
+    let mut drift = StatusDrift::default();
     let device_manager = &node.resource_manager.device_manager;
     let mut device_changes = device_manager.subscribe();
     let mut devices = BTreeMap::new();
@@ -317,15 +320,20 @@ async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_po
         let counts = device_manager.counts();
         must_report |= counts != devices;
         devices = counts;
+        let watched = own_node.get("", &node.config.node_name);
+        must_report |= drift.needs_report(watched.as_deref(), Instant::now());
         let is_due = must_report
             || reported
                 .as_ref()
                 .is_none_or(|(last, at)| *last != info || at.elapsed() >= REPORT_INTERVAL);
         if is_due {
-            if let Err(e) = report(node, &info, &health, &devices, kubelet_port).await {
-                tracing::debug!(error = error_chain(&e), "cannot write the node's status");
-                tokio::time::sleep(backoff.next_delay()).await;
-                continue;
+            match report(node, &info, &health, &devices, kubelet_port).await {
+                Ok(written) => drift.record_report(kontiki_json::from_value(written).ok()),
+                Err(e) => {
+                    tracing::debug!(error = error_chain(&e), "cannot write the node's status");
+                    tokio::time::sleep(backoff.next_delay()).await;
+                    continue;
+                }
             }
             backoff.reset();
             let was_ready = reported.is_some_and(|(last, _)| last.error.is_none());
@@ -353,14 +361,14 @@ async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_po
     }
 }
 
-/// Writes the status, and registers the node if it has no Node object.
+/// Writes the status, and registers the node if it has no Node object. Returns the Node.
 async fn report(
     context: &WorkerContext,
     runtime: &RuntimeInfo,
     health: &NodeHealth,
     devices: &BTreeMap<String, DeviceCount>,
     kubelet_port: u16,
-) -> Result<(), CallError> {
+) -> Result<Value, CallError> {
     let (config, client, nodes) = (&context.config, &context.client, known::nodes());
     let name = config.node_name.as_str();
     let node = match client.get::<NodeView>(nodes, "", name).await {
@@ -444,7 +452,7 @@ async fn report(
     // version.
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
     let patched = client.patch(nodes, ("", name), "status", PatchKind::Merge, &patch);
-    patched.await.map(drop)
+    patched.await
 }
 
 /// Makes the extended resources allocatable that a client has written to the Node's capacity, and

@@ -37,7 +37,7 @@ pub(crate) struct WorkerContext {
     pub(crate) recorder: EventRecorder,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: KubeletMetrics,
-    pub(super) tasks: Tasks,
+    pub(crate) tasks: Tasks,
     /// Whether the node accepts pods.
     pub(crate) node_health: SharedNodeHealth,
 
