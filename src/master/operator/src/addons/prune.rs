@@ -45,6 +45,24 @@ pub(super) struct LiveMetadata {
     managed_fields: Vec<ManagedFields>,
 }
 
+/// An object of the [`STATEFUL_KINDS`] as it is listed.
+#[view]
+struct ListedObject {
+    metadata: LiveMetadata,
+    spec: ListedSpec,
+}
+
+#[view]
+struct ListedSpec {
+    claim_ref: Option<ClaimRef>,
+}
+
+#[view]
+struct ClaimRef {
+    namespace: String,
+    name: String,
+}
+
 #[view]
 struct ManagedFields {
     manager: String,
@@ -64,6 +82,8 @@ pub(super) struct StatefulObject {
     metadata: LiveMetadata,
     /// The UIDs of its direct and indirect owners.
     owners: HashSet<String>,
+    /// The claim of a PersistentVolume.
+    claim: Option<ClaimRef>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -86,15 +106,16 @@ pub(super) async fn stateful_objects(
             continue;
         };
         let listed = client
-            .list::<LiveObject>(resource, ListParams::default())
+            .list::<ListedObject>(resource, ListParams::default())
             .await;
         let objects = if_exists(listed)?.unwrap_or_default();
-        for LiveObject { metadata } in objects {
+        for ListedObject { metadata, spec } in objects {
             let owners = owners_of(client, kinds, &metadata).await?;
             all.push(StatefulObject {
                 kind,
                 metadata,
                 owners,
+                claim: spec.claim_ref,
             });
         }
     }
@@ -152,10 +173,22 @@ pub(super) fn decide(
         // If it were held, the next pass would no longer know the objects that this one releases.
         return Verdict::Release;
     }
+    let is_deleted_too = |dependent: &StatefulObject| {
+        dependent.owners.contains(&object.uid)
+            || is_namespace && dependent.metadata.namespace == object.name
+    };
+    let is_claim_deleted = |claim: &ClaimRef| {
+        stateful.iter().any(|other| {
+            other.kind == "PersistentVolumeClaim"
+                && other.metadata.namespace == claim.namespace
+                && other.metadata.name == claim.name
+                && (other.metadata.uid == object.uid || is_deleted_too(other))
+        })
+    };
     let lost = stateful.iter().find(|dependent| {
-        let is_deleted_too = dependent.owners.contains(&object.uid)
-            || is_namespace && dependent.metadata.namespace == object.name;
-        is_deleted_too && !dependent.metadata.intent().unwrap_or(is_intended)
+        let intent = dependent.metadata.intent();
+        is_deleted_too(dependent) && !intent.unwrap_or(is_intended)
+            || intent == Some(false) && dependent.claim.as_ref().is_some_and(is_claim_deleted)
     });
     match lost {
         Some(StatefulObject { kind, metadata, .. }) => {
@@ -256,6 +289,27 @@ mod tests {
                 is_deleted(resource, &metadata, &stateful)
             });
             assert_eq!(found, expected, "{of_claim:?} {of_owner:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_protected_volume_holds_its_claim_and_the_namespace() {
+        let claims = known::persistentvolumeclaims();
+        for (intent, expected) in [("false", false), ("", true)] {
+            let api = FakeApi::default();
+            let claim = api.put(claims, json!({"metadata": {"namespace": "a", "name": "a"}}));
+            let volume = json!({"metadata": {"name": "v", "annotations": {PRUNE_ANNOTATION: intent}},
+                "spec": {"claimRef": {"namespace": "a", "name": "a"}}});
+            api.put(known::persistentvolumes(), volume);
+            let client = Client::new(api.api(), "test");
+            let kinds = Kinds(Vec::new(), Vec::new());
+            let stateful = stateful_objects(&client, &kinds).await.expect("listed");
+            let uid = claim["metadata"]["uid"].as_str().expect("a UID");
+            for (resource, uid) in [(claims, uid), (known::namespaces(), "other")] {
+                let metadata =
+                    json!({"name": "a", "uid": uid, "annotations": {PRUNE_ANNOTATION: "true"}});
+                assert_eq!(is_deleted(resource, &metadata, &stateful), expected);
+            }
         }
     }
 }
