@@ -84,7 +84,11 @@ pub fn rss_kib(pid: u32) -> Result<u64> {
     status_kib(pid, "VmRSS:")
 }
 
-pub(crate) fn peak_rss_kib(pid: u32) -> Result<u64> {
+/// The most memory that a process has had resident.
+///
+/// # Errors
+/// The process has ended.
+pub fn peak_rss_kib(pid: u32) -> Result<u64> {
     status_kib(pid, "VmHWM:")
 }
 

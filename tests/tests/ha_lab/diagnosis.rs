@@ -139,7 +139,7 @@ fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
         ensure!(names.contains(file), "{file} is not in {names}");
     }
     ensure!(
-        content.contains("Readiness probe failed: (removed)")
+        content.contains("Readiness probe failed: (left out)")
             && content.contains("the API is ready")
             && !content.contains("missing: ")
     );
@@ -150,6 +150,62 @@ fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
             .map_or(Ok(()), |line| Err(anyhow::anyhow!("the bundle has {line}")))?;
     }
     broken_machines_are_found(&lab)
+}
+
+#[test]
+fn a_support_bundle_has_no_canary_and_does_not_grow_with_the_secrets() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
+    for object in yaml::parse_documents(include_str!("canaries.yaml")) {
+        admin.apply(&complete(object?).to_string())?;
+    }
+    let file = lab.path().join("secret").display().to_string();
+    for index in 0..8 {
+        process::run(
+            "sh",
+            &[
+                "-c",
+                &format!("head -c 570000 /dev/urandom | base64 > {file}"),
+            ],
+        )?;
+        admin.kubectl(&format!(
+            "create secret generic s{index} --from-file={file}"
+        ))?;
+    }
+    admin.wait_for("get events", "Error: PostStartHook failed")?;
+    admin.wait_for("get events", "PLANTED4")?;
+    admin.wait_for("get pod ended -o jsonpath={.status}", "PLANTED5")?;
+
+    let bundle = lab.path().join("bundle.tar.gz").display().to_string();
+    let mut command = std::process::Command::new(lab.program())
+        .args(["support-bundle", &bundle, "--kubeconfig"])
+        .arg(admin.kubeconfig())
+        .spawn()?;
+    let mut peak_kib = 0;
+    let status = wait::until("the bundle", DEADLINE, || {
+        peak_kib = process::peak_rss_kib(command.id()).unwrap_or(peak_kib);
+        command.try_wait()?.context("the command still runs")
+    })?;
+    ensure!(status.success(), "{status}");
+    let content = process::run("tar", &["-xzOf", &bundle])?;
+    let has_canary = |line: &&str| line.contains("PLANTED") || line.contains("open the door");
+    let leaks = Vec::from_iter(content.lines().filter(has_canary));
+    ensure!(
+        leaks.is_empty() && peak_kib < 256 << 10,
+        "{peak_kib} KiB, {leaks:#?}"
+    );
+    for useful in [
+        "FailedPostStartHook",
+        "PostStartHook failed: (left out)",
+        "cannot fetch https://git.example/(left out)",
+        "\"exitCode\": 7",
+        "nginx:stable",
+        "the API is ready",
+    ] {
+        ensure!(content.contains(useful), "the bundle lacks {useful}");
+    }
+    Ok(())
 }
 
 fn broken_machines_are_found(lab: &TestLab) -> Result<()> {

@@ -1,9 +1,11 @@
 //! `kontiki doctor`: runs the checks of this host, or lets all machines of a cluster run theirs.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use futures::StreamExt;
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
 use kontiki_cli::report::ProblemFound;
 use kontiki_cli::{members, raw};
 use kontiki_client::{RestClient, percent_encode};
@@ -18,9 +20,43 @@ use crate::args::DoctorArgs;
 use crate::diagnostics::{Check, Severity, failure, host, warning};
 
 const CONCURRENT_MACHINES_MAX: usize = 16;
+const CHECKS_BYTES_MAX: usize = 256 << 10;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The checks by the name of their machine.
 pub(super) type Checks = BTreeMap<String, Vec<Check>>;
+
+/// Sends a GET whose answer a node chooses.
+///
+/// # Errors
+/// The request fails, or the answer is too long or too slow.
+pub(super) async fn get_bounded(
+    client: &RestClient,
+    path: &str,
+    bytes_max: usize,
+) -> Result<Vec<u8>> {
+    read_bounded(client.get_stream(path).await?, bytes_max).await
+}
+
+async fn read_bounded(
+    mut chunks: impl Stream<Item = std::io::Result<Bytes>> + Unpin,
+    bytes_max: usize,
+) -> Result<Vec<u8>> {
+    let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
+    let mut body = Vec::new();
+    loop {
+        let next = tokio::time::timeout_at(deadline, chunks.next()).await;
+        let Some(chunk) = next.context("the answer does not end")?.transpose()? else {
+            return Ok(body);
+        };
+        anyhow::ensure!(
+            body.len() + chunk.len() <= bytes_max,
+            "the answer has more than {} KiB",
+            bytes_max >> 10
+        );
+        body.extend_from_slice(&chunk);
+    }
+}
 
 /// Asks each machine for a part of its diagnostics.
 ///
@@ -29,6 +65,7 @@ pub(super) type Checks = BTreeMap<String, Vec<Check>>;
 pub(super) async fn ask_machines<T: DeserializeOwned>(
     client: &RestClient,
     part: &str,
+    bytes_max: usize,
 ) -> Result<BTreeMap<String, Result<T>>> {
     let all = raw::list_cached::<Machine>(client, machines()).await;
     let all = all.context("cannot list the machines")?;
@@ -40,8 +77,8 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
             None => format!("/api/v1/nodes/{name}/proxy/diagnostics/{part}"),
         };
         let answer = async {
-            let answer = raw::get(client, &path).await?;
-            Ok(serde_json::from_slice(&answer.body)?)
+            let answer = get_bounded(client, &path, bytes_max).await?;
+            Ok(serde_json::from_slice(&answer)?)
         };
         (machine.metadata.name, answer.await)
     });
@@ -60,7 +97,7 @@ pub(super) async fn ask_machines<T: DeserializeOwned>(
 /// The Machines cannot be listed.
 pub(super) async fn check_cluster(client: &RestClient) -> Result<Checks> {
     let silent = |e| vec![Check::new("answer", failure(format!("{e:#}")))];
-    let answers = ask_machines(client, "checks").await?;
+    let answers = ask_machines(client, "checks", CHECKS_BYTES_MAX).await?;
     let mut checks: Checks = answers
         .into_iter()
         .map(|(name, answer)| (name, answer.unwrap_or_else(silent)))
@@ -168,4 +205,16 @@ pub(super) async fn run(args: DoctorArgs) -> Result<()> {
         ProblemFound(format!("failed checks: {failed}"))
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_endless_answer_of_a_node_is_refused() {
+        let chunks = futures::stream::repeat_with(|| Ok(Bytes::from_static(b"[[[[")));
+        let error = read_bounded(chunks, 1024).await.expect_err("too long");
+        assert_eq!(error.to_string(), "the answer has more than 1 KiB");
+    }
 }

@@ -1,6 +1,9 @@
-//! `kontiki support-bundle`: one archive with what a bug report needs.
+//! `kontiki support-bundle`: one archive with what a bug report needs. It includes only what is
+//! listed as safe, and reads no Secret.
 
-mod redaction;
+mod fields;
+mod machine_files;
+mod texts;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -8,7 +11,7 @@ use std::io::Write;
 use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kontiki_api::catalogue::{self, known};
+use kontiki_api::catalogue;
 use kontiki_api::object::name;
 use kontiki_cli::raw;
 use kontiki_client::RestClient;
@@ -18,7 +21,10 @@ use super::{doctor, output};
 use crate::args::SupportBundleArgs;
 use crate::diagnostics;
 use crate::version::VERSION;
-use redaction::Redactor;
+use texts::{LEFT_OUT, Vocabulary};
+
+/// A longer answer of a machine is reported as missing.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// The built-in resources in a bundle. Others, and all custom resources, may hold anything.
 const RESOURCES: [&str; 27] = [
@@ -51,50 +57,67 @@ const RESOURCES: [&str; 27] = [
     "validatingwebhookconfigurations",
 ];
 
-/// What was collected, before its texts are redacted.
+/// What was collected. Its files are filtered.
 #[derive(Default)]
 struct Contents {
-    redactor: Redactor,
+    vocabulary: Vocabulary,
     files: BTreeMap<String, String>,
-    /// Arrays of objects, with their file names.
-    lists: Vec<(String, Value)>,
     /// What could not be collected, and why.
     missing: Vec<String>,
 }
 
-pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
-    let contents = match args.access.connect_to_one_master().await {
-        Ok(client) => Box::pin(collect_cluster(&client)).await?,
-        Err(e) if args.access.is_on_node() => {
-            let files = diagnostics::host_files().await.into_iter();
-            Contents {
-                files: files
-                    .map(|(file, text)| (format!("this-host/{file}"), text))
-                    .collect(),
-                missing: vec![
-                    format!("everything but this host: {e:#}"),
-                    "the Secrets, so only what looks like a credential was removed".to_owned(),
-                ],
-                ..Contents::default()
+impl Contents {
+    fn add_machine(
+        &mut self,
+        dir: &str,
+        files: impl IntoIterator<Item = (impl AsRef<str>, String)>,
+    ) {
+        let mut unknown = 0;
+        for (file, text) in files {
+            let file = file.as_ref();
+            match machine_files::filter(file, &text, &self.vocabulary) {
+                Some(text) => drop(self.files.insert(format!("{dir}/{file}"), text)),
+                None => unknown += 1,
             }
         }
+        if unknown > 0 {
+            self.missing
+                .push(format!("{dir}: {unknown} unknown or malformed files"));
+        }
+    }
+
+    /// Returns the answer, or records that it is missing.
+    async fn fetch(&mut self, client: &RestClient, path: &str) -> Option<String> {
+        match doctor::get_bounded(client, path, ANSWER_BYTES_MAX).await {
+            Ok(body) => Some(String::from_utf8_lossy(&body).into_owned()),
+            Err(e) => {
+                self.missing.push(format!("{path}: {e:#}"));
+                None
+            }
+        }
+    }
+}
+
+pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
+    let mut contents = Contents::default();
+    match args.access.connect_to_one_master().await {
+        Ok(client) => Box::pin(collect_cluster(&client, &mut contents)).await?,
+        Err(e) if args.access.is_on_node() => {
+            contents.add_machine("this-host", diagnostics::host_files().await);
+            contents
+                .missing
+                .push(format!("everything but this host: {e:#}"));
+        }
         Err(e) => return Err(e),
-    };
+    }
     write_archive(args, contents)
 }
 
-/// Needs one master, and no quorum.
-async fn collect_cluster(client: &RestClient) -> Result<Contents> {
-    let progress = output::progress("reading the objects");
-    let secrets = raw::list_cached::<Value>(client, known::secrets()).await;
-    let mut redactor = Redactor::default();
-    for secret in secrets.context(
-        "the Secrets cannot be read, so their values could not be removed from the bundle",
-    )? {
-        redactor.add_secret(&secret);
-    }
-    let (mut files, mut missing) = (BTreeMap::new(), Vec::new());
-    let mut lists = Vec::new();
+/// Returns the names of the nodes.
+async fn collect_objects(client: &RestClient, contents: &mut Contents) -> Result<Vec<String>> {
+    let _progress = output::progress("reading the objects");
+    let mut nodes = Vec::new();
+    let mut documents = Vec::new();
     let built_in = RESOURCES
         .iter()
         .filter_map(|plural| catalogue::all().iter().find(|r| r.plural == *plural));
@@ -104,99 +127,102 @@ async fn collect_cluster(client: &RestClient) -> Result<Contents> {
         kontiki_cluster::addons(),
         kontiki_cluster::revocations(),
     ];
-    let mut paths = vec![
-        ("members.json".to_owned(), "/kontiki/v1/members".to_owned()),
-        ("readyz.txt".into(), "/readyz?verbose".into()),
-        ("version.json".into(), "/version".into()),
-    ];
     for resource in built_in.chain(own) {
         match raw::list_cached::<Value>(client, resource).await {
-            Ok(mut objects) => {
-                objects.iter_mut().for_each(|object| redactor.strip(object));
-                for node in objects
-                    .iter()
-                    .filter(|_| resource.plural == "nodes")
-                    .map(name)
-                {
-                    paths.push((
-                        format!("machines/{node}/kubelet-metrics.txt"),
-                        format!("/api/v1/nodes/{node}/proxy/metrics"),
-                    ));
+            Ok(objects) => {
+                if resource.plural == "nodes" {
+                    nodes.extend(objects.iter().map(|node| name(node).to_owned()));
                 }
-                lists.push((
-                    format!("objects/{}.json", resource.plural),
-                    Value::from(objects),
-                ));
+                let mut list = Value::from(objects);
+                fields::collect_names(&mut list, &mut contents.vocabulary);
+                documents.push((format!("objects/{}.json", resource.plural), list));
             }
-            Err(e) => missing.push(format!("{}: {e}", resource.plural)),
+            Err(e) => contents.missing.push(format!("{}: {e}", resource.plural)),
         }
     }
-    drop(progress);
-    match doctor::ask_machines::<BTreeMap<String, String>>(client, "files").await {
+    if let Some(first) = contents.missing.first().filter(|_| documents.is_empty()) {
+        anyhow::bail!("no object can be read: {first}");
+    }
+    for (file, path) in [
+        ("members.json", "/kontiki/v1/members"),
+        ("version.json", "/version"),
+    ] {
+        if let Some(text) = contents.fetch(client, path).await {
+            documents.push((file.to_owned(), serde_json::from_str(&text).context(path)?));
+        }
+    }
+    for (file, document) in documents {
+        let document = fields::filter(document, &contents.vocabulary);
+        contents.files.insert(file, format!("{document:#}"));
+    }
+    Ok(nodes)
+}
+
+/// Needs one master, and no quorum.
+async fn collect_cluster(client: &RestClient, contents: &mut Contents) -> Result<()> {
+    let mut nodes = collect_objects(client, contents).await?;
+    match doctor::ask_machines::<BTreeMap<String, String>>(client, "files", ANSWER_BYTES_MAX).await
+    {
         Ok(machines) => {
             for (machine, answer) in machines {
-                let own = answer.unwrap_or_else(|e| {
-                    missing.push(format!("the machine {machine}: {e:#}"));
-                    paths.retain(|(file, _)| !file.starts_with(&format!("machines/{machine}/")));
-                    BTreeMap::new()
-                });
-                // A node must not choose the paths in the archive.
-                for (file, text) in own {
-                    let file = file.replace("..", "").replace('/', "");
-                    files.insert(format!("machines/{machine}/{file}"), text);
+                match answer {
+                    Ok(files) => contents.add_machine(&format!("machines/{machine}"), files),
+                    Err(e) => {
+                        contents
+                            .missing
+                            .push(format!("the machine {machine}: {e:#}"));
+                        nodes.retain(|node| *node != machine);
+                    }
                 }
             }
         }
-        Err(e) => missing.push(format!("{e:#}")),
+        Err(e) => contents.missing.push(format!("{e:#}")),
     }
-    for (file, path) in paths {
-        match raw::get(client, &path).await {
-            Ok(answer) => {
-                drop(files.insert(file, String::from_utf8_lossy(&answer.body).into_owned()));
-            }
-            Err(e) => missing.push(format!("{file}: {e}")),
+    for node in nodes {
+        let path = format!("/api/v1/nodes/{node}/proxy/metrics");
+        if let Some(text) = contents.fetch(client, &path).await {
+            contents.add_machine(&format!("machines/{node}"), [("kubelet-metrics.txt", text)]);
         }
     }
-    match doctor::check_cluster(client).await {
-        Ok(checks) => drop(files.insert(
-            "doctor.txt".into(),
-            console::strip_ansi_codes(&doctor::table(&checks)).into_owned(),
-        )),
-        Err(e) => missing.push(format!("the checks: {e:#}")),
+    if let Some(text) = contents.fetch(client, "/readyz?verbose").await {
+        let text = text
+            .lines()
+            .map(|line| contents.vocabulary.filter(line) + "\n")
+            .collect();
+        contents.files.insert("readyz.txt".into(), text);
     }
-    Ok(Contents {
-        redactor,
-        files,
-        lists,
-        missing,
-    })
+    match doctor::check_cluster(client).await {
+        Ok(mut checks) => {
+            for check in checks.values_mut().flatten() {
+                check.name = contents.vocabulary.filter(&check.name);
+                check.details = contents.vocabulary.filter(&check.details);
+            }
+            let table = console::strip_ansi_codes(&doctor::table(&checks)).into_owned();
+            contents.files.insert("doctor.txt".into(), table);
+        }
+        Err(e) => contents.missing.push(format!("the checks: {e:#}")),
+    }
+    Ok(())
 }
 
 fn write_archive(args: &SupportBundleArgs, contents: Contents) -> Result<()> {
     let Contents {
-        redactor,
+        vocabulary,
         mut files,
-        lists,
         missing,
     } = contents;
     let now = jiff::Timestamp::now();
     let missing: String = missing
         .iter()
-        .map(|line| format!("missing: {}\n", kontiki_cli::report::printable(line)))
+        .map(|line| format!("missing: {}\n", vocabulary.filter(line)))
         .collect();
     files.insert(
         "summary.txt".into(),
-        format!("collected at {now:.0} by kontiki {}\n{missing}", *VERSION),
+        format!("collected at {now:.0} by kontiki {}\n{LEFT_OUT} marks what is not known to be safe\n{missing}", *VERSION),
     );
 
     let dir = format!("kontiki-support-{}", now.strftime("%Y%m%d-%H%M%S"));
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-    let redact = redactor.finish()?;
-    files.values_mut().for_each(|text| *text = redact(text));
-    for (file, mut objects) in lists {
-        redaction::redact_messages(&mut objects, &redact);
-        files.insert(file, format!("{objects:#}"));
-    }
     for (file, text) in &files {
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
