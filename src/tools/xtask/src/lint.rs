@@ -3,6 +3,7 @@
 mod cycles;
 mod links;
 mod modules;
+mod promises;
 mod sizes;
 mod string_paths;
 mod tiers;
@@ -27,6 +28,7 @@ pub(crate) fn check_all() -> Result<()> {
     findings.extend(crate::features::check()?);
     findings.extend(sizes::check(&files));
     findings.extend(links::check(&files));
+    findings.extend(promises::check(&files));
     report(&findings)
 }
 
