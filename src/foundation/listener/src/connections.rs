@@ -355,6 +355,14 @@ impl Drop for ConnectionGuard {
 pub(crate) struct OpenRequest(Arc<ServedConnection>);
 
 impl OpenRequest {
+    /// Counts the headers of a client without a credential while its request is served.
+    pub(crate) fn hold_head<B>(&self, request: &hyper::Request<B>) -> Option<HeldBytes> {
+        const HEADER_BYTES: usize = 200;
+        let headers = request.headers().iter();
+        let sizes = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
+        (!self.0.is_authenticated()).then(|| self.0.unsent.hold_body(sizes.sum()))
+    }
+
     /// Whether its client has too many unread responses for the request to begin. Other connections of
     /// its user or address stay served.
     pub(crate) fn is_refused(&self) -> bool {

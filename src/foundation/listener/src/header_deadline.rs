@@ -22,8 +22,11 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Transport for S {}
 /// headers of HTTP/1.1 have the deadline of their [`ServedConnection`].
 pub(crate) struct HeaderDeadline {
     inner: Box<dyn Transport>,
-    /// `None` for HTTP/2.
-    http1: Option<Arc<ServedConnection>>,
+    connection: Arc<ServedConnection>,
+    is_http2: bool,
+    /// Whether the next read yields first. hyper decodes all headers that have arrived before it passes
+    /// one request on, and only then do they count against their address.
+    yields: bool,
     /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
     preface_bytes_missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
@@ -35,12 +38,15 @@ pub(crate) struct HeaderDeadline {
 impl HeaderDeadline {
     pub(crate) fn new(
         inner: Box<dyn Transport>,
-        http1: Option<Arc<ServedConnection>>,
+        connection: Arc<ServedConnection>,
+        is_http2: bool,
         alive: oneshot::Sender<()>,
     ) -> HeaderDeadline {
         HeaderDeadline {
             inner,
-            http1,
+            connection,
+            is_http2,
+            yields: false,
             preface_bytes_missing: PREFACE_BYTES,
             deadline: Box::pin(tokio::time::sleep(HEADER_TIME_MAX)),
             alive,
@@ -55,15 +61,20 @@ impl AsyncRead for HeaderDeadline {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.http1.is_some() && this.alive.poll_closed(cx).is_ready() {
+        if std::mem::take(&mut this.yields) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        if !this.is_http2 && this.alive.poll_closed(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let before = buf.filled().len();
         let r = Pin::new(&mut this.inner).poll_read(cx, buf);
         let received = buf.filled().len() - before;
         this.preface_bytes_missing = this.preface_bytes_missing.saturating_sub(received);
-        if let Some(connection) = this.http1.as_ref().filter(|_| received > 0) {
-            connection.record_bytes_received();
+        this.yields = received > 0 && this.is_http2 && !this.connection.is_authenticated();
+        if received > 0 && !this.is_http2 {
+            this.connection.record_bytes_received();
         }
         if r.is_pending()
             && this.preface_bytes_missing > 0

@@ -320,6 +320,7 @@ impl HttpListener {
             let omits_body = is_http2 && request.method() == hyper::Method::HEAD;
             let open_request = connection.begin_request();
             let (request, unread) = UnreadBody::track(request);
+            let held_head = open_request.hold_head(&request);
             let is_read = request.method() == hyper::Method::GET;
             // The future can have many kilobytes, which hyper and tokio would copy each time that
             // they move it.
@@ -329,6 +330,7 @@ impl HttpListener {
                     Some(response) => Some(response.await?),
                     None => None,
                 };
+                drop(held_head);
                 let response =
                     response.filter(|r| !open_request.refuses_response(memory_of(r), is_read));
                 let bytes = response.as_ref().map_or(0, memory_of);
@@ -344,8 +346,12 @@ impl HttpListener {
             })
         });
         let (alive, dropped) = oneshot::channel();
-        let http1 = (!is_http2).then(|| open.connection().clone());
-        let io = TokioIo::new(HeaderDeadline::new(stream, http1, alive));
+        let io = TokioIo::new(HeaderDeadline::new(
+            stream,
+            open.connection().clone(),
+            is_http2,
+            alive,
+        ));
         if is_http2 {
             let streams = StreamTasks::default();
             let _abort = AbortOnDrop(streams.clone());
