@@ -384,7 +384,7 @@ mod tests {
 
     /// `verb resource[.group][/subresource] [namespace/]name [selector]`, and whether node n1 may
     /// do it.
-    const DECISIONS: [(&str, bool); 62] = [
+    const DECISIONS: [(&str, bool); 63] = [
         ("get secrets a/s1", true),
         ("watch secrets a/s1", true),
         ("get secrets a/s2", false),
