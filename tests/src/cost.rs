@@ -1,4 +1,5 @@
-//! Measures from outside what requests cost a master, so that nothing depends on its own accounting.
+//! Measures from outside what requests cost a master, so that nothing depends on its own
+//! accounting.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,7 +33,8 @@ pub struct ProcessCost {
     pub memory_kib: u64,
 }
 
-/// Starts an API server that returns freed memory at once, so that no request reuses that of another.
+/// Starts an API server that returns freed memory at once, so that no request reuses that of
+/// another.
 ///
 /// # Errors
 /// It does not become ready.
@@ -44,7 +46,8 @@ pub fn start_measurable_server(program: &Path) -> Result<TestNode> {
     TestNode::start_with(program, Role::Server, launch)
 }
 
-/// The cost of a process during `work`. The inner error says that it has hung, died or grown too far.
+/// The cost of a process during `work`. The inner error says that it has hung, died or grown too
+/// far.
 ///
 /// # Errors
 /// There is no such process at the start.

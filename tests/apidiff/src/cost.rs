@@ -167,7 +167,8 @@ impl CostSearch<'_> {
         Ok(())
     }
 
-    /// Ranks the requests of a recipe. Returns the dearest with the size of all, unless one is too large.
+    /// Ranks the requests of a recipe. Returns the dearest with the size of all, unless one is too
+    /// large.
     fn evaluate(&mut self, recipe: &Recipe) -> Result<Option<CostSample>> {
         let Some(steps) = recipe.expand() else {
             return Ok(None);
@@ -229,8 +230,8 @@ impl CostSearch<'_> {
     }
 }
 
-/// Whether a cost is still too small to judge, grows faster than the size, or would near the aims at
-/// the largest size.
+/// Whether a cost is still too small to judge, grows faster than the size, or would near the aims
+/// at the largest size.
 fn is_promising(last: &CostSample, next: &CostSample) -> bool {
     let per_byte = |s: &CostSample| s.share() / s.bytes as f64;
     let is_steep = per_byte(next) > per_byte(last) || per_byte(next) * BODY_BYTES_MAX as f64 > 0.5;

@@ -2,7 +2,8 @@
 //! upstream's `kube-apiserver`, compares the answers, and shrinks each difference to a small case.
 //!
 //! `docs/reference/api-differences.md` describes its use. What is generated depends only on the
-//! seed and on the answers of the servers. [`cost`] searches for costly requests with the same generators.
+//! seed and on the answers of the servers. [`cost`] searches for costly requests with the same
+//! generators.
 
 // An answer without the values that differ from server to server.
 mod answer;

@@ -68,7 +68,8 @@ fn install(cluster: &Cluster<'_>, node: &str) -> Result<()> {
     let config = cluster.config()?;
     let version = text(&config["status"]["version"]);
     if !WORKERS.contains(&node) && version != program_version() {
-        // All nodes share the installed binary, so it is told to start the release, as a restore does.
+        // All nodes share the installed binary, so it is told to start the release, as a restore
+        // does.
         let start = json!({"assignment": {"version": version}});
         script += &format!(
             "mkdir -p /var/lib/kontiki/releases /etc/kontiki/cluster

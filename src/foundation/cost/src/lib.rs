@@ -4,11 +4,12 @@
 //! Code whose work grows with its input calls [`step`] or [`charge`]. A program installs
 //! [`CountingAllocator`], so that every allocation counts, also those of libraries.
 //!
-//! A unit of *work* is one allocated byte, or about a nanosecond of an optimised build. It is counted,
-//! not timed: a slow or busy machine accepts the same requests as a fast one.
+//! A unit of *work* is one allocated byte, or about a nanosecond of an optimised build. It is
+//! counted, not timed: a slow or busy machine accepts the same requests as a fast one.
 //!
 //! Invariants: [`charge`] ends a request by unwinding, so that no caller can ignore or cache the
-//! refusal. It is therefore not called while shared state is half changed, and statics are [`Lazy`].
+//! refusal. It is therefore not called while shared state is half changed, and statics are
+//! [`Lazy`].
 
 mod allocator;
 mod budget;

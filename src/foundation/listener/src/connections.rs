@@ -363,8 +363,8 @@ impl OpenRequest {
         (!self.0.is_authenticated()).then(|| self.0.unsent.hold_body(sizes.sum()))
     }
 
-    /// Whether its client has too many unread responses for the request to begin. Other connections of
-    /// its user or address stay served.
+    /// Whether its client has too many unread responses for the request to begin. Other connections
+    /// of its user or address stay served.
     pub(crate) fn is_refused(&self) -> bool {
         let unsent = &self.0.unsent;
         let is_refused = unsent.of_connection() >= REFUSED_CONNECTION_BYTES_MIN && unsent.is_full();
@@ -374,7 +374,8 @@ impl OpenRequest {
         is_refused
     }
 
-    /// Whether there is no room for a response of this size. Without a user, the connection is closed.
+    /// Whether there is no room for a response of this size. Without a user, the connection is
+    /// closed.
     pub(crate) fn refuses_response(&self, bytes: usize, is_read: bool) -> bool {
         let unsent = &self.0.unsent;
         let is_small = bytes <= SMALL_BODY_BYTES_MAX;

@@ -24,8 +24,8 @@ pub(crate) struct HeaderDeadline {
     inner: Box<dyn Transport>,
     connection: Arc<ServedConnection>,
     is_http2: bool,
-    /// Whether the next read yields first. hyper decodes all headers that have arrived before it passes
-    /// one request on, and only then do they count against their address.
+    /// Whether the next read yields first. hyper decodes all headers that have arrived before it
+    /// passes one request on, and only then do they count against their address.
     yields: bool,
     /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
     preface_bytes_missing: usize,

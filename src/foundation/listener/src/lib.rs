@@ -6,7 +6,8 @@
 //!
 //! Invariants: one client address cannot take all connections of a server. Handshakes, headers,
 //! idle connections and unread responses have deadlines, and those responses a limit of memory.
-//! This crate authenticates no client: handlers do, and report it with [`HttpPeer::set_authenticated`].
+//! This crate authenticates no client: handlers do, and report it with
+//! [`HttpPeer::set_authenticated`].
 
 mod connections;
 mod date;

@@ -118,7 +118,8 @@ impl HttpPeer {
         self.set_user(&self.address.to_string());
     }
 
-    /// As [`HttpPeer::set_authenticated`]. The connections of a user share a limit for unread responses.
+    /// As [`HttpPeer::set_authenticated`]. The connections of a user share a limit for unread
+    /// responses.
     pub fn set_user(&self, user: &str) {
         self.connection.set_authenticated(user);
     }

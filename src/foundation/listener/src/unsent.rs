@@ -1,5 +1,5 @@
-//! Limits the memory of responses that their clients have not read. It counts against the connection
-//! and against its user, or against its address while it has none.
+//! Limits the memory of responses that their clients have not read. It counts against the
+//! connection and against its user, or against its address while it has none.
 //!
 //! Beyond a limit large responses are refused, and so are the requests of the connections that hold
 //! the memory. Bodies that were accepted go on until their parts alone fill the connection.

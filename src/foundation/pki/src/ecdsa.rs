@@ -24,7 +24,8 @@ pub fn with_negated_signature(certificate: &[u8]) -> Option<Vec<u8>> {
         })
     });
     let (r, s) = numbers.ok()?;
-    // A certificate does not name the curve of its issuer, but r is a random number below its order.
+    // A certificate does not name the curve of its issuer, but r is a random number below its
+    // order.
     let mut orders = ORDERS.iter().filter_map(|order| hex::decode(order).ok());
     let order = orders.find(|order| subtract(order, &r).is_some())?;
     let negated = subtract(&order, &s)?;

@@ -82,7 +82,8 @@ async fn in_time(check: HealthCheck, run: BoxFuture<'_, Checked>) -> Option<Chec
     result.err().map(|message| CheckFailure { check, message })
 }
 
-/// For each of the words that is the address of a peer's pod: the peer, and whether the pod answers.
+/// For each of the words that is the address of a peer's pod: the peer, and whether the pod
+/// answers.
 async fn ping_pods(peers: &[Arc<PeerNodeView>], words: &[&str]) -> Vec<(String, bool)> {
     let mut pings = Vec::new();
     for peer in peers {

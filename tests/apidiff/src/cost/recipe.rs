@@ -155,7 +155,8 @@ fn members(json: &str) -> Vec<(u8, Range<usize>)> {
     found
 }
 
-/// Makes a list long, a map wide, a string long or a value deep. The object keeps its name and kind.
+/// Makes a list long, a map wide, a string long or a value deep. The object keeps its name and
+/// kind.
 fn amplify(json: &str, name: &str, rng: &mut StdRng) -> Option<String> {
     let is_balanced = |text: &str| expand(text, [1; 3]).is_some();
     let choice: u8 = rng.random_range(0..10);

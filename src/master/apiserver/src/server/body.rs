@@ -53,8 +53,8 @@ impl Body {
         Body::Full(None)
     }
 
-    /// The bytes that the body keeps in memory, if it is sent in several parts and has a known end, so
-    /// that the client is expected to read it without pausing.
+    /// The bytes that the body keeps in memory, if it is sent in several parts and has a known end,
+    /// so that the client is expected to read it without pausing.
     pub(crate) fn memory_if_finite_in_parts(&self) -> Option<usize> {
         const GZIP_STATE_BYTES: usize = 320 << 10;
         match self {

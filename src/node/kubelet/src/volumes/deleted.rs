@@ -2,7 +2,8 @@
 //! needed.
 //!
 //! `NAME` becomes `deleted-SECONDS-NAME`, with the Unix time of its deletion. It stays beside the
-//! other volumes, so no new volume gets the ID of its quota project. Calls that are not async block.
+//! other volumes, so no new volume gets the ID of its quota project. Calls that are not async
+//! block.
 //!
 //! A restore rewinds the PersistentVolumes but not the directories, so the two are compared.
 
