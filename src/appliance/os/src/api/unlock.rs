@@ -15,7 +15,7 @@ pub(super) fn request(
     let mut request = UnlockRequest::default();
     match code {
         Some(code) => {
-            request.encrypted_key = code.encryption_key().encrypt(PURPOSE, key.as_bytes())?
+            request.encrypted_key = code.encryption_key().encrypt(PURPOSE, key.as_bytes())?;
         }
         None => request.key = key,
     }

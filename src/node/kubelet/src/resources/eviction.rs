@@ -108,7 +108,7 @@ impl EvictionManager {
                     if deleted.recover_needed(&client).await || is_full {
                         let (deleted, host) = (deleted.clone(), host.clone());
                         blocking::run(move || {
-                            deleted.purge_expired(&*host, jiff::Timestamp::now())
+                            deleted.purge_expired(&*host, jiff::Timestamp::now());
                         })
                         .await;
                     }
