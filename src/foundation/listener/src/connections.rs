@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http_body::{Body, Frame, SizeHint};
+use hyper::upgrade::OnUpgrade;
 use kontiki_base::CancellationToken;
 use kontiki_base::connections::client_key;
 use parking_lot::Mutex;
@@ -22,7 +23,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::unsent::{HeldBytes, UnsentBytes, UnsentPart, UserBytes};
+use crate::unsent::{HeldBytes, UnsentBytes, UnsentLimit, UnsentPart, UserBytes};
 
 /// The interval between checks for unused connections.
 pub(crate) const CLOSE_UNUSED_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,6 +37,10 @@ const HANDSHAKE_PLACES_PER_ADDRESS: usize = 2;
 
 /// A body up to this size costs about as much as its refusal.
 const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
+
+/// The heads of a user's requests count from this size on. Ordinary ones are free, as the pods of
+/// a DaemonSet are one user with very many watches.
+const ORDINARY_HEAD_BYTES_MAX: usize = 8 << 10;
 
 /// A connection with fewer unsent bytes is not the cause of a full limit.
 const REFUSED_CONNECTION_BYTES_MIN: usize = 1 << 20;
@@ -117,6 +122,8 @@ pub(crate) struct ServedConnection {
     /// The places of its address in the queue for TLS handshakes.
     pub(crate) handshake_places: Arc<Semaphore>,
     unsent: Arc<UnsentBytes>,
+    /// The heads of requests that have ended. hyper keeps their responses until it has written them.
+    unflushed_heads: Mutex<Vec<HeldBytes>>,
     open_requests: AtomicU32,
     /// When the last request began or ended, in milliseconds since the start of the server.
     last_activity_ms: AtomicU64,
@@ -175,6 +182,7 @@ impl ServedConnections {
                     .unwrap_or_default(),
                 self.users.clone(),
             ),
+            unflushed_heads: Mutex::default(),
             open_requests: AtomicU32::new(0),
             last_activity_ms: AtomicU64::new(now_ms(self.started)),
             headers_began_ms: AtomicU64::new(0),
@@ -234,8 +242,10 @@ impl ServedConnections {
             let is_stalled = stalled.contains(&connection.headers_began_ms.load(Ordering::Relaxed));
             let is_idle = connection.open_requests.load(Ordering::Relaxed) == 0
                 && connection.last_activity_ms() < idle_before;
-            let is_blocked = connection.unsent.check() as u64 * ms(CLOSE_UNUSED_INTERVAL)
-                >= ms(self.limits.read_time);
+            let unread_ms = connection.unsent.check() as u64 * ms(CLOSE_UNUSED_INTERVAL);
+            // It holds up the other connections of its user.
+            let is_blocked = unread_ms >= ms(self.limits.read_time)
+                || unread_ms > 0 && connection.unsent.is_user_blocked();
             if is_idle || is_stalled || is_blocked || connection.has_unread_response(unread_before)
             {
                 connection.close_token.cancel();
@@ -310,7 +320,16 @@ impl ServedConnection {
         self.open_requests.fetch_add(1, Ordering::Relaxed);
         self.headers_began_ms.store(0, Ordering::Relaxed);
         self.record_activity();
-        OpenRequest(self.clone())
+        OpenRequest {
+            connection: self.clone(),
+            head_bytes: 0,
+            held_head: None,
+        }
+    }
+
+    /// All that hyper had to write has been written.
+    pub(crate) fn record_flush(&self) {
+        self.unflushed_heads.lock().clear();
     }
 
     fn has_unread_response(&self, before: u64) -> bool {
@@ -352,41 +371,68 @@ impl Drop for ConnectionGuard {
 
 /// A request that is being served, or whose response is being sent.
 #[derive(Debug)]
-pub(crate) struct OpenRequest(Arc<ServedConnection>);
+pub(crate) struct OpenRequest {
+    connection: Arc<ServedConnection>,
+    /// The memory of its URL and headers. It also stands for what is parsed from them, and for the
+    /// headers of the response, which can repeat them.
+    head_bytes: usize,
+    held_head: Option<HeldBytes>,
+}
 
 impl OpenRequest {
-    /// Counts the headers of a client without a credential while its request is served.
-    pub(crate) fn hold_head<B>(&self, request: &hyper::Request<B>) -> Option<HeldBytes> {
+    /// Counts the head of the request until its response has been written.
+    pub(crate) fn track_head<B>(&mut self, request: &mut hyper::Request<B>) {
         const HEADER_BYTES: usize = 200;
+        const STREAM_BYTES: usize = 2 << 10;
         let headers = request.headers().iter();
         let sizes = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
-        (!self.0.is_authenticated()).then(|| self.0.unsent.hold_body(sizes.sum()))
+        let url = request.uri().path_and_query();
+        self.head_bytes =
+            STREAM_BYTES + url.map_or(0, |url| url.as_str().len()) + sizes.sum::<usize>();
+        self.hold_head();
+        if request.extensions().get::<OnUpgrade>().is_some() {
+            let limit = UnsentLimit(self.connection.unsent.clone());
+            request.extensions_mut().insert(limit);
+        }
+    }
+
+    fn hold_head(&mut self) {
+        let counts =
+            self.head_bytes > ORDINARY_HEAD_BYTES_MAX || !self.connection.is_authenticated();
+        self.held_head = counts.then(|| self.connection.unsent.hold_body(self.head_bytes));
     }
 
     /// Whether its client has too many unread responses for the request to begin. Other connections
-    /// of its user or address stay served.
+    /// of its user or address stay served, except for requests with large heads.
     pub(crate) fn is_refused(&self) -> bool {
-        let unsent = &self.0.unsent;
-        let is_refused = unsent.of_connection() >= REFUSED_CONNECTION_BYTES_MIN && unsent.is_full();
-        if is_refused && !self.0.is_authenticated() {
-            self.0.close_token.cancel();
+        let connection = &self.connection;
+        let is_cause = connection.unsent.of_connection() >= REFUSED_CONNECTION_BYTES_MIN
+            || self.head_bytes > ORDINARY_HEAD_BYTES_MAX;
+        let is_refused = is_cause && connection.unsent.is_full();
+        if is_refused && !connection.is_authenticated() {
+            connection.close_token.cancel();
         }
         is_refused
     }
 
     /// Whether there is no room for a response of this size. Without a user, the connection is
     /// closed.
-    pub(crate) fn refuses_response(&self, bytes: usize, is_read: bool) -> bool {
-        let unsent = &self.0.unsent;
+    pub(crate) fn refuses_response(&mut self, bytes: usize, is_read: bool) -> bool {
+        if self.held_head.is_some() {
+            // A token is known only now, and the head then counts for its user.
+            self.hold_head();
+        }
+        let unsent = &self.connection.unsent;
         let is_small = bytes <= SMALL_BODY_BYTES_MAX;
-        if self.0.is_authenticated() {
+        if self.connection.is_authenticated() {
             // A client has to learn the result of its write.
             return is_read && !is_small && unsent.is_full();
         }
         // A health check is answered even if it shares its address with such a client.
-        let is_refused = unsent.is_full() && !(is_small && unsent.of_connection() == 0);
+        let is_health_check = is_small && unsent.of_connection() <= ORDINARY_HEAD_BYTES_MAX;
+        let is_refused = unsent.is_full() && !is_health_check;
         if is_refused {
-            self.0.close_token.cancel();
+            self.connection.close_token.cancel();
         }
         is_refused
     }
@@ -400,7 +446,7 @@ impl OpenRequest {
         memory_bytes: usize,
     ) -> TrackedBody<B> {
         TrackedBody {
-            _held: (memory_bytes > 0).then(|| self.0.unsent.hold_body(memory_bytes)),
+            _held: (memory_bytes > 0).then(|| self.connection.unsent.hold_body(memory_bytes)),
             body,
             is_finite,
             request: self,
@@ -411,8 +457,12 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.0.open_requests.fetch_sub(1, Ordering::Relaxed);
-        self.0.record_activity();
+        let connection = &self.connection;
+        if let Some(head) = self.held_head.take() {
+            connection.unflushed_heads.lock().push(head);
+        }
+        connection.open_requests.fetch_sub(1, Ordering::Relaxed);
+        connection.record_activity();
     }
 }
 
@@ -439,13 +489,13 @@ impl<B: Body + Unpin> Body for TrackedBody<B> {
         let Some(body) = &mut this.body else {
             return Poll::Ready(None);
         };
-        let unsent = &this.request.0.unsent;
+        let unsent = &this.request.connection.unsent;
         ready!(unsent.poll_room(cx));
         let frame = Pin::new(&mut *body).poll_frame(cx);
         // The next part is only requested when the client has read this one. Watches and streams
         // may pause.
         if this.is_finite && !body.is_end_stream() {
-            let connection = &this.request.0;
+            let connection = &this.request.connection;
             let sent = this
                 .last_send_ms
                 .get_or_insert_with(|| connection.track_response());

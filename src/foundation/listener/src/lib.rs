@@ -31,6 +31,7 @@ pub use date::{http_date, set_date};
 pub use request_body::{RequestBody, UnreadBody};
 pub use serve::{FiniteBody, HttpListener, HttpPeer, HttpTransport, RequestHandler};
 pub use socket::ListeningSocket;
+pub use unsent::UnsentLimit;
 
 /// A request as handlers get it.
 pub type HttpRequest = Request<RequestBody>;

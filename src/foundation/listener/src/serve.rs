@@ -36,8 +36,9 @@ use crate::{HttpRequest, UnreadBody};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// The maximum size of a request's headers.
-const HEADER_BYTES_MAX: u32 = 1 << 20;
+/// The maximum size of a request's URL and headers; beyond it the status is 431. hyper collects
+/// them before they count against any limit.
+const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// How long open requests may take when their connection is closed.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long to wait before accepting again after an error such as too many open files.
@@ -319,9 +320,9 @@ impl HttpListener {
         let service = service_fn(move |request: Request<Incoming>| {
             // hyper drops the body of such a response only in HTTP/1.1.
             let omits_body = is_http2 && request.method() == hyper::Method::HEAD;
-            let open_request = connection.begin_request();
-            let (request, unread) = UnreadBody::track(request);
-            let held_head = open_request.hold_head(&request);
+            let mut open_request = connection.begin_request();
+            let (mut request, unread) = UnreadBody::track(request);
+            open_request.track_head(&mut request);
             let is_read = request.method() == hyper::Method::GET;
             // The future can have many kilobytes, which hyper and tokio would copy each time that
             // they move it.
@@ -331,7 +332,6 @@ impl HttpListener {
                     Some(response) => Some(response.await?),
                     None => None,
                 };
-                drop(held_head);
                 let response =
                     response.filter(|r| !open_request.refuses_response(memory_of(r), is_read));
                 let bytes = response.as_ref().map_or(0, memory_of);
@@ -377,6 +377,7 @@ impl HttpListener {
                 // hyper's deadline would also end connections that are idle for a shorter time than
                 // upstream allows.
                 .header_read_timeout(None)
+                .max_buf_size(HEADER_BYTES_MAX as usize)
                 .serve_connection(io, service)
                 .with_upgrades();
             run(

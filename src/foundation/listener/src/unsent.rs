@@ -2,13 +2,14 @@
 //! connection and against its user, or against its address while it has none.
 //!
 //! Beyond a limit large responses are refused, and so are the requests of the connections that hold
-//! the memory. Bodies that were accepted go on until their parts alone fill the connection.
+//! the memory. Bodies that were accepted go on until their parts alone fill the connection or the
+//! user.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use hyper::body::Buf;
 use parking_lot::Mutex;
@@ -19,15 +20,48 @@ const ANONYMOUS_BYTES_MAX: usize = 6 << 20;
 /// What a part counts beyond its size, for the stream that it keeps open.
 const PART_BYTES: usize = 2 << 10;
 
-/// The unsent bytes of all connections of a user or an address.
-pub(crate) type OwnerBytes = Arc<AtomicUsize>;
+/// The unsent bytes of a connection, or of all connections of a user or an address.
+#[derive(Debug, Default)]
+pub(crate) struct ByteAccount {
+    total: AtomicUsize,
+    /// Of these, the parts that hyper has taken and not sent.
+    of_parts: AtomicUsize,
+    /// The bodies that wait for fewer parts.
+    waiting: Mutex<HashMap<usize, Waker>>,
+}
+
+impl ByteAccount {
+    fn is_blocked(&self, bytes_max: usize) -> bool {
+        self.of_parts.load(SeqCst) >= bytes_max
+    }
+
+    fn poll_room(&self, bytes_max: usize, cx: &Context<'_>) -> Poll<()> {
+        if self.is_blocked(bytes_max) {
+            let mut waiting = self.waiting.lock();
+            if self.is_blocked(bytes_max) {
+                // The address identifies the task.
+                waiting.insert(cx.waker().data().addr(), cx.waker().clone());
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn release_part(&self, bytes: usize, bytes_max: usize) {
+        let before = self.of_parts.fetch_sub(bytes, SeqCst);
+        if before >= bytes_max && before - bytes < bytes_max {
+            let waiting = std::mem::take(&mut *self.waiting.lock());
+            waiting.into_values().for_each(Waker::wake);
+        }
+    }
+}
 
 /// The users that have connections.
 #[derive(Debug, Default)]
-pub(crate) struct UserBytes(Mutex<HashMap<Box<str>, Weak<AtomicUsize>>>);
+pub(crate) struct UserBytes(Mutex<HashMap<Box<str>, Weak<ByteAccount>>>);
 
 impl UserBytes {
-    fn of(&self, user: &str) -> OwnerBytes {
+    fn of(&self, user: &str) -> Arc<ByteAccount> {
         let mut users = self.0.lock();
         if users.len() == users.capacity() {
             users.retain(|_, bytes| bytes.strong_count() > 0);
@@ -42,21 +76,16 @@ impl UserBytes {
 /// The unsent bytes of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct UnsentBytes {
-    pub(crate) of_address: OwnerBytes,
-    of_user: OnceLock<OwnerBytes>,
+    own: ByteAccount,
+    pub(crate) of_address: Arc<ByteAccount>,
+    of_user: OnceLock<Arc<ByteAccount>>,
     users: Arc<UserBytes>,
-    /// What bodies keep in memory until they end.
-    of_bodies: AtomicUsize,
-    /// The parts that hyper has taken and not sent.
-    of_parts: AtomicUsize,
-    /// The bodies that wait for room.
-    waiting: Mutex<Vec<Waker>>,
     /// For how many checks it has been full without sending a part.
     stalled_checks: AtomicUsize,
 }
 
 impl UnsentBytes {
-    pub(crate) fn new(of_address: OwnerBytes, users: Arc<UserBytes>) -> Arc<UnsentBytes> {
+    pub(crate) fn new(of_address: Arc<ByteAccount>, users: Arc<UserBytes>) -> Arc<UnsentBytes> {
         Arc::new(UnsentBytes {
             of_address,
             users,
@@ -74,47 +103,34 @@ impl UnsentBytes {
     }
 
     pub(crate) fn of_connection(&self) -> usize {
-        self.of_bodies.load(SeqCst) + self.of_parts.load(SeqCst)
+        self.own.total.load(SeqCst)
     }
 
     /// Whether a limit is reached.
     pub(crate) fn is_full(&self) -> bool {
         match self.of_user.get() {
-            Some(bytes) => {
-                bytes.load(SeqCst) >= USER_BYTES_MAX || self.of_connection() >= CONNECTION_BYTES_MAX
+            Some(user) => {
+                user.total.load(SeqCst) >= USER_BYTES_MAX
+                    || self.of_connection() >= CONNECTION_BYTES_MAX
             }
-            None => self.of_address.load(SeqCst) >= ANONYMOUS_BYTES_MAX,
+            None => self.of_address.total.load(SeqCst) >= ANONYMOUS_BYTES_MAX,
         }
     }
 
-    fn is_blocked(&self) -> bool {
-        self.of_parts.load(SeqCst) >= CONNECTION_BYTES_MAX
+    /// Whether the bodies of all connections of its user wait.
+    pub(crate) fn is_user_blocked(&self) -> bool {
+        (self.of_user.get()).is_some_and(|user| user.is_blocked(USER_BYTES_MAX))
     }
 
     /// Ready when a body may produce its next part.
     pub(crate) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
-        if self.is_blocked() {
-            let mut waiting = self.waiting.lock();
-            if self.is_blocked() {
-                if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-                    waiting.push(cx.waker().clone());
-                }
-                return Poll::Pending;
-            }
-        }
-        Poll::Ready(())
-    }
-
-    fn wake_if_there_is_room(&self) {
-        let mut waiting = self.waiting.lock();
-        if !waiting.is_empty() && !self.is_blocked() {
-            waiting.drain(..).for_each(Waker::wake);
-        }
+        ready!(self.own.poll_room(CONNECTION_BYTES_MAX, cx));
+        (self.of_user.get()).map_or(Poll::Ready(()), |user| user.poll_room(USER_BYTES_MAX, cx))
     }
 
     /// Returns for how many earlier calls the client has read nothing although a limit was reached.
     pub(crate) fn check(&self) -> usize {
-        if self.of_parts.load(SeqCst) > 0 && self.is_full() {
+        if self.own.of_parts.load(SeqCst) > 0 && self.is_full() {
             return self.stalled_checks.fetch_add(1, SeqCst);
         }
         self.stalled_checks.store(0, SeqCst);
@@ -139,8 +155,11 @@ impl UnsentBytes {
             is_part,
             has_user: self.has_user(),
         };
-        for (counter, bytes) in held.counters() {
-            counter.fetch_add(bytes, SeqCst);
+        for (account, bytes, _) in held.accounts() {
+            account.total.fetch_add(bytes, SeqCst);
+            if is_part {
+                account.of_parts.fetch_add(bytes, SeqCst);
+            }
         }
         held
     }
@@ -156,34 +175,45 @@ pub(crate) struct HeldBytes {
 }
 
 impl HeldBytes {
-    /// One long list counts only with a part of each limit, so that its client stays served.
-    fn counters(&self) -> [(&AtomicUsize, usize); 2] {
+    /// Each account with the bytes that count there, and its limit. One long list counts only with
+    /// a part of each limit, so that its client stays served.
+    fn accounts(&self) -> [(&ByteAccount, usize, usize); 2] {
         let unsent = &*self.unsent;
         let of_user = unsent.of_user.get().filter(|_| self.has_user);
-        let own = if self.is_part {
-            &unsent.of_parts
-        } else {
-            &unsent.of_bodies
-        };
-        [
-            (own, self.bytes.min(CONNECTION_BYTES_MAX / 4)),
-            (
-                of_user.unwrap_or(&unsent.of_address),
-                self.bytes.min(USER_BYTES_MAX / 4),
-            ),
-        ]
+        let owner = &**of_user.unwrap_or(&unsent.of_address);
+        [(&unsent.own, CONNECTION_BYTES_MAX), (owner, USER_BYTES_MAX)]
+            .map(|(account, bytes_max)| (account, self.bytes.min(bytes_max / 4), bytes_max))
     }
 }
 
 impl Drop for HeldBytes {
     fn drop(&mut self) {
-        for (counter, bytes) in self.counters() {
-            counter.fetch_sub(bytes, SeqCst);
+        for (account, bytes, bytes_max) in self.accounts() {
+            account.total.fetch_sub(bytes, SeqCst);
+            if self.is_part {
+                account.release_part(bytes, bytes_max);
+            }
         }
         if self.is_part {
             self.unsent.stalled_checks.store(0, SeqCst);
-            self.unsent.wake_if_there_is_room();
         }
+    }
+}
+
+/// An extension of requests for an upgrade. With it, a handler that writes to the upgraded stream
+/// keeps the limits that apply to bodies.
+#[derive(Clone, Debug)]
+pub struct UnsentLimit(pub(crate) Arc<UnsentBytes>);
+
+impl UnsentLimit {
+    /// Ready when the next message may be produced.
+    pub fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
+        self.0.poll_room(cx)
+    }
+
+    /// Counts a message until the result is dropped.
+    pub fn hold(&self, bytes: usize) -> impl Send + use<> {
+        self.0.hold(bytes + PART_BYTES, true)
     }
 }
 

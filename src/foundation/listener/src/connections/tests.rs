@@ -147,3 +147,48 @@ async fn unfinished_headers_close_a_connection_earlier_than_idleness() {
     connections.0.close_idle_or_stalled();
     assert!(stalled.close_token().is_cancelled() && !idle.close_token().is_cancelled());
 }
+
+/// Opens a connection of a user.
+fn open_as(connections: &Arc<ServedConnections>, user: &str) -> ConnectionGuard {
+    let open = connections.open([192, 0, 2, 1].into(), &CancellationToken::new());
+    let open = open.expect("below the limits");
+    open.connection().set_authenticated(user);
+    open
+}
+
+#[tokio::test]
+async fn the_unsent_parts_of_a_user_stop_its_bodies_until_the_stalled_connections_close() {
+    let connections = ServedConnections::new(ConnectionLimits::default(), Counter::default());
+    let cx = Context::from_waker(std::task::Waker::noop());
+    let stalled = Vec::from_iter((0..64).map(|_| open_as(&connections, "a")));
+    let part = hyper::body::Bytes::from(vec![0; 1 << 20]);
+    let hold = |open: &ConnectionGuard| open.connection().unsent.hold_part(part.clone());
+    let parts = Vec::from_iter(stalled.iter().map(hold));
+    let (own, other) = (open_as(&connections, "a"), open_as(&connections, "b"));
+    assert!(own.connection().unsent.poll_room(&cx).is_pending());
+    assert!(other.connection().unsent.poll_room(&cx).is_ready());
+    connections.close_idle_or_stalled();
+    connections.close_idle_or_stalled();
+    assert!(stalled.iter().all(|open| open.close_token().is_cancelled()));
+    assert!(!own.close_token().is_cancelled());
+    drop(parts);
+    assert!(own.connection().unsent.poll_room(&cx).is_ready());
+}
+
+#[tokio::test]
+async fn large_heads_count_until_their_responses_are_written() {
+    let connections = ServedConnections::new(ConnectionLimits::default(), Counter::default());
+    let open = open_as(&connections, "a");
+    let is_refused = |bytes: usize| {
+        let mut request = hyper::Request::new(());
+        let value = "a".repeat(bytes).try_into().expect("a value");
+        request.headers_mut().insert("audit-id", value);
+        let mut open_request = open.connection().begin_request();
+        open_request.track_head(&mut request);
+        open_request.is_refused()
+    };
+    assert!(!(0..10_000).any(|_| is_refused(3000)));
+    assert!((0..1000).any(|_| is_refused(60_000)));
+    open.connection().record_flush();
+    assert!(!is_refused(60_000));
+}

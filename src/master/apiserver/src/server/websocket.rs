@@ -1,7 +1,9 @@
 //! Sends a response over WebSocket, which browsers and Java's fabric8 client use for watches and
 //! logs. Messages from the client are ignored.
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::ready;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -16,7 +18,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_auth::authenticator::bearer_token::WEBSOCKET_PREFIX;
 use kontiki_base::Tasks;
-use kontiki_listener::HttpRequest;
+use kontiki_listener::{HttpRequest, UnsentLimit};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -42,6 +44,7 @@ pub(crate) struct Handshake {
     pub(crate) protocols: Vec<String>,
     accept_key: String,
     connection: OnUpgrade,
+    limit: UnsentLimit,
 }
 
 impl Handshake {
@@ -56,6 +59,7 @@ impl Handshake {
             protocols: protocols.map(str::to_owned).collect(),
             accept_key: derive_accept_key(headers.get(SEC_WEBSOCKET_KEY)?.as_bytes()),
             connection: req.extensions().get::<OnUpgrade>()?.clone(),
+            limit: req.extensions().get::<UnsentLimit>()?.clone(),
         })
     }
 
@@ -68,7 +72,7 @@ impl Handshake {
         let (mut head, messages) = response.into_parts();
         let server = tasks.token().clone();
         tasks.spawn_transient("WebSocket", async move {
-            let sent = server.run_until_cancelled(send(self.connection, messages));
+            let sent = server.run_until_cancelled(send(self.connection, self.limit, messages));
             if let Some(Err(e)) = sent.await {
                 tracing::debug!(error = %e, "a WebSocket ended");
             }
@@ -114,6 +118,7 @@ fn next_event(chunk: &mut Bytes, is_json: bool) -> Option<Result<Message, BodyEr
 /// Sends the messages until they end or the client disconnects.
 async fn send(
     connection: OnUpgrade,
+    limit: UnsentLimit,
     messages: impl Stream<Item = Result<Message, BodyError>>,
 ) -> Result<(), BodyError> {
     let limits = WebSocketConfig::default()
@@ -124,9 +129,16 @@ async fn send(
     let mut socket = WebSocketStream::from_raw_socket(client, Role::Server, Some(limits)).await;
     let mut messages = pin!(messages);
     loop {
+        let next = poll_fn(|cx| {
+            ready!(limit.poll_room(cx));
+            messages.poll_next_unpin(cx)
+        });
         tokio::select! {
-            message = messages.next() => match message {
-                Some(message) => socket.send(message?).await?,
+            message = next => match message.transpose()? {
+                Some(message) => {
+                    let _held = limit.hold(message.len());
+                    socket.send(message).await?;
+                }
                 None => break,
             },
             received = socket.try_next() => match received? {
