@@ -111,6 +111,50 @@ fn unread_objects_cost_bounded_memory() -> Result<()> {
 }
 
 #[test]
+fn long_headers_without_a_credential_cost_bounded_memory() -> Result<()> {
+    let master = MeasuredMaster::start()?;
+    let anonymous = master.admin.anonymous()?;
+    for (bytes, want) in [(10_000, 200), (500_000, 431)] {
+        let request = http::Request::head("https://server/version")
+            .header("audit-id", "a".repeat(bytes))
+            .body(Full::default())?;
+        let sent = send_without_reading(&anonymous, &request, [1, 1]);
+        let statuses = master.within(ANONYMOUS_MIB_MAX, sent)?;
+        // Over HTTP/2 the refusal can also be the end of the stream.
+        ensure!(
+            statuses == [want] || (want, &statuses[..]) == (431, &[0]),
+            "{statuses:?}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_list_in_any_representation_costs_less_memory_than_its_objects() -> Result<()> {
+    const OBJECTS: usize = 60;
+    let master = MeasuredMaster::start()?;
+    let annotations = json!({"a": "a".repeat(250_000)});
+    let object = |n| json!({"metadata": {"name": format!("c{n}"), "annotations": annotations}, "data": {"a": "a".repeat(750_000)}});
+    master.create(CONFIG_MAPS, (0..OBJECTS).map(object))?;
+    for (accept, bytes_per_object) in [
+        ("application/json;as=Table;v=v1;g=meta.k8s.io", 1_000_000),
+        (
+            "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
+            250_000,
+        ),
+    ] {
+        let read = async {
+            let mut connection = master.admin.with_accept(accept).connect().await?;
+            let path = format!("{CONFIG_MAPS}?includeObject=Object");
+            connection.call("GET", &path, bytes::Bytes::new()).await
+        };
+        let body = master.within(32, read)??;
+        assert_eq!(body.len() / bytes_per_object, OBJECTS, "{accept}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_claim_with_costly_regular_expressions_is_refused() -> Result<()> {
     let master = MeasuredMaster::start()?;
     for (classes, status) in [(1, 201), (180, 413)] {

@@ -90,7 +90,7 @@ pub fn encode(api_version: &str, kind: &str, object: &Value) -> Result<Vec<u8>, 
     ))
 }
 
-/// Encodes an object without an envelope, for [`envelope`] or [`encode_list`].
+/// Encodes an object without an envelope, for [`envelope`] or [`ListFrame`].
 pub fn encode_message(
     api_version: &str,
     kind: &str,
@@ -107,69 +107,76 @@ pub fn encode_message(
     Ok(raw)
 }
 
-/// [`encode`] for a list with this metadata, whose items come from [`encode_message`].
-pub fn encode_list(
-    api_version: &str,
-    kind: &str,
-    metadata: Value,
-    items: &[impl AsRef<[u8]>],
-) -> Result<Vec<u8>, ProtobufError> {
-    let head = encode_message(
-        api_version,
-        kind,
-        &Value::from_iter([("metadata", metadata)]),
-    )?;
-    let field = message_of_kind(api_version, kind)?
-        .fields
-        .iter()
-        .find(|f| f.name == "items");
-    let field = field.ok_or_else(|| ProtobufError::WrongType {
-        field: kind.to_owned(),
-        wanted: "a list",
-    })?;
-    let item_bytes = items
-        .iter()
-        .map(|item| wire::bytes_field_len(field.number, item.as_ref().len()));
-    Ok(envelope_around(
-        api_version,
-        kind,
-        head.len() + item_bytes.sum::<usize>(),
-        |body| {
-            body.extend_from_slice(&head);
-            items
-                .iter()
-                .for_each(|item| put_bytes(body, field.number, item.as_ref()));
-        },
-    ))
+/// What surrounds the items of a list, so that it can be sent without being assembled. The items
+/// come from [`encode_message`].
+#[derive(Debug)]
+pub struct ListFrame {
+    /// What precedes the first item.
+    pub head: Vec<u8>,
+    /// The length of the whole body.
+    pub body_bytes: usize,
+    items_field: u32,
 }
+
+impl ListFrame {
+    /// What follows the last item.
+    pub const TAIL: &[u8] = ENVELOPE_TAIL;
+
+    /// The frame of a list with this metadata, and with items of these lengths.
+    pub fn new(
+        api_version: &str,
+        kind: &str,
+        metadata: Value,
+        item_lengths: impl IntoIterator<Item = usize>,
+    ) -> Result<ListFrame, ProtobufError> {
+        let metadata = Value::from_iter([("metadata", metadata)]);
+        let metadata = encode_message(api_version, kind, &metadata)?;
+        let mut fields = message_of_kind(api_version, kind)?.fields.iter();
+        let field = fields.find(|f| f.name == "items");
+        let field = field.ok_or_else(|| ProtobufError::WrongType {
+            field: kind.to_owned(),
+            wanted: "a list",
+        })?;
+        let item_bytes: usize = (item_lengths.into_iter())
+            .map(|length| wire::bytes_field_len(field.number, length))
+            .sum();
+        let mut head = Vec::new();
+        put_envelope_head(&mut head, api_version, kind, metadata.len() + item_bytes);
+        head.extend_from_slice(&metadata);
+        Ok(ListFrame {
+            body_bytes: head.len() + item_bytes + ENVELOPE_TAIL.len(),
+            head,
+            items_field: field.number,
+        })
+    }
+
+    /// Appends an item.
+    pub fn put_item(&self, body: &mut Vec<u8>, message: &[u8]) {
+        put_bytes(body, self.items_field, message);
+    }
+}
+
+/// The empty fields 3 `contentEncoding` and 4 `contentType` of `Unknown`.
+const ENVELOPE_TAIL: &[u8] = b"\x1a\x00\x22\x00";
 
 /// Wraps an encoded message in the magic prefix and a `runtime.Unknown`.
 pub fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
-    envelope_around(api_version, kind, raw.len(), |body| {
-        body.extend_from_slice(raw);
-    })
+    let mut body = Vec::with_capacity(raw.len() + api_version.len() + kind.len() + 32);
+    put_envelope_head(&mut body, api_version, kind, raw.len());
+    body.extend_from_slice(raw);
+    body.extend_from_slice(ENVELOPE_TAIL);
+    body
 }
 
-/// [`envelope`] for a message of `length` bytes that `put_message` appends.
-fn envelope_around(
-    api_version: &str,
-    kind: &str,
-    length: usize,
-    put_message: impl FnOnce(&mut Vec<u8>),
-) -> Vec<u8> {
-    // The fields of `Unknown`: 1 `typeMeta` (1 `apiVersion`, 2 `kind`), 2 `raw`, 3
-    // `contentEncoding`, 4 `contentType`.
+/// Appends what precedes a message of `length` bytes.
+fn put_envelope_head(body: &mut Vec<u8>, api_version: &str, kind: &str, length: usize) {
+    // The fields of `Unknown`: 1 `typeMeta` (1 `apiVersion`, 2 `kind`), 2 `raw`.
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
     put_bytes(&mut type_meta, 2, kind.as_bytes());
-    let mut body = Vec::with_capacity(length + type_meta.len() + 24);
     body.extend_from_slice(MAGIC);
-    put_bytes(&mut body, 1, &type_meta);
-    wire::put_length(&mut body, 2, length);
-    put_message(&mut body);
-    put_bytes(&mut body, 3, b"");
-    put_bytes(&mut body, 4, b"");
-    body
+    put_bytes(body, 1, &type_meta);
+    wire::put_length(body, 2, length);
 }
 
 /// Decodes a body.

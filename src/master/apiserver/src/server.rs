@@ -8,6 +8,7 @@ pub mod custom_endpoints;
 pub(crate) mod discovery;
 pub(crate) mod flowcontrol;
 pub(crate) mod health;
+mod list_body;
 pub(crate) mod listener;
 pub(crate) mod negotiate;
 pub(crate) mod openapi;

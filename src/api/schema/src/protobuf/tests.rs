@@ -124,13 +124,17 @@ fn a_list_is_encoded_item_by_item() {
                 .iter()
                 .map(|i| encode_message("v1", "Secret", i).unwrap()),
         );
-        let by_item = encode_list("v1", "SecretList", metadata.clone(), &messages);
-        assert_eq!(
-            by_item.unwrap(),
-            encode("v1", "SecretList", &whole).unwrap()
-        );
+        let lengths = messages.iter().map(Vec::len);
+        let frame = ListFrame::new("v1", "SecretList", metadata.clone(), lengths).unwrap();
+        let mut by_item = frame.head.clone();
+        for message in &messages {
+            frame.put_item(&mut by_item, message);
+        }
+        by_item.extend_from_slice(ListFrame::TAIL);
+        assert_eq!(by_item, encode("v1", "SecretList", &whole).unwrap());
+        assert_eq!(by_item.len(), frame.body_bytes);
     }
-    assert!(encode_list("v1", "Secret", json!({}), &[b""; 0]).is_err());
+    assert!(ListFrame::new("v1", "Secret", json!({}), []).is_err());
 }
 
 #[test]

@@ -3,14 +3,11 @@
 //! Priority and Fairness) until it has been sent.
 
 use std::future::Future;
-use std::io::Write as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use http_body_util::combinators::BoxBody;
@@ -18,14 +15,8 @@ use kontiki_base::CancellationToken;
 
 use crate::engine::Watch;
 use crate::metrics::WatchMetrics;
+use crate::server::list_body::{FRAME_BYTES, ListBody};
 use crate::server::watch_encoder::WatchEncoder;
-use crate::storage::cache::Entry;
-
-/// The size of frames for lists and queued watch events.
-const FRAME_BYTES: usize = 64 * 1024;
-
-/// Spare capacity for the last item of a list frame. A larger item reallocates the frame.
-const LAST_ITEM_BYTES: usize = 16 * 1024;
 
 /// The seats of a request; see [`Body::hold_seats`].
 type HeldSeats = Box<dyn Send + Sync>;
@@ -56,13 +47,9 @@ impl Body {
     /// The bytes that the body keeps in memory, if it is sent in several parts and has a known end,
     /// so that the client is expected to read it without pausing.
     pub(crate) fn memory_if_finite_in_parts(&self) -> Option<usize> {
-        const GZIP_STATE_BYTES: usize = 320 << 10;
         match self {
             Body::Large(large) => Some(large.0.len()),
-            Body::List(list) => Some(
-                size_of_val(list.entries.as_slice())
-                    + list.gzip.as_ref().map_or(0, |_| GZIP_STATE_BYTES),
-            ),
+            Body::List(list) => Some(list.memory_bytes()),
             Body::Full(_) | Body::Watch(_) | Body::Stream(_) => None,
         }
     }
@@ -122,7 +109,7 @@ impl http_body::Body for Body {
                 let piece = bytes.split_to(bytes.len().min(FRAME_BYTES));
                 Poll::Ready(frame((!piece.is_empty()).then_some(piece)))
             }
-            Body::List(l) => Poll::Ready(frame(l.next_chunk())),
+            Body::List(l) => l.poll_chunk(cx).map(frame),
             Body::Watch(w) => w.poll_chunk(cx).map(frame),
             Body::Stream(s) => Pin::new(s).poll_frame(cx),
         }
@@ -132,7 +119,7 @@ impl http_body::Body for Body {
         match self {
             Body::Full(b) => b.is_none(),
             Body::Large(large) => large.0.is_empty(),
-            Body::List(l) => l.stage == ListBodyStage::Done,
+            Body::List(l) => l.is_complete(),
             Body::Watch(_) => false,
             Body::Stream(s) => s.is_end_stream(),
         }
@@ -142,128 +129,10 @@ impl http_body::Body for Body {
         match self {
             Body::Full(b) => SizeHint::with_exact(b.as_ref().map_or(0, Bytes::len) as u64),
             Body::Large(large) => SizeHint::with_exact(large.0.len() as u64),
-            Body::List(l) if l.gzip.is_none() => SizeHint::with_exact(l.bytes_remaining),
-            Body::List(_) | Body::Watch(_) => SizeHint::default(),
+            Body::List(l) => l.size_hint(),
+            Body::Watch(_) => SizeHint::default(),
             Body::Stream(s) => s.size_hint(),
         }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ListBodyStage {
-    Head,
-    Items,
-    Done,
-}
-
-/// A list of stored objects: its items are the served bytes, without apiVersion and kind for
-/// built-in kinds.
-pub(crate) struct ListBody {
-    stage: ListBodyStage,
-    head: Bytes,
-    entries: std::vec::IntoIter<Arc<Entry>>,
-    /// Whether items have apiVersion and kind.
-    items_have_type_meta: bool,
-    is_first_item: bool,
-    /// The uncompressed bytes that are still to be sent. It does not count down if the list is
-    /// compressed.
-    bytes_remaining: u64,
-    gzip: Option<GzEncoder<Vec<u8>>>,
-    seats: Option<HeldSeats>,
-}
-
-const LIST_TAIL: &[u8] = b"]}\n";
-
-/// Where an item goes on after its opening brace.
-fn item_offset(entry: &Entry, has_type_meta: bool) -> usize {
-    if has_type_meta {
-        1
-    } else {
-        entry.body_offset()
-    }
-}
-
-impl ListBody {
-    /// `head` is everything up to the opening bracket of the items.
-    pub(crate) fn new(
-        head: Bytes,
-        entries: Vec<Arc<Entry>>,
-        items_have_type_meta: bool,
-    ) -> ListBody {
-        let items: usize = entries
-            .iter()
-            .map(|e| e.len() - item_offset(e, items_have_type_meta) + 1)
-            .sum();
-        let commas = entries.len().saturating_sub(1);
-        let bytes_remaining = (head.len() + items + commas + LIST_TAIL.len()) as u64;
-        ListBody {
-            stage: ListBodyStage::Head,
-            head,
-            entries: entries.into_iter(),
-            items_have_type_meta,
-            is_first_item: true,
-            bytes_remaining,
-            gzip: None,
-            seats: None,
-        }
-    }
-
-    /// The uncompressed size of the list in bytes, before any of it is sent.
-    pub(crate) fn len(&self) -> u64 {
-        self.bytes_remaining
-    }
-
-    /// Compresses the list while it is sent.
-    pub(crate) fn compress(&mut self) {
-        self.gzip = Some(GzEncoder::new(Vec::new(), Compression::fast()));
-    }
-
-    fn next_chunk(&mut self) -> Option<Bytes> {
-        while self.stage != ListBodyStage::Done {
-            let uncompressed = self.next_uncompressed_chunk();
-            let Some(gzip) = &mut self.gzip else {
-                self.bytes_remaining -= uncompressed.len() as u64;
-                return Some(uncompressed.freeze());
-            };
-            gzip.write_all(&uncompressed).expect("writes to a Vec");
-            let out = if self.stage == ListBodyStage::Done {
-                self.gzip
-                    .take()
-                    .expect("the encoder was just used")
-                    .finish()
-                    .expect("memory takes all")
-            } else {
-                std::mem::take(gzip.get_mut())
-            };
-            if !out.is_empty() {
-                return Some(out.into());
-            }
-        }
-        None
-    }
-
-    fn next_uncompressed_chunk(&mut self) -> BytesMut {
-        let bytes_left = usize::try_from(self.bytes_remaining).unwrap_or(usize::MAX);
-        let mut out = BytesMut::with_capacity(bytes_left.min(FRAME_BYTES + LAST_ITEM_BYTES));
-        if self.stage == ListBodyStage::Head {
-            out.extend_from_slice(&self.head);
-            self.stage = ListBodyStage::Items;
-        }
-        while out.len() < FRAME_BYTES {
-            let Some(e) = self.entries.next() else {
-                out.extend_from_slice(LIST_TAIL);
-                self.stage = ListBodyStage::Done;
-                break;
-            };
-            out.extend_from_slice(if std::mem::take(&mut self.is_first_item) {
-                b"{"
-            } else {
-                b",{"
-            });
-            let offset = item_offset(&e, self.items_have_type_meta);
-            out.extend_from_slice(&e.served_json().bytes[offset..]);
-        }
-        out
     }
 }
 

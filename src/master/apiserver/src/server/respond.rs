@@ -2,7 +2,6 @@
 //! errors into a `Status`. A *transform* is another representation of the objects that the client
 //! requests: a Table, or only their metadata.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,13 +11,14 @@ use http::header::{
 };
 use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
+use kontiki_cost::{BudgetExceeded, RequestBudget};
 use kontiki_json::{Value, json};
-use kontiki_schema::protobuf::{self, ProtobufError};
 
 use crate::engine::List;
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
-use crate::server::body::{Body, ListBody};
+use crate::server::body::Body;
+use crate::server::list_body::ListBody;
 use crate::server::negotiate::{AcceptedMediaType, MediaFormat, Transform, negotiate_format};
 use crate::server::table;
 use crate::storage::cache::Entry;
@@ -26,8 +26,9 @@ use crate::storage::cache::Entry;
 /// Smaller responses are not compressed, as upstream.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
 
-/// The maximum number of list items that are converted directly on a thread of the async runtime.
-const INLINE_CONVERSION_OBJECTS_MAX: usize = 100;
+/// Larger lists are converted while they are sent, or else off the threads of the async runtime.
+const SHORT_LIST_OBJECTS_MAX: usize = 100;
+const SHORT_LIST_BYTES_MAX: usize = 512 * 1024;
 
 /// A response extension that marks requests which this server has rejected or terminated to protect
 /// itself.
@@ -180,15 +181,17 @@ pub(crate) fn encoded(
 fn encode(value: &Value, format: MediaFormat) -> Result<Bytes, ApiError> {
     Ok(match format {
         MediaFormat::Json => value.to_string().into(),
-        MediaFormat::Yaml => {
-            let text =
-                kontiki_cost::RequestBudget::DEFAULT.run(|| kontiki_schema::yaml::encode(value));
-            let why = "the response is too large for YAML: accept JSON instead";
-            text.map_err(|_| ApiError::new(Reason::NotAcceptable, why))?
-                .into()
-        }
+        MediaFormat::Yaml => RequestBudget::DEFAULT
+            .run(|| kontiki_schema::yaml::encode(value))
+            .map_err(too_large_for_format)?
+            .into(),
         MediaFormat::Protobuf => schemas::encode_protobuf(value)?.into(),
     })
+}
+
+fn too_large_for_format(_: BudgetExceeded) -> ApiError {
+    let why = "the response is too large for this format: accept JSON instead";
+    ApiError::new(Reason::NotAcceptable, why)
 }
 
 /// Compresses large bodies for clients that accept it.
@@ -203,7 +206,7 @@ fn compress_if_large(mut response: Response<Body>, format: &ResponseFormat) -> R
             *b = e.finish().expect("writes to a Vec").into();
             true
         }
-        Body::List(l) if l.len() >= GZIP_BYTES_MIN as u64 => {
+        Body::List(l) if l.may_reach(GZIP_BYTES_MIN) => {
             l.compress();
             true
         }
@@ -216,25 +219,35 @@ fn compress_if_large(mut response: Response<Body>, format: &ResponseFormat) -> R
     response
 }
 
-fn protobuf_list(
+/// A list that is converted as a whole.
+fn assembled_list(
     kind: &Kind,
     entries: &[Arc<Entry>],
-    metadata: Value,
-) -> Result<Vec<u8>, ProtobufError> {
-    let (resource, api_version) = (kind.resource, kind.resource.api_version());
-    let messages = entries.iter().map(|entry| {
-        if kind.is_converted_when_served() {
-            let object = kind.decode_served(&entry.bytes());
-            return protobuf::encode_message(&api_version, resource.kind, &object).map(Cow::from);
-        }
-        entry.protobuf_message(resource)
-    });
-    let messages = messages.collect::<Result<Vec<_>, _>>()?;
-    protobuf::encode_list(&api_version, &kind.list_kind(), metadata, &messages)
+    meta: &Value,
+    format: &ResponseFormat,
+) -> Response<Body> {
+    let accepted = &format.accepted;
+    let item = |entry: &Arc<Entry>| {
+        kontiki_cost::charge(entry.len());
+        table::list_item(
+            kind,
+            kind.decode_served(&entry.bytes()),
+            accepted,
+            format.now,
+        )
+    };
+    let (mut list, field) = table::list_without_items(kind, meta, accepted);
+    list[field] = match RequestBudget::DEFAULT.run(|| entries.iter().map(item).collect()) {
+        // Upstream encodes an empty list as null here.
+        Ok(_) if entries.is_empty() && list["kind"] == "PartialObjectMetadataList" => Value::Null,
+        Ok(items) => items,
+        Err(exceeded) => return api_error(&too_large_for_format(exceeded)),
+    };
+    encoded(StatusCode::OK, &list, format)
 }
 
 /// The response with a list.
-pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response<Body> {
+pub(crate) fn list(kind: Arc<Kind>, list: List, format: &ResponseFormat) -> Response<Body> {
     let mut meta = json!({"resourceVersion": list.revision.to_string()});
     // Upstream's lists of custom resources always have the `continue` field.
     let is_untransformed = format.accepted.transform == Transform::None;
@@ -244,47 +257,35 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
     if let Some(n) = list.remaining_item_count {
         meta["remainingItemCount"] = n.into();
     }
-    if format.accepted.is_untransformed_json() && !kind.is_converted_when_served() {
-        let head = format!(
-            "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
-            kind.list_kind(),
-            kind.resource.api_version()
-        );
-        let body = Body::List(Box::new(ListBody::new(
-            head.into(),
-            list.entries,
-            kind.custom_resource().is_some(),
-        )));
-        let response = with_content_type(StatusCode::OK, "application/json", body);
-        return compress_if_large(response, format);
+    let (accepted, entries) = (format.accepted, list.entries);
+    let streamed = |body: ListBody| {
+        let body = Body::List(Box::new(body));
+        let response = with_content_type(StatusCode::OK, accepted.format.content_type(), body);
+        compress_if_large(response, format)
+    };
+    if accepted.is_untransformed_json() && !kind.is_converted_when_served() {
+        return streamed(ListBody::stored(&kind, entries, &meta));
+    }
+    let is_short = entries.len() <= SHORT_LIST_OBJECTS_MAX
+        && entries.iter().map(|e| e.len()).sum::<usize>() <= SHORT_LIST_BYTES_MAX;
+    if accepted.format == MediaFormat::Json && !is_short {
+        return streamed(ListBody::converted(
+            kind, entries, &meta, accepted, format.now,
+        ));
     }
     let converted = || {
-        let objects = list.entries.iter();
-        let objects = objects.map(|e| kind.decode_served(&e.bytes()));
-        let media = format.accepted.format;
-        if is_untransformed && media == MediaFormat::Protobuf {
-            return match protobuf_list(kind, &list.entries, meta.clone()) {
-                Ok(body) => compress_if_large(
-                    with_content_type(StatusCode::OK, media.content_type(), body),
-                    format,
-                ),
-                Err(e) => api_error(&ApiError::new(Reason::NotAcceptable, e.to_string())),
-            };
+        if accepted.format != MediaFormat::Protobuf || accepted.transform == Transform::Table {
+            return assembled_list(&kind, &entries, &meta, format);
         }
-        let v = table::list_in_requested_representation(
-            kind,
-            objects,
-            &meta,
-            &format.accepted,
-            format.now,
-        );
-        encoded(StatusCode::OK, &v, format)
+        match ListBody::protobuf(kind, entries, &meta, accepted, format.now) {
+            Ok(body) => streamed(body),
+            Err(e) => api_error(&ApiError::new(Reason::NotAcceptable, e.to_string())),
+        }
     };
-    // Converting a long list must not block other requests.
-    if list.entries.len() > INLINE_CONVERSION_OBJECTS_MAX {
-        kontiki_base::run_cpu_bound(converted)
-    } else {
+    if is_short {
         converted()
+    } else {
+        kontiki_base::run_cpu_bound(converted)
     }
 }
 

@@ -519,7 +519,7 @@ impl Router {
             Ok(Reply::Object(status, kind, object)) => {
                 respond::object(status, &kind, object, &format)
             }
-            Ok(Reply::List(kind, list)) => respond::list(&kind, list, &format),
+            Ok(Reply::List(kind, list)) => respond::list(kind, list, &format),
             Ok(Reply::Value(status, v)) => respond::encoded(status, &v, &format),
             Ok(Reply::Watch(kind, watch)) => {
                 let metrics = self.metrics.track_watch(kind.resource);

@@ -29,17 +29,26 @@ pub(crate) fn table(
     column_definitions: ColumnDefinitions,
 ) -> Value {
     let rows = objects.into_iter().map(|o| row(printer, o, accepted, now));
+    let table = without_rows(printer, meta, accepted, column_definitions);
+    with_field(table, "rows", rows.collect())
+}
+
+fn without_rows(
+    printer: Printer<'_>,
+    meta: &Value,
+    accepted: &AcceptedMediaType,
+    column_definitions: ColumnDefinitions,
+) -> Value {
     let column_definitions = match column_definitions {
         ColumnDefinitions::Included => json!(printer.1.columns(printer.0)),
         ColumnDefinitions::Omitted => Value::Null,
     };
-    let table = json!({
+    json!({
         "kind": "Table",
         "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version),
         "metadata": meta,
         "columnDefinitions": column_definitions,
-    });
-    with_field(table, "rows", rows.collect())
+    })
 }
 
 /// Moves a value into an object. `json!` would copy it.
@@ -130,57 +139,51 @@ pub(crate) fn in_requested_representation(
     }
 }
 
-/// The requested representation of a list.
-pub(crate) fn list_in_requested_representation(
+/// The requested representation of a list without its items, and the name of their field.
+pub(crate) fn list_without_items(
     kind: &Kind,
-    objects: impl Iterator<Item = Value>,
     meta: &Value,
+    accepted: &AcceptedMediaType,
+) -> (Value, &'static str) {
+    let (list_kind, api_version) = match accepted.transform {
+        Transform::Table => {
+            let columns = ColumnDefinitions::Included;
+            return (
+                without_rows(kind.printer(), meta, accepted, columns),
+                "rows",
+            );
+        }
+        Transform::PartialMetadata | Transform::PartialMetadataList => (
+            "PartialObjectMetadataList".to_owned(),
+            format!("meta.k8s.io/{}", accepted.meta_version),
+        ),
+        Transform::PodAddresses => ("PodList".to_owned(), "v1".to_owned()),
+        Transform::None => (
+            kind.list_kind().to_string(),
+            kind.resource.api_version().to_string(),
+        ),
+    };
+    let list = json!({"kind": list_kind, "apiVersion": api_version, "metadata": meta});
+    (list, "items")
+}
+
+/// The requested representation of an object in a list.
+pub(crate) fn list_item(
+    kind: &Kind,
+    mut object: Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
     match accepted.transform {
-        Transform::Table => table(
-            kind.printer(),
-            objects,
-            meta,
-            accepted,
-            now,
-            ColumnDefinitions::Included,
-        ),
-        Transform::PartialMetadata | Transform::PartialMetadataList => {
-            let items: Vec<Value> = objects
-                .map(|o| partial_metadata(&*kind.strategy, o, accepted))
-                .collect();
-            // Upstream encodes an empty list as null here.
-            let items = if items.is_empty() {
-                Value::Null
-            } else {
-                Value::Array(items)
-            };
-            let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version), "metadata": meta});
-            with_field(list, "items", items)
-        }
-        Transform::PodAddresses => {
-            let list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": meta});
-            with_field(
-                list,
-                "items",
-                objects.map(|pod| pod_addresses::reduce(&pod)).collect(),
-            )
-        }
+        Transform::Table => row(kind.printer(), object, accepted, now),
         Transform::None => {
-            let items: Vec<Value> = objects
-                .map(|mut o| {
-                    // Only the list items of built-in kinds omit `apiVersion` and `kind`.
-                    if let (None, Some(m)) = (kind.custom_resource(), o.as_object_mut()) {
-                        m.remove("apiVersion");
-                        m.remove("kind");
-                    }
-                    o
-                })
-                .collect();
-            let list = json!({"kind": kind.list_kind(), "apiVersion": kind.resource.api_version(), "metadata": meta});
-            with_field(list, "items", items.into())
+            // Only the list items of built-in kinds omit `apiVersion` and `kind`.
+            if let (None, Some(fields)) = (kind.custom_resource(), object.as_object_mut()) {
+                fields.remove("apiVersion");
+                fields.remove("kind");
+            }
+            object
         }
+        _ => in_requested_representation(kind.printer(), object, accepted, now),
     }
 }

@@ -43,3 +43,52 @@ async fn objects_as_protobuf_follow_their_changes() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_long_list_has_the_items_of_its_pages_in_each_representation() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    let c = start_apiserver().await;
+    for n in 0..8 {
+        let map = json!({"metadata": {"name": format!("c{n}"), "labels": {"a": "b"}}, "data": {"a": "a".repeat(100_000)}});
+        assert_eq!(c.send_as_admin(Method::POST, MAPS, map).await.status, 201);
+    }
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    let mut read = async |accept: &str, query: &str| -> Value {
+        let request = Request::get(format!(
+            "{MAPS}?labelSelector=a&includeObject=Object{query}"
+        ));
+        let request = request.header("host", "localhost").header("accept", accept);
+        let response = sender.send_request(request.body(Full::default()).expect("a request"));
+        let body = response.await.expect("an answer").into_body().collect();
+        let body = body.await.expect("a body").to_bytes();
+        match protobuf::is_protobuf(&body) {
+            true => protobuf::decode(&body).expect("a list").object,
+            false => serde_json::from_slice(&body).expect("a list"),
+        }
+    };
+    let metadata = ";as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+    for (accept, field) in [
+        (
+            "application/json;as=Table;v=v1;g=meta.k8s.io".to_owned(),
+            "rows",
+        ),
+        (format!("application/json{metadata}"), "items"),
+        (format!("{}{metadata}", protobuf::MEDIA_TYPE), "items"),
+        (protobuf::MEDIA_TYPE.to_owned(), "items"),
+    ] {
+        let (long, page) = (read(&accept, "").await, read(&accept, "&limit=2").await);
+        assert_eq!(long[field].as_array().map(Vec::len), Some(8), "{accept}");
+        for same in ["kind", "apiVersion", "columnDefinitions"] {
+            assert_eq!(long[same], page[same], "{accept}");
+        }
+        // The cells have an age.
+        let object = |list: &Value| {
+            list[field][1]
+                .get("object")
+                .unwrap_or(&list[field][1])
+                .clone()
+        };
+        assert_eq!(object(&long), object(&page), "{accept}");
+        assert_eq!(object(&long)["metadata"]["name"], "c1");
+    }
+}

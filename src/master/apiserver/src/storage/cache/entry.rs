@@ -4,6 +4,7 @@
 pub(super) mod forms;
 
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -33,7 +34,9 @@ pub(crate) struct Entry {
     /// The bytes that are served; compressed if the layout has a dictionary.
     json: ServedJson,
     /// Their length without compression.
-    json_len: usize,
+    json_len: u32,
+    /// See [`Entry::protobuf_len`]; 0 until it is known.
+    protobuf_len: AtomicU32,
     /// Its labels, sorted.
     pub(crate) labels: Box<[(Box<str>, Box<str>)]>,
     fields: FieldValues,
@@ -103,7 +106,7 @@ impl FieldValues {
         let mut text = String::with_capacity(fields.iter().map(|(_, v)| v.len()).sum());
         let ends = fields.iter().map(|(_, value)| {
             text.push_str(value);
-            u32::try_from(text.len()).expect("an object has a few megabytes at most")
+            object_len(text.len())
         });
         FieldValues {
             ends: ends.collect(),
@@ -149,7 +152,8 @@ impl Entry {
             namespace: namespace.into(),
             name: name.into(),
             revision,
-            json_len: served.bytes.len(),
+            json_len: object_len(served.bytes.len()),
+            protobuf_len: AtomicU32::new(0),
             json: format.layout.dictionary.map(compress).unwrap_or(served),
             labels: labels_of(&object),
             fields: FieldValues::new(&object, &*format.strategy),
@@ -174,14 +178,15 @@ impl Entry {
         let is_same = served.bytes == self.json.bytes;
         // If the conversion has made the object much larger, the growth counts against the budget
         // while the new entry exists.
-        let growth = memory.reserve(self.json_len, served.bytes.len());
+        let growth = memory.reserve(self.len(), served.bytes.len());
         let layout = EntryLayout::new(strategy);
         let has_same_fields = layout.field_names == self.layout.field_names;
         Arc::new(Entry {
             namespace: self.namespace.clone(),
             name: self.name.clone(),
             revision: self.revision,
-            json_len: served.bytes.len(),
+            json_len: object_len(served.bytes.len()),
+            protobuf_len: AtomicU32::new(0),
             json: if is_same { self.json.clone() } else { served },
             labels: labels_of(object),
             fields: FieldValues::new(object, strategy),
@@ -213,7 +218,7 @@ impl Entry {
         let Some(dictionary) = self.layout.dictionary else {
             return Cow::Borrowed(&self.json);
         };
-        let bytes = decompress_with_dict(&self.json.bytes, self.json_len, dictionary.as_bytes());
+        let bytes = decompress_with_dict(&self.json.bytes, self.len(), dictionary.as_bytes());
         Cow::Owned(self.json.with_bytes(bytes.expect("it was compressed here")))
     }
 
@@ -224,7 +229,7 @@ impl Entry {
 
     /// The number of served bytes.
     pub(crate) fn len(&self) -> usize {
-        self.json_len
+        self.json_len as usize
     }
 
     /// See [`ServedJson::body_offset`].
@@ -261,10 +266,24 @@ impl Entry {
         })
     }
 
+    /// The length of [`Entry::protobuf_message`], which a list has to announce.
+    pub(crate) fn protobuf_len(&self, stored_as: &Resource) -> Result<usize, ProtobufError> {
+        let mut length = self.protobuf_len.load(Ordering::Relaxed);
+        if length == 0 {
+            length = object_len(self.protobuf_message(stored_as)?.len());
+            self.protobuf_len.store(length, Ordering::Relaxed);
+        }
+        Ok(length as usize)
+    }
+
     /// The object with its resourceVersion. Its parts are decoded when they are read.
     pub(crate) fn decode(&self) -> Value {
         stored::parse(&self.served_json().bytes)
     }
+}
+
+fn object_len(bytes: usize) -> u32 {
+    u32::try_from(bytes).expect("an object has a few megabytes at most")
 }
 
 fn labels_of(object: &Value) -> Box<[(Box<str>, Box<str>)]> {
