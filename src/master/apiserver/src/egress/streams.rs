@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use http::header::{AUTHORIZATION, CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
+use http::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{Extensions, HeaderMap, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::BoxBody;
@@ -141,11 +141,12 @@ impl StreamProxy {
         if let (true, Some(query)) = (upstream.forwards_query, req.uri().query()) {
             upstream.path = format!("{}?{query}", upstream.path);
         }
-        let has_token = req.headers().contains_key(AUTHORIZATION);
+        let redirects = (path.subresource == "proxy")
+            .then(|| foreign_response::ProxyRedirects::of(&req, &path.trailing_path));
         let response = forward_by_subresource(self, upstream, path, req).await;
         let response = response.unwrap_or_else(|e| respond::api_error(&e));
         restrict_redirect(response, |target| {
-            path.subresource == "proxy" && (!has_token || foreign_response::is_relative(target))
+            redirects.as_ref().is_some_and(|r| r.allows(target))
         })
     }
 }
