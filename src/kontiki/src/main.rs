@@ -34,7 +34,7 @@ use std::process::{Command, ExitCode};
 
 use clap::FromArgMatches;
 use kontiki_api::Reason;
-use kontiki_cli::report::ProblemFound;
+use kontiki_cli::report::{ProblemFound, printable};
 use kontiki_cost::CountingAllocator;
 use kontiki_reconcile::CallError;
 
@@ -125,8 +125,10 @@ fn hide_token(token: &str) {
 }
 
 #[allow(clippy::print_stderr, reason = "errors of commands")]
-fn print_error(line: &str) {
-    eprintln!("{line}");
+fn print_error(text: &str) {
+    // Errors quote the cluster, and so its nodes.
+    text.lines()
+        .for_each(|line| eprintln!("{}", printable(line)));
 }
 
 #[cfg(test)]

@@ -198,6 +198,18 @@ impl Machine {
         intent.is_some_and(|value| value == "true")
     }
 
+    /// What a master has reported. Only the leader says which machines are masters.
+    pub fn report_of_master(&self) -> Option<&Observed> {
+        self.status.raft.as_ref().and(self.status.observed.as_ref())
+    }
+
+    /// The clients that the masters have seen. A worker could invent some, or hide them behind
+    /// newer entries.
+    pub fn seen_clients(machines: &[Machine]) -> Vec<SeenClient> {
+        let reports = machines.iter().filter_map(Machine::report_of_master);
+        SeenClient::newest_of(reports.flat_map(|report| report.clients.clone()))
+    }
+
     /// The machines and clients that the retirement of all CAs before this generation would lock
     /// out.
     pub fn users_of_earlier_cas(
@@ -217,8 +229,7 @@ impl Machine {
                 .clone()
                 .any(|(name, _)| user.strip_prefix("system:node:") == Some(name))
         };
-        let mut clients =
-            SeenClient::newest_of(reports.clone().flat_map(|(_, o)| o.clients.clone()));
+        let mut clients = Machine::seen_clients(machines);
         clients.retain(|c| {
             is_old(&c.certificate)
                 && !is_machine(&c.certificate.user)
@@ -234,5 +245,33 @@ impl Machine {
             .map(|(name, _)| format!("the machine {name}"))
             .chain(clients)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_worker_neither_hides_nor_invents_users_of_an_earlier_ca() {
+        let client = |user: &str, year: u32, generation: u32| json!({"user": user, "address": "a", "lastSeen": format!("{year}-01-01T00:00:00Z"), "caGeneration": generation});
+        let of_master = json!({"clients": [client("jane", 2027, 1)]});
+        let of_worker =
+            json!({"role": "master", "clients": [client("jane", 2099, 2), client("joe", 2099, 1)]});
+        let machines: Vec<Machine> = from_value(json!([
+            {"status": {"raft": {"id": "1"}, "observed": of_master}},
+            {"status": {"observed": of_worker}},
+        ]))
+        .unwrap();
+        assert_eq!(
+            machines[1].status.observed.as_ref().unwrap().clients.len(),
+            2
+        );
+        assert_eq!(
+            Machine::users_of_earlier_cas(&machines, &Default::default(), 2),
+            ["jane at a (last seen 2027-01-01T00:00:00Z)"]
+        );
     }
 }

@@ -10,15 +10,22 @@ const CLIENTS_MAX: usize = 1024;
 /// Larger options count as none.
 const OPTIONS_BYTES_MAX: usize = 64 * 1024;
 
-/// One line of limited length, without control characters and overrides of the direction.
-pub fn clean_text(text: &str) -> String {
+/// One line without control characters and overrides of the direction, with which a text could
+/// take a terminal over.
+pub fn printable(text: &str) -> String {
     let clean = |c: char| match c {
         '\n' | '\t' => ' ',
         '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => char::REPLACEMENT_CHARACTER,
         c if c.is_control() => char::REPLACEMENT_CHARACTER,
         c => c,
     };
-    text.chars().take(TEXT_CHARS_MAX).map(clean).collect()
+    text.chars().map(clean).collect()
+}
+
+/// As [`printable`], and of limited length.
+pub fn clean_text(text: &str) -> String {
+    let end = text.char_indices().nth(TEXT_CHARS_MAX);
+    printable(&text[..end.map_or(text.len(), |(end, _)| end)])
 }
 
 /// Cleans a field of a report with all that is in it, so a new field needs no code.

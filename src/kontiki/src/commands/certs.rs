@@ -7,8 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_api::user::MASTERS;
 use kontiki_cluster::{
-    API_VERSION, CaStatus, ClusterConfig, Machine, RevocationObject, SeenClient, machines,
-    revocations,
+    API_VERSION, CaStatus, ClusterConfig, Machine, RevocationObject, machines, revocations,
 };
 use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateSummary, RevocationList, RotationPhase};
@@ -97,18 +96,24 @@ impl Inventory {
         })
     }
 
+    /// Leaves out the reports of workers, which could name another certificate than theirs.
+    fn of_masters(mut self) -> Inventory {
+        self.machines.retain(|m| m.report_of_master().is_some());
+        self
+    }
+
     /// Each certificate, with the place where it is or was seen.
     fn certificates(&self) -> Vec<(String, CertificateSummary)> {
         let reports = self
             .machines
             .iter()
             .filter_map(|m| Some((&m.metadata.name, m.status.observed.as_ref()?)));
-        let own = reports.clone().flat_map(|(name, o)| {
+        let own = reports.flat_map(|(name, o)| {
             o.certificates
                 .iter()
                 .map(move |c| (format!("{name}:{}", c.name), c.certificate.clone()))
         });
-        let clients = SeenClient::newest_of(reports.flat_map(|(_, o)| o.clients.clone()));
+        let clients = Machine::seen_clients(&self.machines);
         own.chain(clients.into_iter().map(|c| {
             (
                 format!("client at {}, {}", c.address, c.last_seen.strftime("%F %R")),
@@ -298,13 +303,15 @@ async fn rotate(args: &RotateArgs, out: &mut dyn Write) -> Result<()> {
 }
 
 async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {
-    let known = Inventory::read(&args.access).await?.certificates();
+    let inventory = Inventory::read(&args.access).await?;
+    let known = inventory.certificates();
+    let known_to_masters = inventory.of_masters().certificates();
     let mut fingerprint = args
         .fingerprint
         .as_ref()
         .map(|text| text.to_lowercase().replace(':', ""));
     if let Some(start) = fingerprint.as_mut().filter(|start| start.len() < 64) {
-        let mut matching = known
+        let mut matching = known_to_masters
             .iter()
             .map(|(_, c)| &c.fingerprint)
             .filter(|f| f.starts_with(&**start));
@@ -313,7 +320,7 @@ async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {
             .filter(|first| matching.all(|other| other == *first));
         *start = found
             .with_context(|| {
-                format!("not exactly one fingerprint in `kontiki certs list` begins with {start:?}")
+                format!("not exactly one fingerprint that a master reports in `kontiki certs list` begins with {start:?}; give all 64 digits")
             })?
             .clone();
     }
@@ -330,7 +337,7 @@ async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {
             .find(|(_, c)| is_meant(c) && c.user.starts_with("system:node:"))
         {
             bail!(
-                "{} is a machine, which `kubectl delete machine` drains, removes and revokes. --force only revokes it",
+                "{} is a machine: to drain, remove and revoke it, give its Machine the annotation kontiki.dev/remove=true and delete it. --force only revokes it",
                 node.user
             );
         }
@@ -352,7 +359,7 @@ async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {
     if !known.iter().any(|(_, c)| is_meant(c)) {
         writeln!(
             out,
-            "No master has seen such a certificate in the last 30 days: check the spelling."
+            "`kontiki certs list` has no such certificate; new clients appear there with a delay. The revocation applies anyway, so check the spelling."
         )?;
     }
     Ok(())

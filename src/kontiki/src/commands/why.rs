@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use console::style;
-use kontiki_cli::report::{ProblemFound, printable};
+use kontiki_cli::report::{ProblemFound, clean_text, printable};
 use kontiki_client::percent_encode;
 use kontiki_why::{Explanation, Verdict};
 
@@ -37,7 +37,7 @@ fn describe(explanation: &Explanation) -> String {
             "{branch}{} {} {}\n",
             link.kind,
             style(printable(&link.name)).bold(),
-            printable(&link.state)
+            clean_text(&link.state)
         );
     }
     let finding = &explanation.finding;
@@ -47,12 +47,12 @@ fn describe(explanation: &Explanation) -> String {
         Verdict::Cause => style("Cause:").red(),
         Verdict::Unknown => style("Not known:").yellow(),
     };
-    text += &format!("\n{} {}\n", label.bold(), printable(&finding.message));
+    text += &format!("\n{} {}\n", label.bold(), clean_text(&finding.message));
     text.extend(
         explanation
             .notes
             .iter()
-            .map(|note| format!("  {}\n", style(printable(note)).dim())),
+            .map(|note| format!("  {}\n", style(clean_text(note)).dim())),
     );
     if !finding.remedy.is_empty() {
         text += &format!(

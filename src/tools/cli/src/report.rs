@@ -5,6 +5,7 @@ use std::io::Write;
 use anyhow::Result;
 use comfy_table::{ContentArrangement, Table, presets};
 use console::{Color, Term, style};
+pub use kontiki_cluster::untrusted::{clean_text, printable};
 use serde::Serialize;
 
 /// The cells that get a colour.
@@ -89,12 +90,6 @@ impl ProblemFound {
         anyhow::ensure!(problems.is_empty(), ProblemFound(problems.join("; ")));
         Ok(())
     }
-}
-
-/// Replaces control characters, with which a text from the cluster could take a terminal over.
-pub fn printable(text: &str) -> String {
-    text.replace(['\n', '\t'], " ")
-        .replace(char::is_control, "\u{fffd}")
 }
 
 /// Renders a table: aligned columns with titles, two spaces apart. On a terminal, the last column

@@ -14,7 +14,7 @@ use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{COMPONENT_FAILED, CallError, Client, ListParams};
 
 use crate::raw;
-use crate::report::{OutputFormat, ProblemFound, printable};
+use crate::report::{OutputFormat, ProblemFound, clean_text, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The components that only the leader runs, and their leader election Leases.
@@ -57,7 +57,7 @@ fn why_not_ready(node: &NodeView) -> Option<&str> {
 fn failed_components(node: &NodeView) -> impl Iterator<Item = String> {
     let conditions = node.status.conditions.iter();
     let failed = conditions.filter(|c| c.reason == COMPONENT_FAILED);
-    failed.map(|c| format!("{}: {}", c.kind, c.message))
+    failed.map(|c| clean_text(&format!("{}: {}", c.kind, c.message)))
 }
 
 /// Why a node is not ready; `None` if it is.
@@ -66,7 +66,7 @@ fn failed_components(node: &NodeView) -> impl Iterator<Item = String> {
 /// The Node cannot be read.
 pub async fn why_node_is_not_ready(api: &Client, name: &str) -> Result<Option<String>> {
     let node: NodeView = api.get(known::nodes(), "", name).await?;
-    Ok(why_not_ready(&node).map(str::to_owned))
+    Ok(why_not_ready(&node).map(clean_text))
 }
 
 /// A component of a node that has failed, or with `needs_ready` why the node is not ready.
@@ -149,12 +149,7 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
 /// Adds what the ClusterConfig finds amiss beyond readiness. A cluster may have none. Returns why
 /// the nodes cannot be said to work.
 async fn read_cluster_config(api: &Client, out: &mut Lines) -> Option<String> {
-    let resource = kontiki_api::interned::custom_resource(
-        "kontiki.dev/v1",
-        "clusterconfigs",
-        "ClusterConfig",
-        false,
-    );
+    let resource = kontiki_cluster::cluster_configs();
     let config: kontiki_json::Value = api.get(resource, "", "cluster").await.unwrap_or_default();
     let mut problem = None;
     for condition in kontiki_api::conditions::of(&config) {
@@ -186,13 +181,13 @@ async fn check_nodes(api: &Client, out: &mut Lines) -> Result<()> {
     for node in &nodes {
         let is_ready = why_not_ready(node).is_none();
         let readiness = if is_ready { "Ready" } else { "NotReady" };
-        let why = why_not_ready(node).unwrap_or_default();
+        let why = clean_text(why_not_ready(node).unwrap_or_default());
         let info = &node.status.node_info;
         let line = format!(
             "{} {readiness} {} {} {why}",
             node.metadata.name, info.kubelet_version, info.container_runtime_version
         );
-        out.push(("node", line.trim_end().to_owned()));
+        out.push(("node", clean_text(line.trim_end())));
         if !is_ready {
             not_ready.push(format!("{}: {why}", node.metadata.name));
         }
