@@ -128,13 +128,18 @@ async fn collect_objects(client: &RestClient, contents: &mut Contents) -> Result
         kontiki_cluster::revocations(),
     ];
     for resource in built_in.chain(own) {
-        match raw::list_cached::<Value>(client, resource).await {
+        // What is left out goes before the next object is decoded.
+        let reduce = |text: &str| {
+            let mut object: Value = serde_json::from_str(text).ok()?;
+            fields::collect_names(&mut object, &mut contents.vocabulary);
+            Some(object)
+        };
+        match raw::list_cached_with(client, resource, reduce).await {
             Ok(objects) => {
                 if resource.plural == "nodes" {
                     nodes.extend(objects.iter().map(|node| name(node).to_owned()));
                 }
-                let mut list = Value::from(objects);
-                fields::collect_names(&mut list, &mut contents.vocabulary);
+                let list = Value::from(objects);
                 documents.push((format!("objects/{}.json", resource.plural), list));
             }
             Err(e) => contents.missing.push(format!("{}: {e}", resource.plural)),

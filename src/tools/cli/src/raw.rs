@@ -31,17 +31,29 @@ pub async fn list_cached<T: DeserializeOwned>(
     client: &RestClient,
     resource: &Resource,
 ) -> Result<Vec<T>, CallError> {
+    list_cached_with(client, resource, |item| serde_json::from_str(item).ok()).await
+}
+
+/// As [`list_cached`], with a function that gets the JSON of one object after the other.
+///
+/// # Errors
+/// The server refuses, or no master answers.
+pub async fn list_cached_with<T>(
+    client: &RestClient,
+    resource: &Resource,
+    mut decode: impl FnMut(&str) -> Option<T>,
+) -> Result<Vec<T>, CallError> {
     #[derive(Deserialize)]
-    struct List {
-        items: Option<Vec<Box<RawValue>>>,
+    struct List<'a> {
+        #[serde(borrow)]
+        items: Option<Vec<&'a RawValue>>,
     }
     let path = format!("{}?resourceVersion=0", resource.path(None, None));
-    let list: List = serde_json::from_slice(&get(client, &path).await?.body)
-        .map_err(|e| CallError::Malformed(e.to_string()))?;
+    let body = get(client, &path).await?.body;
+    let list: List<'_> =
+        serde_json::from_slice(&body).map_err(|e| CallError::Malformed(e.to_string()))?;
     let items = list.items.into_iter().flatten();
-    Ok(items
-        .filter_map(|item| serde_json::from_str(item.get()).ok())
-        .collect())
+    Ok(items.filter_map(|item| decode(item.get())).collect())
 }
 
 /// Prints the response to a GET of this path.

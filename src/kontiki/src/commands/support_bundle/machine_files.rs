@@ -17,7 +17,7 @@ pub(super) fn filter(file: &str, text: &str, vocabulary: &Vocabulary) -> Option<
         "kontiki.log" | "kontiki-file.log" | "journal.log" => log(text, vocabulary),
         "kernel.log" => text
             .lines()
-            .map(|line| vocabulary.filter(line) + "\n")
+            .map(|line| kernel_line(line, vocabulary) + "\n")
             .collect(),
         "metrics.txt" | "kubelet-metrics.txt" => text
             .lines()
@@ -31,6 +31,18 @@ pub(super) fn filter(file: &str, text: &str, vocabulary: &Vocabulary) -> Option<
         }
         _ => return None,
     })
+}
+
+/// Keeps the time since the boot, as in `[  12.345678]`.
+fn kernel_line(line: &str, vocabulary: &Vocabulary) -> String {
+    let is_time = |text: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_digit() || "[<>. ".contains(c))
+    };
+    match line.split_once(']').filter(|(time, _)| is_time(time)) {
+        Some((time, message)) => format!("{time}]{}", vocabulary.filter(message)),
+        None => vocabulary.filter(line),
+    }
 }
 
 fn metric(line: &str, vocabulary: &Vocabulary) -> String {
@@ -88,5 +100,15 @@ mod tests {
         let lines =
             |text: &str| format!("{start} PreStopHook failed: {text}\n{text}\n{start} no leader\n");
         assert_eq!(log(&lines("word"), &vocabulary), lines(LEFT_OUT));
+    }
+
+    #[test]
+    fn a_line_of_the_kernel_keeps_its_time() {
+        let kept = filter(
+            "kernel.log",
+            "[ 1234.567890] the xq7zk",
+            &Vocabulary::default(),
+        );
+        assert_eq!(kept, Some(format!("[ 1234.567890] the {LEFT_OUT}\n")));
     }
 }

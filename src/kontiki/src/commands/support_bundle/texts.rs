@@ -39,7 +39,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// Whether the text has the form of a name, an image, a path or a quantity, and not of a URL.
 pub(super) fn is_name(text: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_./:+*%".contains(c);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_./:+*%~".contains(c);
     !text.contains("://")
         && text
             .split("@sha256:")
@@ -108,6 +108,10 @@ impl Vocabulary {
     /// `part` has no spaces.
     fn filter_part(&self, part: &str) -> String {
         if let Some((scheme, url)) = part.split_once("://") {
+            // The version of a runtime has this form.
+            if ["containerd", "cri-o"].contains(&scheme) && is_name(url) {
+                return part.to_owned();
+            }
             let scheme = self.filter_terms(scheme);
             return match host_of(url) {
                 Some(host) if host == url => format!("{scheme}://{host}"),
@@ -161,6 +165,7 @@ mod tests {
             "secret \"shop-x2k7q\" not found",
             "Readiness probe failed: HTTP probe failed with statuscode: 503",
             "Liveness probe failed: dial tcp 10.0.0.1:81: Connection refused (os error 111)",
+            "containerd://1.6.20~ds1",
             "no answer from https://[fd00::1]:6443",
         ] {
             assert_eq!(vocabulary.filter(message), message);
