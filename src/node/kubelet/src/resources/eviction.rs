@@ -48,6 +48,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// How often the directories of deleted volumes are compared with the PersistentVolumes.
 const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// For this long, a threshold that is met from the start removes no deleted volume: it may be a
+/// mistaken setting, which a rollout undoes.
+const NEW_THRESHOLD_TIME: Duration = Duration::from_mins(15);
 /// How long the next eviction waits for the previous pod to release its resources.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEAN_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -67,6 +70,9 @@ pub(crate) struct EvictionManager {
     images: Arc<ImageGc>,
     deleted_volumes: Arc<DeletedVolumes>,
     tracker: ThresholdTracker,
+    started: Instant,
+    /// The thresholds that every observation has met.
+    met_from_start: Vec<Threshold>,
     /// When the local storage of a pod with limits is measured next, by uid.
     next_measurements: HashMap<String, Instant>,
 }
@@ -83,6 +89,8 @@ impl EvictionManager {
             context.volumes.size_limits(),
         ));
         EvictionManager {
+            started: Instant::now(),
+            met_from_start: context.config.eviction.thresholds.clone(),
             workers,
             host,
             images,
@@ -184,12 +192,16 @@ impl EvictionManager {
     async fn observe_room(&self, deleted: Option<Arc<DeletedVolumes>>) -> (NodeSignals, bool) {
         let (context, host) = (self.workers.context.clone(), self.host.clone());
         let image_dir = self.images.directory().await;
+        let mut thresholds = context.config.eviction.thresholds.clone();
+        if self.started.elapsed() < NEW_THRESHOLD_TIME {
+            thresholds.retain(|threshold| !self.met_from_start.contains(threshold));
+        }
         blocking::run(move || {
             let config = &context.config;
             let device = |dir: &Path| host.file_system(dir).map(|fs| fs.device);
             let has_volumes = |dir: &Path| device(dir) == device(&config.local_volumes_dir());
             let needs_room = |node: &NodeSignals| {
-                let met = thresholds_met(&config.eviction.thresholds, &node.observations);
+                let met = thresholds_met(&thresholds, &node.observations);
                 met.iter().any(|threshold| match threshold.signal {
                     Signal::NodeFsAvailable | Signal::NodeFsInodesFree => {
                         has_volumes(&config.root_dir)
@@ -215,6 +227,7 @@ impl EvictionManager {
     /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
     pub(crate) async fn synchronize(&mut self) -> Vec<String> {
         let node = self.purge_and_observe().await;
+        self.met_from_start = thresholds_met(&self.met_from_start, &node.observations);
         let config = self.workers.context.config.eviction.clone();
         let period = config.pressure_transition_period;
         let now = Instant::now();

@@ -37,12 +37,22 @@ fn manager(kubelet: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
 
 #[tokio::test]
 async fn a_deleted_volume_is_removed_only_for_a_threshold_of_its_own_disk() {
+    check_deleted_volume(&[(50, 1, true), (9, 2, true), (9, 1, false)]).await;
+}
+
+#[tokio::test]
+async fn a_threshold_that_is_met_from_the_start_removes_no_deleted_volume() {
+    check_deleted_volume(&[(9, 1, true), (9, 1, true), (50, 1, true), (9, 1, false)]).await;
+}
+
+/// Each pass has the free GiB of 100, the device of the volumes, and whether the volume stays.
+async fn check_deleted_volume(passes: &[(u64, u64, bool)]) {
     let kubelet = TestKubelet::start();
     let volumes = kubelet.workers.context.config.local_volumes_dir();
     let kept = volumes.join("deleted-1-pvc-1");
     std::fs::create_dir_all(&kept).expect("created");
     let (mut manager, host) = manager(&kubelet);
-    for (available_gib, device_of_volumes, stays) in [(50, 1, true), (9, 2, true), (9, 1, false)] {
+    for &(available_gib, device_of_volumes, stays) in passes {
         let disk = |device| FileSystemStats {
             device,
             capacity_bytes: 100 * GIB,
