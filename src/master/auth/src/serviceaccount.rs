@@ -175,7 +175,11 @@ impl ServiceAccountTokens {
             legacy::is_legacy(claims)
                 || claims::has_valid_issuer_and_times(claims, &self.issuer, now)
         };
-        self.keys.read().verify(token, now, accepts_claims)
+        let claims = self.keys.read().verify(token, now, accepts_claims)?;
+        if legacy::is_legacy(&claims) {
+            return Some(claims);
+        }
+        claims::with_current_issuer(claims, &self.issuer, &*self.objects, now)
     }
 
     /// The service account of a verified token, if it and all objects that the token is bound to

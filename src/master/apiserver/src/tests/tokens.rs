@@ -295,6 +295,25 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_its_url_is_listed() {
         (403, 403)
     );
     assert_eq!(before.status_with_token(&new).await, 401);
+    // The token of a pod outlasts a change that is undone, but gets no further audience.
+    let spec = json!({"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]});
+    let pod = json!({"metadata": {"name": "p"}, "spec": spec});
+    let pods = "/api/v1/namespaces/default/pods";
+    assert_eq!(
+        after.send_as_admin(Method::POST, pods, pod).await.status,
+        201
+    );
+    for (audiences, status) in [(json!([]), 403), (json!(["vault"]), 401)] {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
+        let request = json!({"spec": {"audiences": audiences, "boundObjectRef": pod}});
+        let path = format!("{ACCOUNTS}/robot/token");
+        let created = after
+            .send_as_admin(Method::POST, &path, request)
+            .await
+            .json();
+        let token = created["status"]["token"].as_str().expect("a token");
+        assert_eq!(before.status_with_token(token).await, status);
+    }
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = json!({"spec": {"token": old}});
     let review = after

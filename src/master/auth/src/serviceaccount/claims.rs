@@ -20,7 +20,8 @@ const DELETION_GRACE_SECONDS: i64 = 60;
 /// How far clocks of masters may differ.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 
-/// Whether issuer and times of the claims are valid.
+/// Whether issuer and times of the claims are valid. The issuer of a pod's token is left to
+/// [`with_current_issuer`].
 pub(super) fn has_valid_issuer_and_times(
     claims: &Value,
     issuer: &TokenIssuer,
@@ -28,9 +29,30 @@ pub(super) fn has_valid_issuer_and_times(
 ) -> bool {
     let now = now.as_second();
     let seconds = |key| object::int(claims, &[key]);
-    issuer.names_this_cluster(object::text(claims, &["iss"]))
+    let is_of_pod = || object::get(claims, &[PRIVATE_CLAIMS, "pod"]).is_some();
+    (issuer.names_this_cluster(object::text(claims, &["iss"])) || is_of_pod())
         && seconds("exp").is_some_and(|t| t > now)
         && seconds("nbf").is_none_or(|t| t <= now + CLOCK_SKEW_SECONDS_MAX)
+}
+
+/// A kubelet keeps a token for most of an hour, also if the issuer changes or a change is undone.
+/// So the token of a pod of this cluster stays valid, and its issuer still stands for this API.
+pub(super) fn with_current_issuer(
+    mut claims: Value,
+    issuer: &TokenIssuer,
+    objects: &dyn ObjectReader,
+    now: Timestamp,
+) -> Option<Value> {
+    if issuer.names_this_cluster(object::text(&claims, &["iss"])) {
+        return Some(claims);
+    }
+    user(&claims, objects, now)?;
+    if object::list(&claims, &["aud"]).contains(&claims["iss"]) {
+        claims["aud"]
+            .as_array_mut()?
+            .push(issuer.url.as_str().into());
+    }
+    Some(claims)
 }
 
 /// The object, unless it was deleted before this time.
