@@ -324,6 +324,7 @@ pub(crate) async fn start(
     let checks: Arc<dyn Diagnostics> = Arc::new(health::NodeChecks {
         config: network.config.clone(),
         client: Client::new(api.clone(), "kontiki"),
+        runtime: kontiki_kubelet::runtime::cri::Runtime::new(&runtime.socket),
         own_node: informers.own_node(&config.node_name, tasks),
         peers: has_tunnel(config).then(|| informers.peer_nodes(tasks)),
         gateway_ports: network.gateway_ports.clone(),

@@ -89,6 +89,7 @@ fn a_dead_webhook_for_pods_is_named_and_stops_no_rollout() -> Result<()> {
     let webhook = json!({
         "name": "dead.example.com", "rules": rules, "clientConfig": {"url": "https://127.0.0.1:1"},
         "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "namespaceSelector": {"matchExpressions": [{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system"]}]},
     });
     let object = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
@@ -183,6 +184,17 @@ fn a_firewall_that_rejects_packets_to_pods_shows_in_the_status() -> Result<()> {
     reports(&admin, HEALTHY, "False")?;
     refused(admin.kontiki("status"), "worker-1 answers a ping")?;
     on_worker(&lab, "nft delete table inet fw")?;
+    reports(&admin, HEALTHY, "True")
+}
+
+#[test]
+fn a_runtime_that_hangs_shows_in_the_status() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = healthy(&lab)?;
+    on_worker(&lab, "kill -STOP $(busybox pidof containerd)")?;
+    reports(&admin, HEALTHY, "False")?;
+    refused(admin.kontiki("status"), "container runtime")?;
+    on_worker(&lab, "kill -CONT $(busybox pidof containerd)")?;
     reports(&admin, HEALTHY, "True")
 }
 

@@ -18,7 +18,7 @@ pub enum HealthCheck {
     Kubelet,
     /// The node's watch has the same Node as the API.
     Watch,
-    /// All of its components run.
+    /// All of its components run, and the container runtime answers.
     Components,
     /// It is ready, has no pressure, and has resources for pods.
     Capacity,

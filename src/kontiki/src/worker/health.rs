@@ -16,6 +16,7 @@ use kontiki_cluster::health::{PEERS_MAX, PODS_PER_PEER_MAX};
 use kontiki_host::neighbours::ping::ping;
 use kontiki_json::{Value, json};
 use kontiki_kubelet::config::Diagnostics;
+use kontiki_kubelet::runtime::cri::{Runtime, v1::VersionRequest};
 use kontiki_proxy::ProxyMode;
 use kontiki_reconcile::pod::resources::Resources;
 use kontiki_reconcile::views::{NodeView, PeerNodeView};
@@ -45,6 +46,7 @@ type Checked = Result<(), String>;
 pub(super) struct NodeChecks {
     pub(super) config: Arc<KontikiConfig>,
     pub(super) client: Client,
+    pub(super) runtime: Runtime,
     pub(super) own_node: Informer<NodeView>,
     /// `None` unless the pod network has a tunnel, whose ends answer whatever NetworkPolicies say.
     pub(super) peers: Option<Informer<PeerNodeView>>,
@@ -101,6 +103,7 @@ impl NodeChecks {
     async fn run(&self, peers: &[&str]) -> HealthReport {
         let results = join_all([
             in_time(HealthCheck::Watch, self.watch().boxed()),
+            in_time(HealthCheck::Components, self.runtime().boxed()),
             in_time(HealthCheck::PodNetwork, self.pod_network(peers).boxed()),
             in_time(HealthCheck::Services, self.services().boxed()),
             in_time(HealthCheck::Dns, self.dns().boxed()),
@@ -141,6 +144,14 @@ impl NodeChecks {
         match self.watched_version() == before {
             true => Err("its watches deliver no changes; restart Kontiki on it".into()),
             false => Ok(()),
+        }
+    }
+
+    async fn runtime(&self) -> Checked {
+        let asked = self.runtime.version(VersionRequest::default());
+        match timeout(CHECK_TIME_MAX - RETRY_DELAY, asked).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err("the container runtime does not answer; restart containerd on it".into()),
         }
     }
 

@@ -250,7 +250,7 @@ pub(crate) fn check_interval(nodes: &ClusterHealth, verdict: &Verdict) -> Durati
     }
 }
 
-/// The node and the image. A gate has the prober to it
+/// The node and the image. While a gate waits for a probe, no other is due.
 pub(crate) fn next_probe(
     nodes: &ClusterHealth,
     late_pods: &BTreeMap<String, Timestamp>,

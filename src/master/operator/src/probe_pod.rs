@@ -18,6 +18,8 @@ use kontiki_reconcile::{
 use tokio::time::{Instant, sleep};
 
 const NAMESPACE: &str = "kube-system";
+/// Webhooks usually exempt `kube-system`, so this one stands for the namespaces of users.
+const USER_NAMESPACE: &str = "default";
 const NAME: &str = "kontiki-probe";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A pod that is pending for this long is late.
@@ -71,7 +73,7 @@ fn manifest(node: &str, image: &str) -> Value {
         "restartPolicy": "Never", "terminationGracePeriodSeconds": 0,
         "containers": [{"name": "pause", "image": image, "imagePullPolicy": "Never", "securityContext": security}],
     });
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": NAME, "namespace": NAMESPACE}, "spec": spec})
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": NAME}, "spec": spec})
 }
 
 /// Runs the cluster's only probe pod.
@@ -106,17 +108,23 @@ impl PodProber {
 
     /// Sends the pod through admission, and writes nothing. `None` unless admission is broken.
     pub(crate) async fn dry_run(&self, node: &str, image: &str) -> Option<ProbeResult> {
-        let request = Request {
-            verb: Verb::Create,
-            resource: known::pods(),
-            namespace: NAMESPACE.to_owned(),
-            name: String::new(),
-            subresource: NO_SUBRESOURCE,
-            query: vec![("dryRun", "All".to_owned())],
-            body: manifest(node, image).to_string().into(),
-        };
-        let error = self.client.api().call(request).await.err()?;
-        (error.api_error()?.code() >= SERVER_ERROR).then(|| not_created(&error))
+        for namespace in [USER_NAMESPACE, NAMESPACE] {
+            let request = Request {
+                verb: Verb::Create,
+                resource: known::pods(),
+                namespace: namespace.to_owned(),
+                name: String::new(),
+                subresource: NO_SUBRESOURCE,
+                query: vec![("dryRun", "All".to_owned())],
+                body: manifest(node, image).to_string().into(),
+            };
+            if let Err(error) = self.client.api().call(request).await
+                && error.api_error().is_some_and(|e| e.code() >= SERVER_ERROR)
+            {
+                return Some(not_created(&error));
+            }
+        }
+        None
     }
 
     /// Starts the pod on a node, waits for it, and deletes it.
@@ -124,14 +132,19 @@ impl PodProber {
         if !self.is_ready(node) {
             return ProbeResult::Skipped;
         }
+        if let Some(failure) = self.dry_run(node, image).await {
+            return failure;
+        }
         if self.is_full(node) {
-            let failure = self.dry_run(node, image).await;
-            return failure.unwrap_or(ProbeResult::Skipped);
+            return ProbeResult::Skipped;
         }
         if self.has_pod() {
             self.delete_pod().await;
         }
-        let pod = manifest(node, image);
+        let mut pod = manifest(node, image);
+        // A drain refuses to evict a pod without a controller.
+        let uid = &self.nodes.get("", node).unwrap_or_default().metadata.uid;
+        pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid, "controller": true}]);
         match self.client.create(known::pods(), NAMESPACE, &pod).await {
             Ok(created) => self.pods.cache_write_response(&created),
             Err(CallError::Refused(error)) if error.code() < SERVER_ERROR => {
@@ -163,7 +176,11 @@ impl PodProber {
     async fn wait_for_start(&self, node: &str, deadline: Instant) -> ProbeResult {
         loop {
             sleep(POLL_INTERVAL).await;
-            let pod = self.pods.get(NAMESPACE, NAME).unwrap_or_default();
+            let pod = self.pods.get(NAMESPACE, NAME);
+            let Some(pod) = pod.filter(|pod| !pod.metadata.is_deleting()) else {
+                // It was evicted.
+                return ProbeResult::Skipped;
+            };
             if pod.phase == "Running" {
                 return ProbeResult::Started;
             }

@@ -230,7 +230,17 @@ fn conditions(
     out
 }
 
+/// A runtime that hangs is down, too.
 async fn read_runtime(runtime: &Runtime) -> RuntimeInfo {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let read = tokio::time::timeout(TIMEOUT, ask_runtime(runtime)).await;
+    read.unwrap_or_else(|_| RuntimeInfo {
+        error: Some("container runtime is down: no response in time".into()),
+        ..RuntimeInfo::default()
+    })
+}
+
+async fn ask_runtime(runtime: &Runtime) -> RuntimeInfo {
     let mut info = RuntimeInfo::default();
     let request = cri::StatusRequest { verbose: false };
     info.error = match runtime.status(request).await {
