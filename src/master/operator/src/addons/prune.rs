@@ -27,6 +27,9 @@ const STATEFUL_KINDS: [(&str, &str); 10] = [
     (API_VERSION, "Revocation"),
 ];
 
+/// Operators own many of these, and make them again. They count only with the intent `false`.
+const PROTECTABLE_KINDS: [(&str, &str); 2] = [("v1", "Secret"), ("v1", "ConfigMap")];
+
 /// An object of any kind.
 #[view]
 pub(super) struct LiveObject {
@@ -76,7 +79,7 @@ impl LiveMetadata {
     }
 }
 
-/// An object of the [`STATEFUL_KINDS`].
+/// An object of the [`STATEFUL_KINDS`], or a protected one of the [`PROTECTABLE_KINDS`].
 pub(super) struct StatefulObject {
     kind: &'static str,
     metadata: LiveMetadata,
@@ -101,7 +104,7 @@ pub(super) async fn stateful_objects(
     kinds: &Kinds,
 ) -> Result<Vec<StatefulObject>, CallError> {
     let mut all = Vec::new();
-    for (api_version, kind) in STATEFUL_KINDS {
+    for (api_version, kind) in STATEFUL_KINDS.into_iter().chain(PROTECTABLE_KINDS) {
         let Some(resource) = kinds.find(api_version, kind, true) else {
             continue;
         };
@@ -110,6 +113,10 @@ pub(super) async fn stateful_objects(
             .await;
         let objects = if_exists(listed)?.unwrap_or_default();
         for ListedObject { metadata, spec } in objects {
+            if PROTECTABLE_KINDS.contains(&(api_version, kind)) && metadata.intent() != Some(false)
+            {
+                continue;
+            }
             let owners = owners_of(client, kinds, &metadata).await?;
             all.push(StatefulObject {
                 kind,
@@ -131,7 +138,8 @@ async fn owners_of(
     let mut pending = object.owner_references.clone();
     while let Some(owner) = pending.pop() {
         // The claim of an ephemeral volume is meant to go with its pod.
-        if owner.kind == "Pod" || !owners.insert(owner.uid.clone()) {
+        let is_ephemeral = owner.kind == "Pod" && object.intent() != Some(false);
+        if is_ephemeral || !owners.insert(owner.uid.clone()) {
             continue;
         }
         let Some(resource) = kinds.find(&owner.api_version, &owner.kind, true) else {
@@ -266,6 +274,7 @@ mod tests {
         for (between, of_claim, of_owner, expected) in [
             (jobs, "", "", [false, false]),
             (pods, "", "", [true, false]),
+            (pods, "false", "", [false, false]),
             (jobs, "true", "", [true, false]),
             (jobs, "", "true", [true, true]),
             (jobs, "false", "true", [false, false]),
@@ -310,6 +319,22 @@ mod tests {
                     json!({"name": "a", "uid": uid, "annotations": {PRUNE_ANNOTATION: "true"}});
                 assert_eq!(is_deleted(resource, &metadata, &stateful), expected);
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_protected_secret_holds_its_owner() {
+        for (intent, expected) in [("false", false), ("", true)] {
+            let api = FakeApi::default();
+            let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "a", "uid": "job"});
+            let metadata = json!({"namespace": "a", "name": "a", "ownerReferences": [owner],
+                "annotations": {PRUNE_ANNOTATION: intent}});
+            api.put(known::secrets(), json!({"metadata": metadata}));
+            let client = Client::new(api.api(), "test");
+            let kinds = Kinds(Vec::new(), Vec::new());
+            let stateful = stateful_objects(&client, &kinds).await.expect("listed");
+            let job = json!({"uid": "job"});
+            assert_eq!(is_deleted(known::jobs(), &job, &stateful), expected);
         }
     }
 }
