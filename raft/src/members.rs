@@ -122,6 +122,11 @@ pub enum MemberProblem {
     /// Its clock differs from those of a quorum, so it misjudges certificates and tokens.
     #[error("has a clock that differs from the others by more than a minute: set it")]
     ClockSkew,
+    /// It refuses this member. Only a probe finds that, and no message between members has it.
+    #[error(
+        "runs, but refuses this master. If it was restored or recovered and its cluster works, run `kontiki reset` on this master, and join it again ({0})"
+    )]
+    Refuses(String),
 }
 
 /// The replacement of a damaged or outdated database by that of the other members.

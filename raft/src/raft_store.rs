@@ -498,6 +498,12 @@ impl Store for RaftStore {
         self.core.are_disks_full().then(|| remedy.to_owned())
     }
 
+    fn calling_cluster(&self) -> Option<String> {
+        const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+        let (cluster, called) = self.core.foreign_call.lock().clone()?;
+        (called.elapsed() < SILENCE_MAX).then_some(cluster)
+    }
+
     fn metrics(&self) -> StoreMetrics {
         let counters = &self.core.counters;
         StoreMetrics {

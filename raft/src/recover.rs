@@ -72,6 +72,8 @@ pub enum PeerQuorumStatus {
     Removed,
     /// The peer runs, and has no quorum either.
     NoQuorum(String),
+    /// The peer runs and refuses this member, as it does after its own restore or recovery.
+    Refuses(String),
     /// The peer does not answer.
     Unreachable(String),
 }
@@ -389,7 +391,7 @@ fn quorum_status(response: Result<PeerResponse, PeerCallError>) -> PeerQuorumSta
         )),
         Ok(PeerResponse::Unavailable(reason)) => PeerQuorumStatus::NoQuorum(reason),
         Ok(other) => PeerQuorumStatus::NoQuorum(format!("it responded {other:?}")),
-        Err(PeerCallError::Rejected(reason)) => PeerQuorumStatus::NoQuorum(reason),
+        Err(PeerCallError::Rejected(reason)) => PeerQuorumStatus::Refuses(reason),
         Err(PeerCallError::NotSent(reason) | PeerCallError::OutcomeUnknown(reason)) => {
             PeerQuorumStatus::Unreachable(reason)
         }

@@ -101,6 +101,12 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// The id of another cluster whose members take this one for their peer, as those from before
+    /// a restore or recovery do while they run.
+    fn calling_cluster(&self) -> Option<String> {
+        None
+    }
+
     /// The store's metrics.
     fn metrics(&self) -> StoreMetrics;
 

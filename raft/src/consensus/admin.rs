@@ -1,6 +1,7 @@
 //! Administrative operations: list members, remove a member, transfer the leadership. Any member
 //! accepts the first two and forwards them to the leader.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,9 +12,9 @@ use super::leader_client::LeaderReply;
 use super::membership::{current_leader_id, member_reports};
 use super::node::NodeHandle;
 use super::store_core::StoreCore;
-use super::transport::{MemberReport, PeerRequest, PeerResponse};
+use super::transport::{MemberReport, PeerCallError, PeerRequest, PeerResponse};
 use crate::limits::{LEADER_RETRY_INTERVAL, LEADERSHIP_TRANSFER_TIMEOUT, MEMBER_CHANGE_TIMEOUT};
-use crate::{ClusterError, MemberRole, MemberStatus, StoreError};
+use crate::{ClusterError, MemberProblem, MemberRole, MemberStatus, StoreError};
 
 /// The interval at which a leadership transfer is requested again.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -30,17 +31,26 @@ pub(crate) async fn probe_members(node: &NodeHandle) -> Vec<MemberStatus> {
             .transport
             .call(&target, PeerRequest::Leader, timeout)
             .await;
-        matches!(response, Err(_) | Ok(PeerResponse::Unavailable(_))).then_some(target.id)
+        match response {
+            Err(PeerCallError::Rejected(why)) => {
+                Some((target.id, Some(MemberProblem::Refuses(why))))
+            }
+            Err(_) | Ok(PeerResponse::Unavailable(_)) => Some((target.id, None)),
+            Ok(_) => None,
+        }
     });
-    let silent = join_all(probes).await;
+    let mut failed = BTreeMap::from_iter(join_all(probes).await.into_iter().flatten());
     let status = |report: MemberReport| {
-        let healthy = !silent.contains(&Some(report.id));
+        let failure = failed.remove(&report.id);
+        let healthy = failure.is_none();
+        let status = member_status(report, &client.core);
         MemberStatus {
+            problem: failure.flatten().or(status.problem),
             leader: false,
             lag: None,
             last_contact: healthy.then_some(Duration::ZERO),
             healthy,
-            ..member_status(report, &client.core)
+            ..status
         }
     };
     let reports = member_reports(&client.raft, &client.core);

@@ -40,6 +40,8 @@ impl PeerHandler {
     pub(crate) fn check_recipient(&self, cluster: &str, to: u64) -> Result<(), String> {
         let identity = &self.core.identity;
         if cluster != identity.cluster {
+            *self.core.foreign_call.lock() =
+                Some((cluster.to_owned(), tokio::time::Instant::now()));
             return Err(format!(
                 "this is a master of cluster {}, and the sender of cluster {cluster:?}: a data directory of another cluster \
                  has to be emptied before its master can join this one",

@@ -49,6 +49,8 @@ pub(crate) struct StoreCore {
     /// anything, a write is answered only when it is applied here, and a read needs no
     /// confirmation.
     pub(crate) leads_as_sole_voter: AtomicBool,
+    /// The other cluster whose member has last called this one, and when.
+    pub(crate) foreign_call: Mutex<Option<(String, Instant)>>,
 }
 
 impl StoreCore {
@@ -95,6 +97,7 @@ impl StoreCore {
             clock: StoreClock(Mutex::new((applied.progress.time_ms, Instant::now()))),
             addresses: PeerAddresses::default(),
             leads_as_sole_voter: AtomicBool::new(false),
+            foreign_call: Mutex::default(),
         };
         Ok((Arc::new(core), applied))
     }

@@ -6,7 +6,7 @@ use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::{Administrator, Step};
 use kontiki_tests::process;
 
-use super::declared::CONFIG;
+use super::declared::{CONFIG, refused};
 
 fn on_master(lab: &TestLab, script: &str) -> Result<String> {
     // Process 1 of a node is the installed binary.
@@ -141,4 +141,28 @@ fn an_empty_master_names_what_is_lost_and_the_worker_returns_to_its_ca() -> Resu
     push_image(&admin)?;
     admin.wait_for(&restored, "Complete")?;
     exec_in_new_pod(&admin, "web")
+}
+
+#[test]
+fn masters_from_before_a_recovery_and_the_recovered_one_name_each_other() -> Result<()> {
+    let lab = TestLab::start_with_masters(3, &[])?;
+    let admin = Administrator::new(&lab)?;
+    lab.run_subcommand("kill", &["master-2", "master-3"])?;
+    while_stopped(&lab, &admin, "kontiki recover --others-are-lost")?;
+    lab.lab().start("master-2")?;
+    let on = |node, line: &str| {
+        let script = format!("/proc/1/exe {line}");
+        lab.run_subcommand("exec", &[node, "--", "sh", "-c", &script])
+    };
+    admin.until("the old master names the new one", || {
+        refused(on("master-2", "members"), "master-1 runs, but refuses")
+    })?;
+    admin.until("the new master names the old cluster", || {
+        let config = on("master-1", "get --raw /apis/kontiki.dev/v1/clusterconfigs")?;
+        ensure!(
+            config.contains("from before a restore or recovery, still run"),
+            "{config}"
+        );
+        Ok(())
+    })
 }

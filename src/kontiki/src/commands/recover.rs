@@ -117,6 +117,11 @@ fn check_no_quorum(answers: &[(Member, PeerQuorumStatus)], others_are_lost: bool
                  and join it again",
                 member.name
             ),
+            PeerQuorumStatus::Refuses(_) => bail!(
+                "{0} runs, but refuses this master. If it was restored or recovered and its cluster works, run `kontiki reset` here, \
+                 and join this master again. Otherwise stop {0} first",
+                member.name
+            ),
             PeerQuorumStatus::NoQuorum(_) | PeerQuorumStatus::Unreachable(_) => {}
         }
     }
@@ -139,6 +144,7 @@ fn describe(answer: &PeerQuorumStatus) -> String {
         PeerQuorumStatus::HasQuorum => "works, with a quorum".into(),
         PeerQuorumStatus::Removed => "has a quorum, and has removed this master".into(),
         PeerQuorumStatus::NoQuorum(why) => format!("is running, but is not the leader ({why})"),
+        PeerQuorumStatus::Refuses(why) => format!("is running, and refuses this master ({why})"),
         PeerQuorumStatus::Unreachable(why) => format!("does not answer ({why})"),
     }
 }

@@ -208,13 +208,22 @@ impl KontikiHttpEndpoints {
     async fn members_and_quorum_problem(
         &self,
     ) -> Result<(Vec<MemberStatus>, Option<String>), ApiError> {
-        let listed = self.membership.members().await;
+        let mut listed = self.membership.members().await;
         // A leader that has lost its quorum still lists the members. A new one has not heard from
         // them yet, so only the probe decides.
-        if !listed.as_ref().is_ok_and(|m| quorum_problem(m).is_none()) {
+        if !listed
+            .as_ref()
+            .is_ok_and(|all| all.iter().all(|m| m.healthy))
+        {
             let probed = self.membership.probe_members().await;
-            if let Some(problem) = quorum_problem(&probed) {
+            let has_quorum = listed.as_ref().is_ok_and(|m| quorum_problem(m).is_none());
+            if let Some(problem) = quorum_problem(&probed).filter(|_| !has_quorum) {
                 return Ok((probed, Some(problem)));
+            }
+            // The leader cannot tell a member that refuses it from one that is down.
+            for silent in listed.iter_mut().flatten().filter(|m| !m.healthy) {
+                let found = probed.iter().find(|m| m.id == silent.id);
+                silent.problem = (silent.problem.take()).or_else(|| found?.problem.clone());
             }
         }
         Ok((listed.map_err(|e| api_error(&e))?, None))

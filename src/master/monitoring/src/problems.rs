@@ -1,11 +1,15 @@
 //! Describes what is wrong with the members.
 
-use kontiki_raft::{MemberRole, MemberStatus};
+use kontiki_raft::{MemberProblem, MemberRole, MemberStatus};
+
+fn refuses(status: &MemberStatus) -> bool {
+    matches!(status.problem, Some(MemberProblem::Refuses(_)))
+}
 
 /// What is wrong with a member, and what to do about it; `None` if it works.
 pub fn member_problem(status: &MemberStatus) -> Option<String> {
     let name = &status.member.name;
-    if !status.healthy {
+    if !status.healthy && !refuses(status) {
         return Some(format!(
             "master {name} does not answer: start it, or remove it with `kontiki members remove {name}` and join another"
         ));
@@ -26,6 +30,9 @@ pub fn quorum_problem(members: &[MemberStatus]) -> Option<String> {
     let all = voters().count();
     let answering = all - silent.len();
     (all > 0 && answering <= all / 2).then(|| {
+        if let Some(problem) = voters().find(|m| refuses(m)).and_then(member_problem) {
+            return format!("there is no quorum: {problem}");
+        }
         format!(
             "there is no quorum: this master reaches {answering} of {all} voters. Pods and Services go on, but nothing can change. \
              Start or reconnect {}. Only if they are lost for good, stop the remaining masters and run `kontiki recover` on one \

@@ -229,7 +229,7 @@ impl ClusterController {
             ca: &ca,
             logins: self.logins(&record, &config).await?,
             missing_virtual_ip: missing_virtual_ip(&record),
-            store_problem: self.operator.parts.records.store.growth_refusal(),
+            store_problem: store_problem(&*self.operator.parts.records.store),
             lost_images: self.lost_images(&record, &known)?,
             time: Timestamp::now(),
             now: self.health.now(),
@@ -377,5 +377,14 @@ fn login_of(secret: &Value) -> Option<Login> {
     Some(Login {
         username: value("username")?,
         password: value("password")?.into(),
+    })
+}
+
+fn store_problem(store: &dyn Store) -> Option<String> {
+    store.growth_refusal().or_else(|| {
+        Some(format!(
+            "masters of the cluster {}, from before a restore or recovery, still run and may serve its old state: stop them, run `kontiki reset` there, and join them again",
+            store.calling_cluster()?
+        ))
     })
 }

@@ -222,6 +222,12 @@ async fn check_former_store(config: &KontikiConfig) -> Result<Revision> {
     };
     let peers = crate::certificates::peer_config(config, &pki)?;
     for (member, answer) in store.query_peer_quorum(&peers).await {
+        if let PeerQuorumStatus::Refuses(why) = answer {
+            bail!(
+                "{} runs as a master of another cluster, and a restore would make a second one beside it; stop it first ({why})",
+                member.name
+            );
+        }
         if matches!(
             answer,
             PeerQuorumStatus::HasQuorum | PeerQuorumStatus::Removed

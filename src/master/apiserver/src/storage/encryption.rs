@@ -258,6 +258,10 @@ impl Store for EncryptedStore {
         self.store.read_index().await
     }
 
+    fn calling_cluster(&self) -> Option<String> {
+        self.store.calling_cluster()
+    }
+
     fn growth_refusal(&self) -> Option<String> {
         self.store.growth_refusal()
     }
