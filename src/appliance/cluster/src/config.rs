@@ -108,6 +108,7 @@ impl RolloutSpec {
 #[view(PartialEq, Serialize)]
 pub struct ClusterStatus {
     pub observed_generation: i64,
+    pub observed_retry: Option<String>,
     pub version: String,
     pub target_version: Option<String>,
     pub finalized_version: String,

@@ -291,13 +291,13 @@ async fn change_and_follow(
     if asked.metadata.generation == before.metadata.generation
         && matches!(state(&before).0, reason::ROLLED_BACK | reason::BLOCKED)
     {
-        let deadline = Instant::now() + Duration::from_secs(5);
-        watch(
-            access,
-            |c| state(c) != state(&before) || Instant::now() > deadline,
-            &mut std::io::sink(),
-        )
-        .await?;
+        // A leader of an earlier release does not say which try it answers.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let is_answered = |c: &ClusterConfig| {
+            c.status.observed_retry.as_ref() == c.metadata.annotations.get(RETRY_ANNOTATION)
+                || Instant::now() > deadline
+        };
+        watch(access, is_answered, &mut std::io::sink()).await?;
     }
     let config = follow(access, asked.metadata.generation, out).await?;
     print_status(access, &config, OutputFormat::default(), out).await?;

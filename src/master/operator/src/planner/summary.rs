@@ -88,6 +88,11 @@ pub(super) fn cluster_status(
     let rotation = record.rotation.as_ref();
     let mut new = ClusterStatus {
         observed_generation: config.metadata.generation,
+        observed_retry: (config
+            .metadata
+            .annotations
+            .get(kontiki_cluster::RETRY_ANNOTATION))
+        .cloned(),
         version: record.current.version.clone(),
         target_version: target.filter(|version| *version != record.current.version),
         finalized_version: record.finalized.clone(),
