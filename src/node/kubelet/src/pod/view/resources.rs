@@ -1,7 +1,7 @@
 //! Requests and limits of containers, and the values derived from them: QoS class, cgroup paths,
 //! CPU shares and quotas, OOM scores. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::Quantity;
 use kontiki_api::quantity::QuantityFormat;
@@ -203,7 +203,7 @@ pub(crate) fn pod_requests(pod: &Pod) -> BTreeMap<&str, String> {
         .all_containers()
         .map(|c| &c.resources)
         .chain(&pod.spec.resources);
-    let names = all.flat_map(|r| r.requests.keys());
+    let names = BTreeSet::from_iter(all.flat_map(|r| r.requests.keys()));
     let total = |name: &str| {
         // A pod-level request keeps its fractions of a unit.
         if let Some(request) = pod.spec.resources.as_ref().and_then(|r| r.request(name)) {
@@ -217,6 +217,7 @@ pub(crate) fn pod_requests(pod: &Pod) -> BTreeMap<&str, String> {
         }
     };
     names
+        .into_iter()
         .map(|name| (name.as_str(), total(name).to_string()))
         .collect()
 }
