@@ -26,12 +26,14 @@ fn a_dead_webhook_and_a_policy_that_refuses_all_block_no_repair() -> Result<()> 
     as_thief()?;
 
     let rules = json!([{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]}]);
+    // Unlike a webhook, a policy also applies to the deletion of a webhook.
+    let webhooks = json!([{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["DELETE"], "resources": ["mutatingwebhookconfigurations"]}]);
     for mut object in [
         json!({"kind": "MutatingWebhookConfiguration", "webhooks": [{
             "name": "dead.example.com", "rules": rules, "clientConfig": {"url": "https://127.0.0.1:1"},
             "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         }]}),
-        json!({"kind": "ValidatingAdmissionPolicy", "spec": {"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "false"}]}}),
+        json!({"kind": "ValidatingAdmissionPolicy", "spec": {"matchConstraints": {"resourceRules": rules, "excludeResourceRules": webhooks}, "validations": [{"expression": "false"}]}}),
         json!({"kind": "ValidatingAdmissionPolicyBinding", "spec": {"policyName": "all", "validationActions": ["Deny"]}}),
     ] {
         object["apiVersion"] = "admissionregistration.k8s.io/v1".into();
