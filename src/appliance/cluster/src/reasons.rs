@@ -7,7 +7,8 @@ use std::fmt;
 use crate::checks::CheckFailure;
 use crate::some_of;
 
-const IF_LOST: &str = "delete its Machine if it is lost";
+const IF_LOST: &str =
+    "if it is lost, annotate its Machine with kontiki.dev/remove=true and delete it";
 
 /// A check that has passed before the rollout, and fails with it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -187,6 +187,11 @@ pub(super) async fn run(args: DoctorArgs) -> Result<()> {
         };
         let (_, config) = super::config_with_cluster_defaults(args.node).await?;
         let is_installed = MembershipRecord::read(&config.data_dir)?.is_some();
+        if is_installed && connection.is_none() && args.host.is_none() {
+            tracing::warn!(
+                "only this host is checked; on a master, the command checks the cluster"
+            );
+        }
         let found = host::check(role, &config, is_installed).await;
         Checks::from([(config.node_name, found)])
     };

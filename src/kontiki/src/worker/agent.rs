@@ -147,9 +147,13 @@ pub(crate) async fn start(
     tasks: &Tasks,
 ) -> Result<Kubelet> {
     let config = &node.config;
-    let joined = JoinedWorker::read(config)?.context(
-        "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints",
-    )?;
+    let joined = JoinedWorker::read(config)?.with_context(|| {
+        format!(
+            "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints. \
+             If it has joined before, {} is not its data directory: mount its disk, or set --data-dir",
+            config.data_dir.display()
+        )
+    })?;
     let remote = joined.rest_client(ConnectionTimeouts::FAILOVER)?;
     if !joined.has_valid_certificate() {
         tracing::warn!(

@@ -102,7 +102,7 @@ impl fmt::Display for RotationRefusal {
             ),
             Self::MasterDown { name } => write!(
                 f,
-                "the master {name} is down or makes no report, and each phase needs all masters; delete its Machine if it is lost"
+                "the master {name} is down or makes no report, and each phase needs all masters; if it is lost, annotate its Machine with kontiki.dev/remove=true and delete it"
             ),
             Self::InUse { users } => write!(
                 f,

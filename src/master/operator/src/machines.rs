@@ -163,7 +163,7 @@ impl KnownMachine {
         }
         let name = &self.name;
         format!(
-            "{obstacle}. To go on without {name}, run `kubectl annotate machine.kontiki.dev {name} {SKIP_ANNOTATION}=true` and try again"
+            "{obstacle}. If the fault is that of {name} and not of the change, go on without it: run `kubectl annotate machine.kontiki.dev {name} {SKIP_ANNOTATION}=true`, and try again"
         )
     }
 

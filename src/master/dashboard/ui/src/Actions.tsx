@@ -124,7 +124,7 @@ function actionsFor(resource: Resource, object: KubeObject): Action[] {
         title: "Delete",
         effect:
           id === "machines.kontiki.dev"
-            ? "The machine is drained, leaves the cluster and is revoked. A master no longer counts for the quorum."
+            ? "The machine is drained, leaves the cluster and is revoked. Pods without a controller are lost, and its local volumes become unreachable. A master no longer counts for the quorum."
             : "This cannot be undone. What it owns or contains is deleted too.",
         run: async () => {
           const remove = () => call(path, { method: "DELETE", body: { propagationPolicy: "Background", preconditions: { uid } } });

@@ -55,6 +55,8 @@ async fn renew_periodically(node: &WorkerContext) {
 fn advice(error: &CallError) -> &'static str {
     if error.is_not_found() {
         "Its Node was deleted, or is not in a restored snapshot; the kubelet registers it again"
+    } else if error.api_error().is_some_and(|e| e.code() == 401) {
+        "The masters refuse its certificate. Unless it was removed on purpose, delete its Node and its files pki/kubelet-*.pem, and join it with a new token"
     } else {
         "If the masters have new addresses, restart it with `kontiki join NEW-ADDRESS:6443`"
     }
