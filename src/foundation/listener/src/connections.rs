@@ -122,7 +122,7 @@ pub(crate) struct ServedConnection {
     /// The places of its address in the queue for TLS handshakes.
     pub(crate) handshake_places: Arc<Semaphore>,
     unsent: Arc<UnsentBytes>,
-    /// The heads of requests that have ended. hyper keeps their responses until it has written them.
+    /// The heads of requests that have ended. hyper keeps their responses until they are written.
     unflushed_heads: Mutex<Vec<HeldBytes>>,
     open_requests: AtomicU32,
     /// When the last request began or ended, in milliseconds since the start of the server.
