@@ -100,8 +100,11 @@ impl<'a> Defaulter<'a> {
     }
 
     fn default_fields(&mut self, node: &'a StructuralNode, map: &mut Map) {
-        kontiki_cost::step();
+        /// The work of passing over a property without a default.
+        const PROPERTY_WORK: usize = 8;
+        kontiki_cost::charge(node.properties.len() * PROPERTY_WORK);
         for (name, property) in node.properties.iter().filter(|(_, p)| p.has_defaults) {
+            kontiki_cost::step();
             self.path.push(name);
             match map.get_mut(name) {
                 Some(value) => self.default_existing_value(property, value),

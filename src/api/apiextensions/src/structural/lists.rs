@@ -110,7 +110,8 @@ fn validate_map_list(
     let repeated = match keys {
         [key] => duplicate_indices(items, |item| item.get(&**key)),
         keys => duplicate_indices(items, |item| -> Vec<Option<&Value>> {
-            keys.iter().map(|key| item.get(&**key)).collect()
+            let keys = keys.iter().inspect(|_| kontiki_cost::step());
+            keys.map(|key| item.get(&**key)).collect()
         }),
     };
     for i in repeated {

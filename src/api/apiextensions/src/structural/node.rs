@@ -198,6 +198,8 @@ pub(super) struct Constraints {
     pub(super) required: Box<[Box<str>]>,
     /// The values of `enum`.
     pub(super) enum_values: Box<[Value]>,
+    /// The work of comparing one value with all of `required` and `enum`, for `kontiki_cost`.
+    pub(super) comparison_work: usize,
     pub(super) all_of: Box<[StructuralNode]>,
     pub(super) any_of: Box<[StructuralNode]>,
     pub(super) one_of: Box<[StructuralNode]>,
@@ -215,6 +217,9 @@ impl Constraints {
                 .map(|value| StructuralNode::parse(value, depth + 1))
                 .collect()
         };
+        if matches!(key, "required" | "enum") {
+            self.comparison_work += approximate_bytes(value) / 2;
+        }
         match key {
             "maximum" => self.maximum = value.as_f64(),
             "exclusiveMaximum" => self.exclusive_maximum = *value == Value::Bool(true),

@@ -166,6 +166,68 @@ fn the_errors_of_lists_and_embedded_resources_are_limited() {
 }
 
 #[test]
+fn work_that_grows_with_the_schema_for_each_value_counts_against_the_budget() {
+    let names = Vec::from_iter((0..2000).map(|n| format!("n{n}")));
+    let map_of = |value: Value| {
+        kontiki_json::Map::from_iter(names.iter().map(|name| (name.clone(), value.clone())))
+    };
+    let list_of = |items: Value| json!({"type": "array", "items": items});
+    let mut properties = map_of(json!({"type": "string"}));
+    properties.insert("z".into(), json!({"type": "string", "default": "z"}));
+    let mut keyed = list_of(json!({"type": "object"}));
+    keyed["x-kubernetes-list-type"] = "map".into();
+    keyed["x-kubernetes-list-map-keys"] = json!(names);
+    let objects = json!(vec![json!({}); 2000]);
+    let cases = [
+        ("enum", list_of(json!({"enum": names})), json!(names)),
+        (
+            "required",
+            list_of(json!({"required": names})),
+            objects.clone(),
+        ),
+        (
+            "defaults",
+            list_of(json!({"properties": properties})),
+            objects.clone(),
+        ),
+        ("keys", keyed, objects),
+        (
+            "text in alternatives",
+            json!({"allOf": vec![json!({"minLength": 1}); 2000]}),
+            "a".repeat(100_000).into(),
+        ),
+        (
+            "fields in alternatives",
+            json!({"allOf": vec![json!({"properties": {"a": {}}}); 2000]}),
+            map_of(1.into()).into(),
+        ),
+    ];
+    let budget = kontiki_cost::RequestBudget {
+        work_max: 20 << 20,
+        ..kontiki_cost::RequestBudget::DEFAULT
+    };
+    let mut unbounded = Vec::new();
+    for (name, field, value) in cases {
+        let schema = schema_with_spec(&json!({"field": field}));
+        let mut object = json!({"spec": {"field": value}});
+        let checked = budget.run(|| {
+            schema.apply_defaults(&mut object);
+            schema.validate(&object, None);
+        });
+        unbounded.extend(checked.is_ok().then_some(name));
+    }
+    assert!(unbounded.is_empty(), "{unbounded:?}");
+}
+
+#[test]
+fn errors_that_repeat_a_long_enum_stay_small() {
+    let names = Vec::from_iter((0..2000).map(|n| format!("name-{n}")));
+    let schema = schema_with_spec(&json!({"list": {"type": "array", "items": {"enum": names}}}));
+    let errors = errors(&schema, &json!({"list": vec!["other"; 1000]}));
+    assert!((1..3 << 20).contains(&errors.concat().len()));
+}
+
+#[test]
 fn constraints_have_the_messages_of_upstream() {
     let schema = schema_with_spec(&json!({
         "n": {"type": "integer", "format": "int32", "minimum": 1, "exclusiveMaximum": true, "maximum": 9},

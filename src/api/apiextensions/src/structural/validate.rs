@@ -100,6 +100,17 @@ pub(super) fn validate(
     is_changed
 }
 
+/// The work of reading a value without its children. Each alternative of a schema reads it again.
+fn reading_work(value: &Value) -> usize {
+    const VALUE_WORK: usize = 40;
+    VALUE_WORK
+        + match value {
+            Value::String(text) => text.len(),
+            Value::Object(map) => map.len() * VALUE_WORK,
+            _ => 0,
+        }
+}
+
 /// Like [`validate`], but keeps the errors of an unchanged value itself. Returns whether the value
 /// is known to differ from `old`.
 fn check(
@@ -109,8 +120,8 @@ fn check(
     value_path: &FieldPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
-    kontiki_cost::step();
     let constraints = node.constraints.as_deref();
+    kontiki_cost::charge(reading_work(value) + constraints.map_or(0, |c| c.comparison_work));
     let format = constraints.and_then(|c| c.format.as_ref());
     if node.ty != JsonType::Any || format.is_some() {
         check_type(node, format, value, value_path, out);

@@ -7,8 +7,9 @@ use kontiki_api::field::{ERRORS_MAX, Error, ErrorKind};
 
 use crate::linked_path::FieldPath;
 
-/// The limit for the size of the errors of an object: each can contain a long value.
-const ERRORS_BYTES_MAX: usize = 16 << 20;
+/// The limit for the size of the errors of an object: each can contain a long value, and the
+/// response holds several copies.
+const ERRORS_BYTES_MAX: usize = 2 << 20;
 
 /// The path of the object itself in errors.
 pub(super) const ROOT_FIELD: &str = "<nil>";
