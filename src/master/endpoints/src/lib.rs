@@ -10,6 +10,7 @@ mod secrets;
 mod service_accounts;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::TryStreamExt;
@@ -34,6 +35,9 @@ pub use images::PushedImages;
 
 /// The path from which a snapshot is downloaded.
 pub const SNAPSHOT_PATH: &str = "/kontiki/v1/snapshot";
+
+/// A member that refuses this one answers at once. One that is down delays a listing by this much.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The members of the Raft cluster.
 #[async_trait]
@@ -209,20 +213,19 @@ impl KontikiHttpEndpoints {
         &self,
     ) -> Result<(Vec<MemberStatus>, Option<String>), ApiError> {
         let mut listed = self.membership.members().await;
+        let probe = || self.membership.probe_members();
         // A leader that has lost its quorum still lists the members. A new one has not heard from
         // them yet, so only the probe decides.
-        if !listed
-            .as_ref()
-            .is_ok_and(|all| all.iter().all(|m| m.healthy))
-        {
-            let probed = self.membership.probe_members().await;
-            let has_quorum = listed.as_ref().is_ok_and(|m| quorum_problem(m).is_none());
-            if let Some(problem) = quorum_problem(&probed).filter(|_| !has_quorum) {
+        if !listed.as_ref().is_ok_and(|m| quorum_problem(m).is_none()) {
+            let probed = probe().await;
+            if let Some(problem) = quorum_problem(&probed) {
                 return Ok((probed, Some(problem)));
             }
+        } else if listed.iter().flatten().any(|m| !m.healthy) {
             // The leader cannot tell a member that refuses it from one that is down.
+            let probed = tokio::time::timeout(REFUSAL_TIMEOUT, probe()).await;
             for silent in listed.iter_mut().flatten().filter(|m| !m.healthy) {
-                let found = probed.iter().find(|m| m.id == silent.id);
+                let found = probed.iter().flatten().find(|m| m.id == silent.id);
                 silent.problem = (silent.problem.take()).or_else(|| found?.problem.clone());
             }
         }
