@@ -115,7 +115,7 @@ fn long_headers_without_a_credential_cost_bounded_memory() -> Result<()> {
     let master = MeasuredMaster::start()?;
     let anonymous = master.admin.anonymous()?;
     for (bytes, want) in [(10_000, 200), (500_000, 431)] {
-        let request = http::Request::head("https://server/version")
+        let request = http::Request::get("https://server/version")
             .header("audit-id", "a".repeat(bytes))
             .body(Full::default())?;
         let sent = send_without_reading(&anonymous, &request, [1, 1]);
