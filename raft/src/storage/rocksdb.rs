@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -91,9 +92,16 @@ impl StorageEngine for RocksDb {
         let (mut options, families) = database_options(path);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_track_and_verify_wals_in_manifest(false);
-        // `false`: the database may have a write-ahead log.
-        let db = DB::open_cf_descriptors_read_only(&options, path, families, false)?;
-        Ok(RocksDb::new(db, path))
+        // With these options RocksDB crashes in read-only mode if the manifest tracks a log. So a
+        // copy is opened, under a name that the next start removes.
+        let directory = Directory {
+            path: path.with_file_name(format!("{}damaged", datadir::CHECKPOINT_PREFIX)),
+            removed_on_close: AtomicBool::new(true),
+        };
+        copy_database(path, &directory.path)
+            .map_err(|error| DbError::new(format!("cannot copy the database: {error}")))?;
+        let db = DB::open_cf_descriptors(&options, &directory.path, families)?;
+        Ok(RocksDb { db, directory })
     }
 
     /// Opens another existing database. All RocksDBs are on the real file system, so `self` is not
@@ -268,6 +276,21 @@ fn name(family: ColumnFamily) -> &'static str {
     }
 }
 
+/// Copies a closed database. Its tables never change, so they are linked.
+fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        let (file, copy) = (from.join(&name), to.join(&name));
+        if file.extension().is_some_and(|extension| extension == "sst") {
+            fs::hard_link(file, copy)?;
+        } else {
+            fs::copy(file, copy)?;
+        }
+    }
+    Ok(())
+}
+
 fn read_options(end: Option<Vec<u8>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     if let Some(end) = end {
@@ -346,4 +369,42 @@ fn family_options(
     options.set_level_zero_file_num_compaction_trigger(budget.level_zero_files());
     options.set_level_compaction_dynamic_level_bytes(true);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_database_with_a_closed_and_damaged_write_ahead_log_is_read_and_not_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let rocks = RocksDb::open(&path, IfMissing::Create).unwrap();
+        let put = |family, key: &str| rocks.db.put_cf(rocks.family(family), key, "1").unwrap();
+        put(ColumnFamily::Meta, "kept");
+        put(ColumnFamily::Current, "flushed");
+        // The flush closes the log and records it in the manifest. The other family still needs it.
+        let flushed = rocks.family(ColumnFamily::Current);
+        rocks.db.flush_cf(flushed).unwrap();
+        put(ColumnFamily::Meta, "lost");
+        drop(rocks);
+        let files = || {
+            let paths = fs::read_dir(&path).unwrap().map(|e| e.unwrap().path());
+            BTreeMap::from_iter(paths.map(|path| (path.clone(), fs::read(path).unwrap())))
+        };
+        let is_log = |(path, _): &(PathBuf, _)| path.extension().is_some_and(|e| e == "log");
+        let (newest, bytes) = files().into_iter().rfind(is_log).unwrap();
+        fs::write(newest, &bytes[..bytes.len() / 2]).unwrap();
+        let before = files();
+
+        let damaged = RocksDb::open_damaged(&path).unwrap();
+        let has = |family, key: &[u8]| damaged.get(family, key, |_| ()).unwrap().is_some();
+        assert!(has(ColumnFamily::Meta, b"kept") && has(ColumnFamily::Current, b"flushed"));
+        assert!(!has(ColumnFamily::Meta, b"lost"));
+        drop(damaged);
+        assert!(files() == before);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
 }
