@@ -67,6 +67,23 @@ impl RocksDb {
         RocksDb { db, directory }
     }
 
+    /// Opens a temporary copy with so many of the write-ahead logs, which may be incomplete. In
+    /// read-only mode RocksDB crashes unless it verifies the logs that the manifest tracks.
+    fn open_copy(path: &Path, mode: DBRecoveryMode, logs: usize) -> Result<RocksDb, DbError> {
+        let (mut options, families) = database_options(path);
+        options.set_wal_recovery_mode(mode);
+        options.set_track_and_verify_wals_in_manifest(false);
+        // After a crash, the next start removes a directory of this name.
+        let directory = Directory {
+            path: path.with_file_name(format!("{}damaged", datadir::CHECKPOINT_PREFIX)),
+            removed_on_close: AtomicBool::new(true),
+        };
+        copy_database(path, &directory.path, logs)
+            .map_err(|error| DbError::new(format!("cannot copy the database: {error}")))?;
+        let db = DB::open_cf_descriptors(&options, &directory.path, families)?;
+        Ok(RocksDb { db, directory })
+    }
+
     fn family(&self, family: ColumnFamily) -> &rocksdb::ColumnFamily {
         self.db
             .cf_handle(name(family))
@@ -89,19 +106,10 @@ impl StorageEngine for RocksDb {
     }
 
     fn open_damaged(path: &Path) -> Result<RocksDb, DbError> {
-        let (mut options, families) = database_options(path);
-        options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-        options.set_track_and_verify_wals_in_manifest(false);
-        // With these options RocksDB crashes in read-only mode if the manifest tracks a log. So a
-        // copy is opened, under a name that the next start removes.
-        let directory = Directory {
-            path: path.with_file_name(format!("{}damaged", datadir::CHECKPOINT_PREFIX)),
-            removed_on_close: AtomicBool::new(true),
-        };
-        copy_database(path, &directory.path)
-            .map_err(|error| DbError::new(format!("cannot copy the database: {error}")))?;
-        let db = DB::open_cf_descriptors(&options, &directory.path, families)?;
-        Ok(RocksDb { db, directory })
+        // RocksDB refuses to stop at the damage if a column family was flushed after it. The oldest
+        // log alone has no gap either.
+        RocksDb::open_copy(path, DBRecoveryMode::PointInTime, usize::MAX)
+            .or_else(|_| RocksDb::open_copy(path, DBRecoveryMode::TolerateCorruptedTailRecords, 1))
     }
 
     /// Opens another existing database. All RocksDBs are on the real file system, so `self` is not
@@ -276,16 +284,22 @@ fn name(family: ColumnFamily) -> &'static str {
     }
 }
 
-/// Copies a closed database. Its tables never change, so they are linked.
-fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
+/// Copies a closed database with its oldest `logs`. Its tables never change, so they are linked.
+fn copy_database(from: &Path, to: &Path, mut logs: usize) -> io::Result<()> {
+    let names = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name()));
+    let mut names: Vec<_> = names.collect::<io::Result<_>>()?;
+    // Files are numbered in the order of their creation.
+    names.sort_by_key(|name| (name.len(), name.clone()));
     fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
-        let name = entry?.file_name();
+    for name in names {
         let (file, copy) = (from.join(&name), to.join(&name));
-        if file.extension().is_some_and(|extension| extension == "sst") {
-            fs::hard_link(file, copy)?;
-        } else {
-            fs::copy(file, copy)?;
+        match file.extension().and_then(|extension| extension.to_str()) {
+            Some("sst") => fs::hard_link(file, copy)?,
+            Some("log") if logs == 0 => {}
+            extension => {
+                logs -= usize::from(extension == Some("log"));
+                fs::copy(file, copy)?;
+            }
         }
     }
     Ok(())
@@ -377,34 +391,44 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_database_with_a_closed_and_damaged_write_ahead_log_is_read_and_not_changed() {
+    /// Cuts the last write off the log with this index, and reads the keys that remain.
+    fn keys_after_damage(log_index: usize) -> Vec<&'static str> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         let rocks = RocksDb::open(&path, IfMissing::Create).unwrap();
         let put = |family, key: &str| rocks.db.put_cf(rocks.family(family), key, "1").unwrap();
-        put(ColumnFamily::Meta, "kept");
-        put(ColumnFamily::Current, "flushed");
+        put(ColumnFamily::Log, "flushed");
+        put(ColumnFamily::Current, "a");
+        put(ColumnFamily::Current, "b");
         // The flush closes the log and records it in the manifest. The other family still needs it.
-        let flushed = rocks.family(ColumnFamily::Current);
-        rocks.db.flush_cf(flushed).unwrap();
-        put(ColumnFamily::Meta, "lost");
+        rocks.db.flush_cf(rocks.family(ColumnFamily::Log)).unwrap();
+        put(ColumnFamily::Current, "c");
+        put(ColumnFamily::Current, "d");
         drop(rocks);
         let files = || {
             let paths = fs::read_dir(&path).unwrap().map(|e| e.unwrap().path());
             BTreeMap::from_iter(paths.map(|path| (path.clone(), fs::read(path).unwrap())))
         };
         let is_log = |(path, _): &(PathBuf, _)| path.extension().is_some_and(|e| e == "log");
-        let (newest, bytes) = files().into_iter().rfind(is_log).unwrap();
-        fs::write(newest, &bytes[..bytes.len() / 2]).unwrap();
+        let (log, bytes) = files().into_iter().filter(is_log).nth(log_index).unwrap();
+        fs::write(log, &bytes[..bytes.len() - 1]).unwrap();
         let before = files();
 
         let damaged = RocksDb::open_damaged(&path).unwrap();
-        let has = |family, key: &[u8]| damaged.get(family, key, |_| ()).unwrap().is_some();
-        assert!(has(ColumnFamily::Meta, b"kept") && has(ColumnFamily::Current, b"flushed"));
-        assert!(!has(ColumnFamily::Meta, b"lost"));
+        let mut keys = vec!["a", "b", "c", "d"];
+        keys.retain(|key| {
+            let found = damaged.get(ColumnFamily::Current, key.as_bytes(), |_| ());
+            found.unwrap().is_some()
+        });
         drop(damaged);
         assert!(files() == before);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        keys
+    }
+
+    #[test]
+    fn a_database_with_several_logs_is_read_up_to_the_damage_and_not_changed() {
+        assert_eq!(keys_after_damage(1), ["a", "b", "c"]);
+        assert_eq!(keys_after_damage(0), ["a"]);
     }
 }
