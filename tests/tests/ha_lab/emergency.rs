@@ -61,8 +61,8 @@ fn a_dead_webhook_and_a_policy_that_refuses_all_block_no_repair() -> Result<()> 
         admin.kubectl("delete mutatingwebhookconfiguration all --ignore-not-found")
     })?;
     // The worker and the administrator need certificates of the new CA for this.
-    wait::until("all checks pass", DEADLINE, || admin.kontiki("doctor"))?;
-    Ok(())
+    // The failed check is repeated only after its interval, on a worker that restarts meanwhile.
+    wait::until("all checks pass", 3 * DEADLINE, || admin.kontiki("doctor")).map(drop)
 }
 
 /// Runs a command that has to report the lost quorum, and returns its output.
