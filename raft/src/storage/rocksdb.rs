@@ -106,10 +106,14 @@ impl StorageEngine for RocksDb {
     }
 
     fn open_damaged(path: &Path) -> Result<RocksDb, DbError> {
-        // RocksDB refuses to stop at the damage if a column family was flushed after it. The oldest
-        // log alone has no gap either.
-        RocksDb::open_copy(path, DBRecoveryMode::PointInTime, usize::MAX)
-            .or_else(|_| RocksDb::open_copy(path, DBRecoveryMode::TolerateCorruptedTailRecords, 1))
+        match RocksDb::open_copy(path, DBRecoveryMode::PointInTime, usize::MAX) {
+            // RocksDB refuses to stop at the damage if a column family was flushed after it. The
+            // oldest log alone has no gap either. Other errors must not cost the later logs.
+            Err(error) if error.to_string().contains("Column family inconsistency") => {
+                RocksDb::open_copy(path, DBRecoveryMode::TolerateCorruptedTailRecords, 1)
+            }
+            opened => opened,
+        }
     }
 
     /// Opens another existing database. All RocksDBs are on the real file system, so `self` is not
