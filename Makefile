@@ -1,4 +1,4 @@
-# The front door. `make help` prints what there is; src/tools/xtask has the longer steps.
+# The front door. `make help` prints what there is; tests/xtask has the longer steps.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help

@@ -9,7 +9,7 @@ use super::modules::Module;
 const PATHS_MAX: usize = 299;
 
 /// The code that works on objects of any kind or on their schemas, and the tools of developers.
-const EXEMPT: [&str; 10] = [
+const EXEMPT: [&str; 9] = [
     "src/api/api/src/object.rs",
     "src/api/apiextensions/",
     "src/api/cel/",
@@ -19,7 +19,6 @@ const EXEMPT: [&str; 10] = [
     "src/master/apiserver/src/dispatch",
     "src/master/apiserver/src/engine",
     "src/tools/lab/",
-    "src/tools/xtask/",
     "tests/",
 ];
 

@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 /// The root of the repository.
 pub fn repository() -> &'static Path {
     let mut ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    ancestors.nth(3).expect("the crate is in src/tools/xtask")
+    ancestors.nth(2).expect("the crate is in tests/xtask")
 }
 
 /// Creates a directory in the cache that all clones share, which is `KONTIKI_CACHE` or

@@ -2,7 +2,7 @@
 //!
 //! The table has a row for each member of the workspace. An empty folder is that of the row above.
 //! A row names the directory `FOLDER/CRATE`, or the folder itself if the crate has its name. Both
-//! may be below `src/`.
+//! may be below `src/`. A folder uses only itself and the folders before it.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +52,7 @@ pub(super) fn check(files: &Files, members: &[Member]) -> Result<Vec<String>> {
     }
     let apiserver = table.iter().find(|row| row.name == "apiserver");
     let apiserver_tier = apiserver.map_or(u32::MAX, |row| row.tier);
+    let position = |of: &Row<'_>| table.iter().position(|row| row.folder == of.folder);
     for Member {
         dir, dependencies, ..
     } in members
@@ -67,6 +68,12 @@ pub(super) fn check(files: &Files, members: &[Member]) -> Result<Vec<String>> {
                 findings.push(format!(
                     "{dir}: a crate of tier {} may use only lower tiers, but `{}` has tier {}",
                     user.tier, used.name, used.tier
+                ));
+            } else if position(used) > position(user) {
+                findings.push(format!(
+                    "{dir}: `{}/` may use only the folders before it in {DOCUMENT}, but `{}` is in \
+                     `{}/`; move what they share down",
+                    user.folder, used.name, used.folder
                 ));
             } else if used.name == "raft" && !user.may_link_raft(apiserver_tier) {
                 findings.push(format!(
@@ -151,6 +158,14 @@ mod tests {
         for (user, used) in [(SCHEDULER, APISERVER), (APISERVER, SNAPSHOTS)] {
             assert!(findings(TABLE, user, used).unwrap().contains("only lower"));
         }
+    }
+
+    #[test]
+    fn a_folder_uses_only_earlier_folders() {
+        let table = TABLE.replace("`kubelet` | 3", "`kubelet` | 1");
+        let upwards = findings(&table, SNAPSHOTS, KUBELET).unwrap();
+        assert!(upwards.contains("`kubelet` is in `node/`"), "{upwards}");
+        assert_eq!(findings(TABLE, KUBELET, SCHEDULER).unwrap(), "");
     }
 
     #[test]
