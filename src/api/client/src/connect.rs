@@ -9,10 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use kontiki_http::{Connection, Connector};
 use tower_service::Service;
 
 /// How long a client waits for a master that is silent.
@@ -48,8 +46,7 @@ impl Default for ConnectionTimeouts {
 }
 
 type BoxError = Box<dyn Error + Send + Sync>;
-type Connecting =
-    dyn Future<Output = Result<MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>> + Send;
+type Connecting = dyn Future<Output = Result<TokioIo<Connection>, BoxError>> + Send;
 
 /// How often the time limit is doubled.
 const DOUBLINGS_MAX: u32 = 3;
@@ -61,14 +58,14 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(10);
 /// resets `doublings` when a master responds.
 #[derive(Clone)]
 pub(crate) struct TimeoutConnector {
-    inner: HttpsConnector<HttpConnector>,
+    inner: Connector,
     timeout: Duration,
     doublings: Arc<AtomicU32>,
 }
 
 impl TimeoutConnector {
     pub(crate) fn new(
-        inner: HttpsConnector<HttpConnector>,
+        inner: Connector,
         timeout: Duration,
         doublings: Arc<AtomicU32>,
     ) -> TimeoutConnector {
@@ -81,12 +78,12 @@ impl TimeoutConnector {
 }
 
 impl Service<http::Uri> for TimeoutConnector {
-    type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
+    type Response = TokioIo<Connection>;
     type Error = BoxError;
     type Future = Pin<Box<Connecting>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.inner.poll_ready(cx)
+        self.inner.poll_ready(cx).map_err(Into::into)
     }
 
     fn call(&mut self, to: http::Uri) -> Self::Future {
@@ -95,9 +92,10 @@ impl Service<http::Uri> for TimeoutConnector {
         let timeout = self.timeout * (1 << before) + TIMEOUT_MARGIN;
         let connecting = tokio::time::timeout(timeout, self.inner.call(to));
         Box::pin(async move {
-            connecting.await.inspect_err(|_| {
+            let connected = connecting.await.inspect_err(|_| {
                 doublings.store(DOUBLINGS_MAX.min(before + 1), Ordering::Relaxed);
-            })?
+            })?;
+            Ok(connected?)
         })
     }
 }

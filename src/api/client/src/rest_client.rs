@@ -17,11 +17,11 @@ use http::header::{
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use jiff::Timestamp;
 use kontiki_api::{ApiError, CLUSTER_HEADER, Resource};
 use kontiki_base::Tasks;
+use kontiki_http::Connector;
 use kontiki_pki::Identity;
 use kontiki_reconcile::{
     Api, CallError, ListPage, ListParams, Request, Verb, WatchParams, WatchStream,
@@ -593,21 +593,15 @@ fn http1_tls(tls: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
 }
 
 fn http_client(
-    tls: rustls::ClientConfig,
+    mut tls: rustls::ClientConfig,
     timeouts: ConnectionTimeouts,
     local_address: Option<IpAddr>,
     timeout_doublings: &Arc<AtomicU32>,
 ) -> HttpClient {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_local_address(local_address);
-    tcp.set_connect_timeout(Some(timeouts.connect));
-    let https = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_only()
-        .enable_http2()
-        .wrap_connector(tcp);
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let https = Connector::direct(Arc::new(tls))
+        .with_local_address(local_address)
+        .with_tcp_timeout(timeouts.connect);
     Client::builder(TokioExecutor::new())
         .timer(TokioTimer::new())
         .pool_timer(TokioTimer::new())

@@ -12,12 +12,10 @@ use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use kontiki_api::CLUSTER_HEADER;
 use kontiki_base::{Backoff, CancellationToken, Tasks, error_chain};
+use kontiki_http::{ConnectError, Connector};
 use kontiki_reconcile::Api;
 use kontiki_tunnel::{AddressFilter, PATH, PROTOCOL};
-use rustls::pki_types::{InvalidDnsNameError, ServerName};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
 
 use crate::{RestClient, masters};
 
@@ -25,15 +23,12 @@ const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 /// The backoff is reset after a tunnel has been open for this time.
 const BACKOFF_RESET_TIME: Duration = Duration::from_secs(30);
-const API_PORT_DEFAULT: u16 = 443;
 
 /// Why a tunnel could not be opened, or ended.
 #[derive(Debug, thiserror::Error)]
 enum TunnelError {
-    #[error("the name of the master is not valid")]
-    InvalidName(#[from] InvalidDnsNameError),
     #[error("cannot connect")]
-    Connect(#[from] std::io::Error),
+    Connect(#[from] ConnectError),
     #[error("connecting has timed out")]
     Timeout(#[from] tokio::time::error::Elapsed),
     #[error("the connection failed")]
@@ -136,22 +131,10 @@ impl RestClient {
         master: &Uri,
         tasks: &Tasks,
     ) -> Result<TokioIo<hyper::upgrade::Upgraded>, TunnelError> {
-        let host = master.host().unwrap_or_default().trim_matches(['[', ']']);
-        let port = master.port_u16().unwrap_or(API_PORT_DEFAULT);
-        let name = ServerName::try_from(host.to_owned())?;
-        let tcp = TcpStream::connect((host, port)).await?;
-        tcp.set_nodelay(true)?;
-        let tls = TlsConnector::from(self.http1_tls());
-        let tls = tls.connect(name, tcp).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(tls)).await?;
-        tasks.spawn_transient("tunnel connection", async move {
-            if let Err(e) = connection.with_upgrades().await {
-                tracing::debug!(error = error_chain(&e), "the connection of a tunnel failed");
-            }
-        });
+        let connection = Connector::direct(self.http1_tls()).connect(master).await?;
+        let mut sender = connection.start_http1(tasks, "tunnel connection").await?;
         let authority = master.authority().map(ToString::to_string);
-        let mut request = Request::new(Empty::new());
+        let mut request = Request::new(Empty::<Bytes>::new());
         *request.uri_mut() = Uri::from_static(PATH);
         let headers = request.headers_mut();
         if let Some(host) = authority.and_then(|a| HeaderValue::from_bytes(a.as_bytes()).ok()) {

@@ -10,9 +10,9 @@ use http::StatusCode;
 use kontiki_api::object::{list, text};
 use kontiki_auth::authenticator::TokenAuthenticator;
 use kontiki_auth::authenticator::jwt::{
-    AuthenticationConfiguration, HttpsJsonClient, JwtAuthenticator,
+    AuthenticationConfiguration, FetchError, HttpsJsonClient, JwtAuthenticator,
 };
-use kontiki_base::{Clock, Tasks, error_chain};
+use kontiki_base::{Clock, Tasks};
 use kontiki_json::{Value, json};
 use kontiki_machine::metadata::Instance;
 
@@ -54,11 +54,9 @@ struct KeyClient(Arc<dyn Transport>);
 
 #[async_trait]
 impl HttpsJsonClient for KeyClient {
-    async fn get(&self, url: &str, _: &str) -> Result<Value, String> {
-        let document = get_json(&*self.0, url, &[]).await;
-        document
-            .map_err(|e| error_chain(&e))?
-            .ok_or_else(|| format!("there is no {url}"))
+    async fn get(&self, url: &str, _: &str) -> Result<Value, FetchError> {
+        let document = get_json(&*self.0, url, &[]).await?;
+        Ok(document.ok_or("there is no such document")?)
     }
 }
 

@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use http::StatusCode;
 use http::header::HOST;
 use http_body_util::{BodyExt, Limited};
+use kontiki_http::ExternalClient;
 use kontiki_machine::metadata::{self, Instance, MetadataService};
 use kontiki_machine::options::Cloud;
-use object_store::ClientOptions;
-use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
+use object_store::client::{HttpRequest, HttpRequestBody};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 
@@ -56,7 +56,7 @@ pub(crate) trait Transport: Send + Sync + 'static {
 pub(crate) struct Network {
     service: &'static MetadataService,
     instance: OnceCell<Instance>,
-    client: OnceCell<HttpClient>,
+    client: ExternalClient<HttpRequestBody>,
     api_url: Option<String>,
 }
 
@@ -65,7 +65,7 @@ impl Network {
         Network {
             service: MetadataService::of(cloud),
             instance: OnceCell::new(),
-            client: OnceCell::new(),
+            client: ExternalClient::new(None),
             api_url,
         }
     }
@@ -100,19 +100,9 @@ impl Transport for Network {
             let url = format!("{}{path}", url.trim_end_matches('/'));
             *request.uri_mut() = url.parse().map_err(unreachable)?;
         }
-        let connect =
-            || async { kontiki_backup::HyperConnector.connect(&ClientOptions::default()) };
-        let client = self
-            .client
-            .get_or_try_init(connect)
-            .await
-            .map_err(unreachable)?;
         let exchange = async {
-            let (head, body) = client
-                .execute(request)
-                .await
-                .map_err(unreachable)?
-                .into_parts();
+            let response = self.client.send(request).await;
+            let (head, body) = response.map_err(unreachable)?.into_parts();
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
             let body = body.map_err(CloudError::Unreachable)?.to_bytes();
             Ok((head.status, String::from_utf8_lossy(&body).into_owned()))

@@ -254,12 +254,12 @@ pub struct NetworkConfig {
     /// Search domains.
     #[serde(default, skip_serializing_if = "is_default")]
     pub search_domains: Vec<String>,
-    /// The HTTP proxy through which images are pulled.
+    /// The HTTP proxy for images, backups and all other servers outside of the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub proxy: Option<ProxyConfig>,
 }
 
-/// An HTTP proxy. Backups, OpenID Connect, the APIs of clouds and pods do not use it.
+/// An HTTP proxy. Pods, and connections within the cluster, do not use it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

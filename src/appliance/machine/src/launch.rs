@@ -192,7 +192,7 @@ impl MachineConfig {
     }
 }
 
-/// The variables of Go's HTTP client, which containerd inherits.
+/// The variables of Go's HTTP client. The program reads them, and containerd inherits them.
 fn proxy_variables(proxy: &ProxyConfig) -> [(&'static str, SecretString); 3] {
     let encode = |text: &str| -> String { text.bytes().map(|b| format!("%{b:02X}")).collect() };
     let mut url = proxy.url.clone();

@@ -12,7 +12,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 
-use crate::transport::HyperConnector;
+use crate::transport::BucketConnector;
 use crate::{Error, SnapshotEntry, SnapshotName, credentials};
 
 /// The size of a part of an upload. An upload has at most 10,000 parts: 160 GB.
@@ -75,7 +75,7 @@ impl Bucket {
                 retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             })
-            .with_http_connector(HyperConnector);
+            .with_http_connector(BucketConnector);
         if let Some(endpoint) = &options.endpoint {
             if !endpoint.starts_with("https://") && !endpoint.starts_with("http://") {
                 return Err(invalid(format!(

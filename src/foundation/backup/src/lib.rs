@@ -22,7 +22,6 @@ mod name;
 mod pipe;
 pub mod retention;
 pub mod schedule;
-// The HTTP client for buckets.
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -31,7 +30,6 @@ pub use bucket::BucketOptions;
 pub use destination::{BackupDestination, Upload};
 pub use name::{SnapshotEntry, SnapshotName};
 pub use pipe::{ChunkStream, PipeReader, PipeWriter, blocking_reader, pipe};
-pub use transport::HyperConnector;
 
 /// Why an operation on a destination failed.
 #[derive(Debug, thiserror::Error)]

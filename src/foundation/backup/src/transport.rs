@@ -1,58 +1,35 @@
-//! The HTTP client for S3 buckets. It uses hyper and rustls, like the rest of the program.
+//! Lets `object_store` send its requests with the program's HTTP client.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use http_body_util::BodyExt;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kontiki_http::ExternalClient;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
 };
 
-/// How long connecting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the response may take to begin. The request may contain a part of an upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Creates HTTP clients for the APIs of clouds.
 #[derive(Debug)]
-pub struct HyperConnector;
+pub(crate) struct BucketConnector;
 
-/// Sends requests. It trusts the machine's certificate authorities, or those of `SSL_CERT_FILE`.
 #[derive(Debug)]
-struct HyperClient(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
+struct BucketClient(ExternalClient<HttpRequestBody>);
 
-impl HttpConnector for HyperConnector {
+impl HttpConnector for BucketConnector {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let provider = kontiki_pki::tls::provider();
-        let tls = hyper_rustls::HttpsConnectorBuilder::new()
-            .with_provider_and_native_roots(provider)
-            .map_err(|e| object_store::Error::Generic {
-                store: "S3",
-                source: Box::new(e),
-            })?;
-        let mut tcp = TcpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
-        let client = Client::builder(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .pool_timer(TokioTimer::new())
-            .build(connector);
-        Ok(HttpClient::new(HyperClient(client)))
+        Ok(HttpClient::new(BucketClient(ExternalClient::new(None))))
     }
 }
 
 #[async_trait]
-impl HttpService for HyperClient {
+impl HttpService for BucketClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, self.0.request(request)).await;
+        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, self.0.send(request)).await;
         let response = match sent {
             Ok(Ok(response)) => response,
             Ok(Err(e)) => {

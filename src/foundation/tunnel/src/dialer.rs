@@ -11,7 +11,7 @@ use kontiki_base::{Tasks, error_chain};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
-    MASTER_KEEP_ALIVE_INTERVAL, MASTER_KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
+    MASTER_KEEP_ALIVE_INTERVAL, MASTER_KEEP_ALIVE_TIMEOUT, PORT_CLOSED, STREAM_WINDOW_BYTES,
     TUNNEL_WINDOW_BYTES, TaskExecutor,
 };
 
@@ -31,6 +31,9 @@ pub enum DialError {
     /// The node refuses the address or cannot connect to it.
     #[error("{0}")]
     Refused(String),
+    /// Nothing listens on the port.
+    #[error("{0}")]
+    PortClosed(String),
     /// The tunnel is closed.
     #[error("the tunnel to the node is closed")]
     Closed(#[source] hyper::Error),
@@ -102,10 +105,11 @@ impl Dialer {
         let status = response.status();
         let reason = Limited::new(response.into_body(), REASON_BYTES_MAX).collect();
         let reason = reason.await.map(Collected::to_bytes).unwrap_or_default();
-        Err(DialError::Refused(if reason.is_empty() {
-            status.to_string()
-        } else {
-            String::from_utf8_lossy(&reason).into_owned()
-        }))
+        let reason = String::from_utf8_lossy(&reason).into_owned();
+        Err(match status {
+            PORT_CLOSED => DialError::PortClosed(reason),
+            _ if reason.is_empty() => DialError::Refused(status.to_string()),
+            _ => DialError::Refused(reason),
+        })
     }
 }

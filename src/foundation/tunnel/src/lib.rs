@@ -26,6 +26,8 @@ pub use server::{AddressFilter, serve};
 pub const PATH: &str = "/kontiki/v1/tunnel";
 /// The protocol of the upgrade.
 pub const PROTOCOL: &str = "kontiki-tunnel";
+/// The response to `CONNECT` if the address is reached, and nothing listens on the port.
+const PORT_CLOSED: http::StatusCode = http::StatusCode::SERVICE_UNAVAILABLE;
 
 /// Concurrent connections of a tunnel; further ones wait.
 const STREAMS_MAX: u32 = 512;

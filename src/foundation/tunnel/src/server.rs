@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::{
-    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_MAX, TUNNEL_WINDOW_BYTES,
-    TaskExecutor,
+    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, PORT_CLOSED, STREAM_WINDOW_BYTES, STREAMS_MAX,
+    TUNNEL_WINDOW_BYTES, TaskExecutor,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,6 +89,9 @@ async fn connect(
     };
     let mut backend = match connected {
         Ok(stream) => stream,
+        Err(e) if e.kind() == std::io::ErrorKind::ConnectionRefused => {
+            return respond(PORT_CLOSED, e.to_string());
+        }
         Err(e) => return respond(StatusCode::BAD_GATEWAY, e.to_string()),
     };
     // Interactive sessions need low latency.

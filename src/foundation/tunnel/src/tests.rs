@@ -98,8 +98,8 @@ async fn the_node_refuses_other_addresses() {
     let port = kontiki_base::testing::reserve_tcp_port()
         .expect("a port")
         .port();
-    let why = refused("127.0.0.1", port).await;
-    assert!(why.contains("refused"), "{why}");
+    let closed = dialer.dial("127.0.0.1", port).await;
+    assert!(matches!(closed, Err(DialError::PortClosed(_))));
 }
 
 #[tokio::test]

@@ -241,8 +241,7 @@ impl Api for InProcessApi {
         let upstream = self.locate(&path, Vec::new()).await?;
         match tokio::time::timeout(TIME_MAX, self.dispatcher.streams.connect(&upstream)).await {
             Ok(Ok(_)) => Ok(true),
-            // The error has come through the node's tunnel, as text.
-            Ok(Err(e)) if e.to_string().contains("Connection refused") => Ok(false),
+            Ok(Err(e)) if e.is_port_closed() => Ok(false),
             _ => Err(call_error(ApiError::new(
                 Reason::ServiceUnavailable,
                 "the pod cannot be reached",

@@ -26,7 +26,7 @@ use crate::dispatch::Dispatcher;
 use crate::egress::aggregator::Aggregator;
 use crate::egress::issuer_documents::IssuerDocumentClient;
 use crate::egress::resource_metrics::ResourceMetrics;
-use crate::egress::streams::{PodDialer, StreamProxy, TlsConnectors};
+use crate::egress::streams::{PodDialer, StreamProxy, StreamTls};
 use crate::egress::tunnels::Tunnels;
 use crate::egress::webhook_client::WebhookClient;
 use crate::engine::Engine;
@@ -215,9 +215,7 @@ impl ApiServer {
         if let Some(keys) = &config.rotated_service_account_keys {
             keys.start_applying_key_rotations(&tokens, tasks)?;
         }
-        let documents = Arc::new(IssuerDocumentClient {
-            tasks: tasks.clone(),
-        });
+        let documents = Arc::new(IssuerDocumentClient);
         let jwt = Arc::new(JwtAuthenticator::new(documents, clock.clone(), tasks));
         let mut token_authenticators: Vec<Box<dyn TokenAuthenticator>> = vec![
             Box::new(BootstrapTokenAuthenticator::new(
@@ -248,7 +246,7 @@ impl ApiServer {
             oidc_clients = authentication.oidc_clients();
             jwt.configure(authentication);
         }
-        let connectors = TlsConnectors::new(config.kubelet_credentials.as_ref())?;
+        let stream_tls = StreamTls::new(config.kubelet_credentials.as_ref())?;
         let mut listeners = Vec::new();
         for address in &config.listen {
             let refuse = |source| ApiServerStartError::Listen {
@@ -286,7 +284,7 @@ impl ApiServer {
             }
         };
         let streams = Arc::new(StreamProxy {
-            connectors,
+            tls: stream_tls,
             tunnels,
             tunnels_only: config.never_dials_tunnelled_nodes,
             tasks: tasks.clone(),

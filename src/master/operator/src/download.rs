@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Uri;
+use http::{Request, Uri};
 use http_body_util::{BodyExt, Empty};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use kontiki_base::error_chain;
-use kontiki_pki::tls;
+use kontiki_http::ExternalClient;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -38,19 +36,10 @@ async fn copy(
     to: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), DownloadError> {
     let mut uri: Uri = url.parse()?;
+    let client = ExternalClient::new(None);
     for _ in 0..=REDIRECTS_MAX {
-        // A machine without trusted CAs can still use plain HTTP.
-        let config = match uri.scheme_str() {
-            Some("https") => tls::client_with_system_roots(&[])?,
-            _ => tls::client_without_verification(&[])?,
-        };
-        let connector = hyper_rustls::HttpsConnectorBuilder::new()
-            .with_tls_config(config)
-            .https_or_http()
-            .enable_http1()
-            .build();
-        let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector);
-        let response = timeout(SILENCE_MAX, client.get(uri.clone())).await??;
+        let request = Request::get(&uri).body(Empty::<Bytes>::new())?;
+        let response = timeout(SILENCE_MAX, client.send(request)).await??;
         if response.status().is_redirection()
             && let Some(location) = response.headers().get(http::header::LOCATION)
         {

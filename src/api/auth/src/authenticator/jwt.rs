@@ -29,8 +29,8 @@ mod mapping;
 
 pub use configuration::{AnonymousAccess, AuthenticationConfiguration, JwtConfigurationError};
 use issuer::Issuer;
-pub use issuer_keys::HttpsJsonClient;
 use issuer_keys::IssuerKeys;
+pub use issuer_keys::{FetchError, HttpsJsonClient};
 
 /// How long a verified token is not verified again (upstream's success TTL).
 const VERIFIED_TOKEN_CACHE_TTL: Duration = Duration::from_secs(10);

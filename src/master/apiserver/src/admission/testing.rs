@@ -17,7 +17,7 @@ use super::{
     AdmissionChain, AdmissionConfiguration, AdmissionContext, AdmissionEffects, AdmissionOperation,
     AdmissionPlugin, AdmissionRequest, NamespaceReader, Reinvocation,
 };
-use crate::egress::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};
+use crate::egress::service_endpoints::{EndpointDialer, ServiceEndpoint};
 use crate::egress::webhook_client::WebhookClient;
 use crate::engine::options::WriteOptions;
 use crate::metrics::AdmissionMetrics;
@@ -68,8 +68,8 @@ struct UnreachableDialer;
 
 #[async_trait]
 impl EndpointDialer for UnreachableDialer {
-    async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String> {
-        Err("there is no network".into())
+    async fn dial(&self, _: &ServiceEndpoint) -> std::io::Result<kontiki_http::Connection> {
+        Err(std::io::Error::other("there is no network"))
     }
 }
 

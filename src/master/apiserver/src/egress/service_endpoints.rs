@@ -2,16 +2,18 @@
 //! `proxy.ResolveEndpoint`), and runs the connections to it. A master connects to endpoints
 //! directly, because it may run no service proxy.
 
+use std::io;
+
 use async_trait::async_trait;
 use hyper::rt::Executor;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, ObjectReader, Reason, object};
 use kontiki_base::Tasks;
+use kontiki_http::Connection;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{Pod, Service, ServiceType};
 use kontiki_model::discovery_v1::EndpointSlice;
 use rand::seq::SliceRandom;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A ready endpoint of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,16 +24,10 @@ pub(crate) struct ServiceEndpoint {
     pub(crate) port: u16,
 }
 
-/// A direct or tunnelled connection.
-pub(crate) trait EndpointStream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> EndpointStream for S {}
-
 /// Connects to the endpoints of Services.
 #[async_trait]
 pub(crate) trait EndpointDialer: Send + Sync {
-    /// # Errors
-    /// The reason, as text.
-    async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String>;
+    async fn dial(&self, endpoint: &ServiceEndpoint) -> io::Result<Connection>;
 }
 
 /// Runs the connections of a client, and hyper's tasks for them, until they are closed or the

@@ -2,6 +2,7 @@
 //! of nodes, pods and Services. Upgrades (WebSocket, SPDY) are forwarded unchanged, and the bytes
 //! after them are copied in both directions.
 
+use std::io;
 use std::sync::Arc;
 
 use http::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
@@ -10,7 +11,7 @@ use http::{Extensions, HeaderMap, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_api::{ApiError, Reason};
@@ -18,7 +19,7 @@ use kontiki_auth::authenticator::bearer_token;
 use kontiki_auth::impersonation;
 use kontiki_base::Tasks;
 use kontiki_listener::HttpRequest;
-use tokio_rustls::TlsConnector;
+use rustls::ClientConfig;
 
 use crate::config::KubeletAccess;
 use crate::egress::tunnels::Tunnels;
@@ -39,7 +40,7 @@ pub(crate) use locate::{kubelet_upstream, locate_upstream};
 
 /// Forwards requests to kubelets, pods and services.
 pub(crate) struct StreamProxy {
-    pub(crate) connectors: TlsConnectors,
+    pub(crate) tls: StreamTls,
     pub(crate) tunnels: Tunnels,
     /// Whether a node that has opened a tunnel to this master is reached only through that tunnel,
     /// and never directly.
@@ -48,29 +49,26 @@ pub(crate) struct StreamProxy {
 }
 
 /// The TLS configurations for forwarded requests.
-pub(crate) struct TlsConnectors {
+pub(crate) struct StreamTls {
     /// For kubelets, with mutual TLS; `None` if this server has no client certificate.
-    kubelets: Option<TlsConnector>,
+    kubelets: Option<Arc<ClientConfig>>,
     /// For all other servers. It presents no client certificate, because users choose the peer and
     /// could misuse the certificate there.
-    unverified: TlsConnector,
+    unverified: Arc<ClientConfig>,
 }
 
-impl TlsConnectors {
-    pub(crate) fn new(
-        kubelets: Option<&KubeletAccess>,
-    ) -> Result<TlsConnectors, kontiki_pki::Error> {
+impl StreamTls {
+    pub(crate) fn new(kubelets: Option<&KubeletAccess>) -> Result<StreamTls, kontiki_pki::Error> {
         let alpn = ["http/1.1"];
-        let connector = |config| TlsConnector::from(Arc::new(config));
         let kubelets = kubelets
             .map(|a| {
                 kontiki_pki::tls::client_with_reloadable_cert(&a.certificate, &a.ca_pem, &alpn)
             })
             .transpose()?;
         let others = kontiki_pki::tls::client_without_verification(&alpn)?;
-        Ok(TlsConnectors {
-            kubelets: kubelets.map(connector),
-            unverified: connector(others),
+        Ok(StreamTls {
+            kubelets: kubelets.map(Arc::new),
+            unverified: Arc::new(others),
         })
     }
 }
@@ -110,6 +108,51 @@ impl StreamUpstream {
     }
 }
 
+/// Why a request has not reached a [`StreamUpstream`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ForwardError {
+    #[error("dial tcp {authority}: {source}")]
+    Dial {
+        authority: String,
+        source: io::Error,
+    },
+    #[error("error forwarding the request: {0}")]
+    Http(#[from] hyper::Error),
+    #[error("this server has no credentials for kubelets")]
+    NoCredentials,
+    #[error(transparent)]
+    InvalidPath(#[from] http::uri::InvalidUri),
+}
+
+impl ForwardError {
+    /// Whether the address is reached, and nothing listens on the port.
+    pub(crate) fn is_port_closed(&self) -> bool {
+        matches!(self, ForwardError::Dial { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    /// For the subresource `proxy`: 503, which clients retry, in place of an internal error.
+    fn into_proxy_error(self) -> ApiError {
+        match self {
+            ForwardError::Dial { .. } | ForwardError::Http(_) => {
+                let why = format!("error trying to reach service: {self}");
+                ApiError::new(Reason::ServiceUnavailable, why)
+            }
+            ForwardError::NoCredentials | ForwardError::InvalidPath(_) => self.into(),
+        }
+    }
+}
+
+impl From<ForwardError> for ApiError {
+    fn from(e: ForwardError) -> ApiError {
+        match e {
+            ForwardError::Dial { .. } => ApiError::internal(format!("error dialing backend: {e}")),
+            ForwardError::Http(_) => ApiError::internal(e),
+            ForwardError::NoCredentials => ApiError::new(Reason::ServiceUnavailable, e.to_string()),
+            ForwardError::InvalidPath(_) => ApiError::bad_request(e.to_string()),
+        }
+    }
+}
+
 /// An HTTP connection to a [`StreamUpstream`].
 pub(crate) type UpstreamConnection = SendRequest<BoxBody<bytes::Bytes, BodyError>>;
 
@@ -118,17 +161,11 @@ impl StreamProxy {
     pub(crate) async fn connect(
         &self,
         upstream: &StreamUpstream,
-    ) -> Result<UpstreamConnection, ApiError> {
-        let io = dial::dial(self, upstream).await?;
-        let (sender, connection) = http1::handshake(TokioIo::new(io))
-            .await
-            .map_err(forwarding_error)?;
-        self.tasks.spawn_transient("stream connection", async move {
-            if let Err(e) = connection.with_upgrades().await {
-                tracing::debug!(error = %e, "a forwarded connection ended");
-            }
-        });
-        Ok(sender)
+    ) -> Result<UpstreamConnection, ForwardError> {
+        let connection = dial::dial(self, upstream).await?;
+        Ok(connection
+            .start_http1(&self.tasks, "stream connection")
+            .await?)
     }
 
     /// Forwards a request and returns the response.
@@ -171,22 +208,10 @@ async fn forward_by_subresource(
             let links = link_rewriter::LinkRewriter::new(&path.trailing_path, &upstream, &mut req);
             let upstream_response = forward(proxy, upstream, req)
                 .await
-                .map_err(connect_error_to_503)?;
+                .map_err(ForwardError::into_proxy_error)?;
             Ok(links.rewrite_response(upstream_response))
         }
-        _ => forward(proxy, upstream, req).await,
-    }
-}
-
-/// Turns a failure to connect into 503, which clients retry, unlike an internal error.
-fn connect_error_to_503(e: ApiError) -> ApiError {
-    match &e.0.causes[..] {
-        [cause] if e.reason() == Reason::InternalError => {
-            let why = cause.message.trim_start_matches(dial::DIAL_ERROR_PREFIX);
-            let why = format!("error trying to reach service: {why}");
-            ApiError::new(Reason::ServiceUnavailable, why)
-        }
-        _ => e,
+        _ => Ok(forward(proxy, upstream, req).await?),
     }
 }
 
@@ -236,31 +261,20 @@ pub(crate) fn forwarded_request(
     (Request::from_parts(head, body), upgrade)
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "`map_err` passes the error by value"
-)]
-fn forwarding_error(e: hyper::Error) -> ApiError {
-    ApiError::internal(format!("error forwarding the request: {e}"))
-}
-
 async fn forward(
     proxy: &StreamProxy,
     upstream: StreamUpstream,
     req: HttpRequest,
-) -> Result<Response<Body>, ApiError> {
+) -> Result<Response<Body>, ForwardError> {
     let mut sender = proxy.connect(&upstream).await?;
     let (mut out, client) = forwarded_request(req);
     let extensions = std::mem::take(out.extensions_mut());
-    let target = upstream
-        .path
-        .parse::<PathAndQuery>()
-        .map_err(|e| ApiError::bad_request(e.to_string()))?;
+    let target = upstream.path.parse::<PathAndQuery>()?;
     *out.uri_mut() = Uri::from(target);
     if let Ok(host) = HeaderValue::from_bytes(upstream.authority().as_bytes()) {
         out.headers_mut().insert(HOST, host);
     }
-    let response = sender.send_request(out).await.map_err(forwarding_error)?;
+    let response = sender.send_request(out).await?;
     Ok(relay_response(&proxy.tasks, client, extensions, response))
 }
 

@@ -17,17 +17,15 @@ use hyper::rt::Executor;
 use hyper_util::rt::TokioIo;
 use kontiki_api::ObjectReader;
 use kontiki_base::Tasks;
+use kontiki_http::{Connector, is_loopback};
 use kontiki_model::admissionregistration_v1::WebhookClientConfig;
 use kontiki_model::{Field, List};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
 
-use crate::egress::service_endpoints::{self, ConnectionExecutor, EndpointDialer, EndpointStream};
+use crate::egress::service_endpoints::{self, ConnectionExecutor, EndpointDialer};
 use crate::metrics::AdmissionMetrics;
 
 mod error_text;
@@ -340,12 +338,12 @@ impl WebhookEndpoint {
         objects: &dyn ObjectReader,
         tls: &Arc<ClientConfig>,
     ) -> Result<WebhookConnection, String> {
-        let (stream, server_name): (Box<dyn EndpointStream>, _) = match &self.address {
+        let connection = match &self.address {
             WebhookAddress::Url { host, port } => {
-                let stream = TcpStream::connect((host.as_str(), *port)).await;
-                let stream = stream.and_then(|s| s.set_nodelay(true).map(|()| s));
-                let stream = stream.map_err(|e| error_text::connect_error(host, *port, &e))?;
-                (Box::new(stream), host.clone())
+                let uri = Uri::try_from(format!("https://{}", self.authority));
+                let uri = uri.map_err(|e| e.to_string())?;
+                let connected = Connector::external(Some(tls.clone())).connect(&uri).await;
+                connected.map_err(|e| error_text::connect_error(host, *port, &e))?
             }
             WebhookAddress::Service {
                 namespace,
@@ -358,15 +356,14 @@ impl WebhookEndpoint {
                     let (host, port) = (&endpoint.host, endpoint.port);
                     format!("dial tcp {host}:{port}: {e}")
                 })?;
-                (stream, format!("{name}.{namespace}.svc"))
+                let server_name = format!("{name}.{namespace}.svc");
+                let started = stream.start_tls(tls.clone(), &server_name).await;
+                started.map_err(|e| error_text::tls_error(&e))?
             }
             WebhookAddress::Invalid(why) => return Err(format!("Unparsable URL: {why}")),
         };
-        let server_name = ServerName::try_from(server_name).map_err(|e| e.to_string())?;
-        let stream = TlsConnector::from(tls.clone()).connect(server_name, stream);
-        let stream = stream.await.map_err(|e| error_text::tls_error(&e))?;
-        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-        let (io, failed) = (TokioIo::new(stream), |e| error_text::exchange_error(&e));
+        let is_http2 = connection.is_http2();
+        let (io, failed) = (TokioIo::new(connection), |e| error_text::exchange_error(&e));
         Ok(if is_http2 {
             let (sender, connection) = http2::handshake(client.connection_executor(), io)
                 .await
@@ -390,11 +387,6 @@ fn parse_url(url: &str) -> Result<(WebhookAddress, String, String), String> {
         port: authority.port_u16().unwrap_or(HTTPS_PORT),
     };
     Ok((address, authority.to_string(), uri.path().to_owned()))
-}
-
-fn is_loopback(host: &str) -> bool {
-    let ip = host.parse::<std::net::IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback())
 }
 
 impl WebhookClient {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use kontiki_http::Connection;
 
 use crate::pod::view::{
     Container, ExecAction, GrpcAction, HttpGetAction, PortRef, TcpSocketAction,
@@ -147,8 +147,8 @@ async fn exec(
     }
 }
 
-async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, String> {
-    TcpStream::connect((host, port))
+async fn connect_tcp(host: &str, port: u16) -> Result<Connection, String> {
+    Connection::direct((host, port))
         .await
         .map_err(|e| format!("dial tcp {host}:{port}: {e}"))
 }

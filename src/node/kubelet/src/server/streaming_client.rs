@@ -11,7 +11,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kontiki_api::ApiError;
 use kontiki_base::{Tasks, error_chain};
-use tokio::net::TcpStream;
+use kontiki_http::Connection;
 
 use super::spdy;
 
@@ -61,18 +61,11 @@ async fn upgrade(
             "the container runtime returned the streaming URL {url}, but only http is supported"
         )));
     };
-    let tcp = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80)))
+    let connection = Connection::direct((authority.host(), authority.port_u16().unwrap_or(80)))
         .await
         .map_err(|e| streaming_error(&e))?;
-    tcp.set_nodelay(true).map_err(|e| streaming_error(&e))?;
-    let (mut sender, conn) = hyper::client::conn::http1::handshake(TokioIo::new(tcp))
-        .await
-        .map_err(|e| streaming_error(&e))?;
-    tasks.spawn_transient("runtime stream", async move {
-        if let Err(e) = conn.with_upgrades().await {
-            tracing::debug!(error = %e, "a stream to the runtime failed");
-        }
-    });
+    let started = connection.start_http1(tasks, "runtime stream").await;
+    let mut sender = started.map_err(|e| streaming_error(&e))?;
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut request = Request::builder()
         .method(Method::POST)

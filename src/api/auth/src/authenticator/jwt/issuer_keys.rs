@@ -25,6 +25,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The timeout for fetching the discovery document and the key set together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The error of an [`HttpsJsonClient`].
+pub type FetchError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Fetches documents over HTTPS.
 #[async_trait]
 pub trait HttpsJsonClient: Send + Sync + 'static {
@@ -33,7 +36,7 @@ pub trait HttpsJsonClient: Send + Sync + 'static {
     ///
     /// # Errors
     /// The request fails, or the response is not JSON.
-    async fn get(&self, url: &str, ca_pem: &str) -> Result<Value, String>;
+    async fn get(&self, url: &str, ca_pem: &str) -> Result<Value, FetchError>;
 }
 
 /// The keys of an issuer. The background task ends when this is dropped.
@@ -126,13 +129,11 @@ impl Fetcher {
 
     async fn fetch(&self) -> Result<KeySet, String> {
         let IssuerLocation {
-            url,
-            discovery_url,
-            ca_pem,
+            url, discovery_url, ..
         } = &self.source;
         let default_url = || format!("{}{DISCOVERY_PATH}", url.trim_end_matches('/'));
         let discovery_url = discovery_url.clone().unwrap_or_else(default_url);
-        let discovery = self.client.get(&discovery_url, ca_pem).await?;
+        let discovery = self.get(&discovery_url).await?;
         let issuer = text(&discovery, &["issuer"]);
         if issuer != url {
             return Err(format!("{discovery_url} is for the issuer {issuer:?}"));
@@ -141,6 +142,11 @@ impl Fetcher {
         if keys_url.is_empty() {
             return Err(format!("{discovery_url} has no jwks_uri"));
         }
-        KeySet::parse(&self.client.get(keys_url, ca_pem).await?)
+        KeySet::parse(&self.get(keys_url).await?)
+    }
+
+    async fn get(&self, url: &str) -> Result<Value, String> {
+        let document = self.client.get(url, &self.source.ca_pem).await;
+        document.map_err(|e| format!("GET {url}: {}", kontiki_base::error_chain(&*e)))
     }
 }

@@ -68,7 +68,7 @@ struct FakeIssuers {
 
 #[async_trait]
 impl HttpsJsonClient for FakeIssuers {
-    async fn get(&self, url: &str, _: &str) -> Result<Value, String> {
+    async fn get(&self, url: &str, _: &str) -> Result<Value, FetchError> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let keys = self.keys.lock().iter().find_map(|(issuer, keys)| {
             let path = url.strip_prefix(issuer)?.to_owned();

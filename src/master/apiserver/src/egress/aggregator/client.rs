@@ -12,18 +12,16 @@ use futures::future::BoxFuture;
 use http::{Request, Response, Uri};
 use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kontiki_http::Connection;
 use kontiki_pki::tls;
 use kontiki_pki::tls::ReloadableCertificate;
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
 use super::Aggregator;
-use crate::egress::service_endpoints::{self, ConnectionExecutor, EndpointDialer, EndpointStream};
+use crate::egress::service_endpoints::{self, ConnectionExecutor, EndpointDialer};
 use crate::engine::Engine;
 use crate::kinds::api_services::ServerReference;
 use crate::server::body::BodyError;
@@ -58,7 +56,7 @@ impl ExtensionClient {
         let connector = ExtensionConnector(Arc::new(ConnectorConfig {
             engine: aggregator.engine.clone(),
             dialer: aggregator.dialer.clone(),
-            tls: TlsConnector::from(Arc::new(tls)),
+            tls: Arc::new(tls),
             server: server.clone(),
         }));
         let executor = ConnectionExecutor {
@@ -132,22 +130,22 @@ struct ExtensionConnector(Arc<ConnectorConfig>);
 struct ConnectorConfig {
     engine: Arc<Engine>,
     dialer: Arc<dyn EndpointDialer>,
-    tls: TlsConnector,
+    tls: Arc<ClientConfig>,
     server: ServerReference,
 }
 
 impl ConnectorConfig {
-    async fn connect(&self) -> Result<TokioIo<Box<dyn EndpointStream>>, String> {
+    async fn connect(&self) -> Result<TokioIo<Connection>, String> {
         let service = (&*self.server.namespace, &*self.server.name);
         let endpoint = service_endpoints::resolve(&*self.engine, service, self.server.port)?;
         let (host, port) = (&endpoint.host, endpoint.port);
         let connect = async {
             let stream = self.dialer.dial(&endpoint).await;
             let stream = stream.map_err(|e| format!("dial tcp {host}:{port}: {e}"))?;
-            let name = ServerName::try_from(dns_name(&self.server)).map_err(|e| e.to_string())?;
-            let stream = self.tls.connect(name, stream).await;
-            let stream = stream.map_err(|e| format!("tls: {e}"))?;
-            Ok(TokioIo::new(Box::new(stream) as Box<dyn EndpointStream>))
+            let stream = stream
+                .start_tls(self.tls.clone(), &dns_name(&self.server))
+                .await;
+            stream.map(TokioIo::new).map_err(|e| format!("tls: {e}"))
         };
         let connected = tokio::time::timeout(CONNECT_TIME_MAX, connect).await;
         connected.unwrap_or_else(|_| Err(format!("dial tcp {host}:{port}: i/o timeout")))
@@ -155,7 +153,7 @@ impl ConnectorConfig {
 }
 
 impl Service<Uri> for ExtensionConnector {
-    type Response = TokioIo<Box<dyn EndpointStream>>;
+    type Response = TokioIo<Connection>;
     type Error = String;
     type Future = BoxFuture<'static, Result<Self::Response, String>>;
 
@@ -166,11 +164,5 @@ impl Service<Uri> for ExtensionConnector {
     fn call(&mut self, _: Uri) -> Self::Future {
         let config = self.0.clone();
         Box::pin(async move { config.connect().await })
-    }
-}
-
-impl Connection for Box<dyn EndpointStream + '_> {
-    fn connected(&self) -> Connected {
-        Connected::new()
     }
 }

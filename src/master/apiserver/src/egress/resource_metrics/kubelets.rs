@@ -72,7 +72,7 @@ impl KubeletConnections {
                 return Ok(text);
             }
             let connection = self.streams.connect(&kubelet).await;
-            let connection = connection.map_err(|e| e.to_string())?;
+            let connection = connection.map_err(|e| kontiki_api::ApiError::from(e).to_string())?;
             self.request(&kubelet, connection).await
         };
         let response = tokio::time::timeout(KUBELET_TIME_MAX, exchange).await;

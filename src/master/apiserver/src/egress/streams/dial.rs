@@ -1,19 +1,18 @@
 //! Opens TCP and TLS connections to a kubelet or a pod, directly or through the tunnel that its
 //! node has opened to this master.
 
-use std::fmt::Display;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_api::{ApiError, Reason};
 use kontiki_base::metadata_services;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
+use kontiki_http::Connection;
+use kontiki_tunnel::DialError;
 
-use super::{StreamBackend, StreamProxy, StreamUpstream};
-use crate::egress::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};
+use super::{ForwardError, StreamBackend, StreamProxy, StreamUpstream};
+use crate::egress::service_endpoints::{EndpointDialer, ServiceEndpoint};
 use crate::egress::tunnels::{Tunnel, Tunnels};
 
 /// The timeout for connecting, including the TLS handshake.
@@ -28,47 +27,38 @@ enum DialRoute {
     Tunnel,
 }
 
-/// The prefix of the message of a failed connection.
-pub(super) const DIAL_ERROR_PREFIX: &str = "error dialing backend: ";
-
-type ConnectResult = Result<Box<dyn EndpointStream>, String>;
-
 /// Connects to the server that a request is forwarded to.
 pub(super) async fn dial(
     proxy: &StreamProxy,
     upstream: &StreamUpstream,
-) -> Result<Box<dyn EndpointStream>, ApiError> {
-    let failed = |e: &dyn Display| {
-        let why = format!("{DIAL_ERROR_PREFIX}dial tcp {}: {e}", upstream.authority());
-        ApiError::internal(why)
+) -> Result<Connection, ForwardError> {
+    let failed = |source| ForwardError::Dial {
+        authority: upstream.authority(),
+        source,
     };
     let connect = async {
-        let stream = dial_best_route(&proxy.tunnels, proxy.tunnels_only, upstream).await;
-        let stream = stream.map_err(|e| failed(&e))?;
+        let connection = dial_best_route(&proxy.tunnels, proxy.tunnels_only, upstream).await;
+        let connection = connection.map_err(failed)?;
         if !upstream.tls {
-            return Ok(stream);
+            return Ok(connection);
         }
         // A kubelet's certificate is checked against the node name, because the node itself reports
         // its address.
-        let (connector, name) = match upstream.backend {
-            StreamBackend::Kubelet => (proxy.connectors.kubelets.as_ref(), &upstream.node),
+        let (tls, name) = match upstream.backend {
+            StreamBackend::Kubelet => (proxy.tls.kubelets.as_ref(), &upstream.node),
             StreamBackend::OtherNodePort | StreamBackend::Pod => {
-                (Some(&proxy.connectors.unverified), &upstream.host)
+                (Some(&proxy.tls.unverified), &upstream.host)
             }
         };
-        let Some(connector) = connector else {
-            return Err(ApiError::new(
-                Reason::ServiceUnavailable,
-                "this server has no credentials for kubelets",
-            ));
-        };
-        let name = ServerName::try_from(name.clone()).map_err(|e| failed(&e))?;
-        let tls = connector.connect(name, stream).await;
-        Ok(Box::new(tls.map_err(|e| failed(&e))?) as Box<dyn EndpointStream>)
+        let tls = tls.ok_or(ForwardError::NoCredentials)?;
+        connection
+            .start_tls(tls.clone(), name)
+            .await
+            .map_err(failed)
     };
     tokio::time::timeout(DIAL_TIME_MAX, connect)
         .await
-        .unwrap_or_else(|_| Err(failed(&"i/o timeout")))
+        .unwrap_or_else(|_| Err(failed(io::Error::other("i/o timeout"))))
 }
 
 /// Opens plain connections to pods, for the clients of webhooks and extension servers.
@@ -79,7 +69,7 @@ pub(crate) struct PodDialer {
 
 #[async_trait]
 impl EndpointDialer for PodDialer {
-    async fn dial(&self, endpoint: &ServiceEndpoint) -> ConnectResult {
+    async fn dial(&self, endpoint: &ServiceEndpoint) -> io::Result<Connection> {
         let pod = StreamUpstream {
             node: endpoint.node.clone(),
             backend: StreamBackend::Pod,
@@ -97,7 +87,7 @@ async fn dial_best_route(
     tunnels: &Tunnels,
     tunnels_only: bool,
     upstream: &StreamUpstream,
-) -> ConnectResult {
+) -> io::Result<Connection> {
     let Some(tunnel) = tunnels.newest_for_node(&upstream.node) else {
         return dial_direct(upstream).await;
     };
@@ -123,19 +113,16 @@ async fn dial_best_route(
     result
 }
 
-async fn dial_direct(upstream: &StreamUpstream) -> ConnectResult {
+async fn dial_direct(upstream: &StreamUpstream) -> io::Result<Connection> {
     let found = tokio::net::lookup_host((upstream.host.as_str(), upstream.port)).await;
-    let mut addresses: Vec<SocketAddr> = found.map_err(|e| e.to_string())?.collect();
+    let mut addresses: Vec<SocketAddr> = found?.collect();
     if upstream.backend != StreamBackend::Kubelet {
         addresses.retain(|a| is_remote(a.ip()));
         if addresses.is_empty() {
-            return Err("address not allowed".into());
+            return Err(io::Error::other("address not allowed"));
         }
     }
-    let tcp = TcpStream::connect(&addresses[..]).await;
-    let tcp = tcp.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
-    tcp.map(|tcp| Box::new(tcp) as Box<dyn EndpointStream>)
-        .map_err(|e| e.to_string())
+    Connection::direct(&addresses[..]).await
 }
 
 /// Whether an address can belong to a pod or another machine. Addresses of this machine or of the
@@ -150,19 +137,23 @@ fn is_remote(ip: IpAddr) -> bool {
     !is_local && !metadata_services::contains(ip)
 }
 
-async fn dial_via_tunnel(tunnel: &Arc<Tunnel>, upstream: &StreamUpstream) -> ConnectResult {
+async fn dial_via_tunnel(
+    tunnel: &Arc<Tunnel>,
+    upstream: &StreamUpstream,
+) -> io::Result<Connection> {
     let stream = tunnel.dial(&upstream.host, upstream.port).await;
-    stream
-        .map(|s| Box::new(s) as Box<dyn EndpointStream>)
-        .map_err(|e| kontiki_base::error_chain(&e))
+    stream.map(Connection::new).map_err(|e| match e {
+        DialError::PortClosed(_) => io::Error::new(io::ErrorKind::ConnectionRefused, e),
+        _ => io::Error::other(kontiki_base::error_chain(&e)),
+    })
 }
 
 /// Tries the first route, and the second one if the first fails or takes long. The first connection
 /// wins; if both fail, the error is that of the first route.
-async fn race_routes<T>(
-    preferred: (DialRoute, impl Future<Output = Result<T, String>>),
-    fallback: (DialRoute, impl Future<Output = Result<T, String>>),
-) -> (DialRoute, Result<T, String>) {
+async fn race_routes<T, E>(
+    preferred: (DialRoute, impl Future<Output = Result<T, E>>),
+    fallback: (DialRoute, impl Future<Output = Result<T, E>>),
+) -> (DialRoute, Result<T, E>) {
     let (mut preferred_dial, mut fallback_dial) =
         (std::pin::pin!(preferred.1), std::pin::pin!(fallback.1));
     // `.0` of each parameter is its route, which is returned with the result.
@@ -220,13 +211,13 @@ mod tests {
     async fn the_first_connection_wins() {
         let fails = || Err("no route".to_owned());
         let (a, b) = (|f| (DialRoute::Direct, f), |f| (DialRoute::Tunnel, f));
-        let route = race_routes(a(ready(Ok("a"))), b(ready(Ok("b")))).await;
+        let route = race_routes(a(ready(Ok("a"))), b(ready(FakeDialResult::Ok("b")))).await;
         assert_eq!(route, (DialRoute::Direct, Ok("a")));
-        let route = race_routes(a(ready(fails())), b(ready(Ok("b")))).await;
+        let route = race_routes(a(ready(fails())), b(ready(FakeDialResult::Ok("b")))).await;
         assert_eq!(route, (DialRoute::Tunnel, Ok("b")));
         let route = race_routes(
             (DialRoute::Direct, pending()),
-            (DialRoute::Tunnel, ready(Ok("b"))),
+            (DialRoute::Tunnel, ready(FakeDialResult::Ok("b"))),
         )
         .await;
         assert_eq!(route, (DialRoute::Tunnel, Ok("b")));

@@ -6,16 +6,24 @@ use std::io;
 
 use http::StatusCode;
 use kontiki_api::Status;
+use kontiki_http::ConnectError;
 use rustls::CertificateError;
 
 /// The maximum length of the response body that a message quotes.
 const QUOTED_BYTES_MAX: usize = 2048;
 
-/// The message for a failed TCP connect.
-pub(super) fn connect_error(host: &str, port: u16, e: &io::Error) -> String {
-    let text = e.to_string();
-    let is_lookup = e.raw_os_error().is_none() && text.contains("lookup");
-    if is_lookup {
+/// The message for a URL that cannot be reached.
+pub(super) fn connect_error(host: &str, port: u16, e: &ConnectError) -> String {
+    match (e, e.source().and_then(|e| e.downcast_ref())) {
+        (ConnectError::Tcp(_), Some(e)) => tcp_error(host, port, e),
+        (ConnectError::Tls(e), _) => tls_error(e),
+        _ => kontiki_base::error_chain(e),
+    }
+}
+
+fn tcp_error(host: &str, port: u16, e: &io::Error) -> String {
+    // Only the errors of the resolver have no number.
+    if e.raw_os_error().is_none() {
         return format!("dial tcp: lookup {host}: no such host");
     }
     let host = if host.contains(':') {
@@ -23,6 +31,7 @@ pub(super) fn connect_error(host: &str, port: u16, e: &io::Error) -> String {
     } else {
         host.to_owned()
     };
+    let text = e.to_string();
     let reason = text.split(" (os error").next().unwrap_or_default();
     format!("dial tcp {host}:{port}: connect: {}", reason.to_lowercase())
 }
@@ -124,7 +133,7 @@ mod tests {
     fn texts_are_those_of_upstreams_client() {
         let refused = io::Error::from_raw_os_error(111);
         assert_eq!(
-            connect_error("127.0.0.1", 9, &refused),
+            tcp_error("127.0.0.1", 9, &refused),
             "dial tcp 127.0.0.1:9: connect: connection refused"
         );
         let message_for = |code, body: &str| {

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use async_trait::async_trait;
 use kontiki_base::Metrics;
+use kontiki_http::Connection;
 use kontiki_json::json;
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use kontiki_model::{FakeObjectReader, Field};
@@ -48,10 +49,9 @@ struct LoopbackDialer {
 
 #[async_trait]
 impl EndpointDialer for LoopbackDialer {
-    async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String> {
+    async fn dial(&self, endpoint: &ServiceEndpoint) -> std::io::Result<Connection> {
         self.dialled.lock().push(endpoint.clone());
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).await;
-        Ok(Box::new(stream.map_err(|e| e.to_string())?))
+        Connection::direct((Ipv4Addr::LOCALHOST, self.port)).await
     }
 }
 

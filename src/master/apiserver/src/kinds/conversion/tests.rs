@@ -8,7 +8,7 @@ use kontiki_json::json;
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart};
 
 use super::*;
-use crate::egress::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};
+use crate::egress::service_endpoints::{EndpointDialer, ServiceEndpoint};
 use crate::kinds::served_kinds::ServedKinds;
 use crate::metrics::AdmissionMetrics;
 use crate::storage::cache_feed::CacheFeed;
@@ -19,8 +19,8 @@ struct FailingDialer;
 
 #[async_trait]
 impl EndpointDialer for FailingDialer {
-    async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String> {
-        Err("there is no network".into())
+    async fn dial(&self, _: &ServiceEndpoint) -> std::io::Result<kontiki_http::Connection> {
+        Err(std::io::Error::other("there is no network"))
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::response::Parts;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
+use kontiki_http::Connection;
 
 use super::{ProbeTarget, RESPONSE_BYTES_MAX, authority, connect_tcp};
 use crate::pod::view::HttpGetAction;
@@ -152,24 +153,22 @@ async fn get(
     let request = request
         .body(Empty::<Bytes>::new())
         .map_err(|e| e.to_string())?;
-    let stream = connect_tcp(host, port).await?;
-    if !location.is_https {
-        return send(TokioIo::new(stream), request).await;
+    let mut connection = connect_tcp(host, port).await?;
+    if location.is_https {
+        // Pods can have self-signed certificates. The empty list offers no ALPN protocol.
+        let tls = kontiki_pki::tls::client_without_verification(&[]).map_err(|e| e.to_string())?;
+        let started = connection.start_tls(tls.into(), host).await;
+        connection = started.map_err(|e| e.to_string())?;
     }
-    let name =
-        rustls_pki_types::ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
-    // Pods can have self-signed certificates. The empty list offers no ALPN protocol.
-    let tls = kontiki_pki::tls::client_without_verification(&[]).map_err(|e| e.to_string())?;
-    let tls = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls));
-    let stream = tls.connect(name, stream).await.map_err(|e| e.to_string())?;
-    send(TokioIo::new(stream), request).await
+    send(connection, request).await
 }
 
-async fn send<S>(io: S, request: http::Request<Empty<Bytes>>) -> Result<(Parts, Bytes), String>
-where
-    S: hyper::rt::Read + hyper::rt::Write + Unpin + Send,
-{
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(io)
+/// Polls the connection itself, so that the timeout of a probe also closes it.
+async fn send(
+    connection: Connection,
+    request: http::Request<Empty<Bytes>>,
+) -> Result<(Parts, Bytes), String> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection))
         .await
         .map_err(|e| e.to_string())?;
     let exchange = async {

@@ -1,0 +1,23 @@
+//! The connections of all HTTP clients.
+//!
+//! Entry points:
+//! - [`ExternalClient`] sends requests to servers outside of the cluster, through the proxy of
+//!   `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
+//! - [`Connector`] connects to a URL, for a client with a pool of its own.
+//! - [`Connection`] starts TLS and HTTP/1.1 on a route that the caller has chosen.
+//!
+//! Invariants: only [`ExternalClient`] and [`Connector::external`] use a proxy, and never for this
+//! machine or the cloud's metadata service. No error has the login of a proxy. Callers limit the
+//! time of a request and the size of its response.
+
+mod client;
+mod connection;
+mod connector;
+mod proxies;
+#[cfg(test)]
+mod tests;
+
+pub use client::ExternalClient;
+pub use connection::Connection;
+pub use connector::{ConnectError, Connector};
+pub use proxies::{InvalidProxy, is_loopback};
