@@ -1,5 +1,7 @@
 //! The controller runtime: workers that take keys from a work queue and reconcile them.
 
+use std::any::Any;
+use std::fmt::Debug;
 use std::hash::Hash;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use kontiki_base::{Tasks, error_chain};
+use kontiki_base::{LogSpan, Tasks, error_chain};
 
 use crate::api::CallError;
 use crate::work_queue::WorkQueue;
@@ -49,7 +51,7 @@ pub fn run<K>(
     workers: usize,
     reconciler: Arc<dyn Reconciler<K>>,
 ) where
-    K: Clone + Eq + Hash + Send + Sync + std::fmt::Debug + 'static,
+    K: Clone + Eq + Hash + Send + Sync + Debug + 'static,
 {
     let controller = reconciler.name();
     queue.set_name(controller);
@@ -65,12 +67,13 @@ pub fn run<K>(
                     };
                     // A panic delays only its key. A restart of the worker would delay all others.
                     let reconciling = AssertUnwindSafe(reconciler.reconcile(&key)).catch_unwind();
+                    let span = span(controller, key.clone());
                     // Reconciliation can be interrupted at any point. Waiting for a call to an
                     // unreachable API would delay stopping the controllers, as when another master
                     // takes them over.
                     let result = tokio::select! {
                         () = token.cancelled() => return,
-                        result = reconciling => result,
+                        result = span.clone().instrument(reconciling) => result,
                     };
                     queue.done(&key);
                     // A long queue of keys that need no call would keep the thread from other
@@ -84,23 +87,45 @@ pub fn run<K>(
                             }
                             continue;
                         }
-                        Ok(Err(e)) if e.is_conflict() => {
-                            tracing::debug!(controller, ?key, "conflict, retrying");
-                        }
-                        Ok(Err(e)) => tracing::warn!(
-                            controller,
-                            ?key,
-                            error = error_chain(&e),
-                            "reconciliation failed, retrying"
-                        ),
+                        Ok(Err(e)) => span.in_scope(|| match e.is_conflict() {
+                            true => tracing::debug!("conflict, retrying"),
+                            false => {
+                                let error = error_chain(&e);
+                                tracing::warn!(error, "reconciliation failed, retrying");
+                            }
+                        }),
                         Err(_) => {
-                            tracing::error!(controller, ?key, "reconciliation panicked, retrying");
+                            span.in_scope(|| tracing::error!("reconciliation panicked, retrying"));
                         }
                     }
                     queue.add_rate_limited(key);
                 }
             }
         });
+    }
+}
+
+fn span(controller: &'static str, key: impl Any + Debug + Send + Sync) -> LogSpan {
+    LogSpan::new("reconcile", move || {
+        vec![
+            ("controller", controller.to_owned()),
+            ("key", key_text(&key)),
+        ]
+    })
+}
+
+/// Most keys are a name, or a namespace and a name.
+fn key_text(key: &(impl Any + Debug)) -> String {
+    let any: &dyn Any = key;
+    match (
+        any.downcast_ref::<String>(),
+        any.downcast_ref::<(String, String)>(),
+    ) {
+        (Some(name), _) => name.clone(),
+        (_, Some((namespace, name))) if namespace.is_empty() => name.clone(),
+        (_, Some((namespace, name))) => format!("{namespace}/{name}"),
+        _ if any.is::<()>() => String::new(),
+        _ => format!("{key:?}"),
     }
 }
 
@@ -126,6 +151,16 @@ mod tests {
                 _ => Ok(Action::AwaitChange),
             }
         }
+    }
+
+    #[test]
+    fn keys_are_logged_as_kubectl_names_objects() {
+        let key = |namespace: &str| (namespace.to_owned(), "web".to_owned());
+        assert_eq!(
+            [key("shop"), key("")].map(|k| key_text(&k)),
+            ["shop/web", "web"]
+        );
+        assert_eq!([key_text(&()), key_text(&Some(1))], ["", "Some(1)"]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_base::{Backoff, LogSpan, Tasks, error_chain};
 use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
     API_VERSION, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
@@ -237,16 +237,33 @@ impl Agent {
                 AgentAction::RemovePrevious => {
                     let _tried_again = state.dirs.remove(PREVIOUS);
                 }
-                AgentAction::CheckTrial => self.check_trial(&running, memory).await?,
+                AgentAction::CheckTrial => {
+                    let span = self.span("trial", program_version(), &running.profile.id);
+                    span.instrument(self.check_trial(&running, memory)).await?;
+                }
                 AgentAction::Consider(assigned) => {
-                    if let Err(why) = self.accept(assigned, &machine, memory).await? {
-                        tracing::error!("this machine refuses a change: {why}");
+                    let span = self.span("accept", &assigned.version, &assigned.profile);
+                    let accept = self.accept(assigned, &machine, memory);
+                    if let Err(why) = span.clone().instrument(accept).await? {
+                        span.in_scope(|| tracing::error!("this machine refuses a change: {why}"));
                         memory.planner.refuse(assigned, &why);
                     }
                 }
             }
         }
         self.report(&machine, state.is_on_trial(), memory).await
+    }
+
+    /// The span of a step towards this release and profile.
+    fn span(&self, step: &str, version: &str, profile: &str) -> LogSpan {
+        let fields = [
+            ("step", step),
+            ("machine", &self.updater.name),
+            ("version", version),
+            ("profile", profile),
+        ];
+        let fields = fields.map(|(name, value)| (name, value.to_owned()));
+        LogSpan::new("rollout", move || fields.to_vec())
     }
 
     async fn check_trial(&self, running: &Applied, memory: &mut Memory) -> Result<(), CallError> {
@@ -265,11 +282,7 @@ impl Agent {
             TrialVerdict::Failing(problem) => state.note_trial_problem(problem),
             TrialVerdict::Settling => {}
             TrialVerdict::Confirm => match state.confirm() {
-                Ok(()) => tracing::info!(
-                    version = program_version(),
-                    profile = running.profile.id,
-                    "this machine has confirmed its change"
-                ),
+                Ok(()) => tracing::info!("this machine has confirmed its change"),
                 Err(error) => {
                     state.note_trial_problem(TrialProblem::NotSaved {
                         error: error.to_string(),
@@ -329,12 +342,7 @@ impl Agent {
         if let Err(error) = state.dirs.write(TRIAL, &applied) {
             return Ok(Err(unsaved(error)));
         }
-        tracing::info!(
-            version = assigned.version,
-            profile = assigned.profile,
-            reboots,
-            "restarting with a change, on trial"
-        );
+        tracing::info!(reboots, "restarting with a change, on trial");
         match rustix::process::getppid().filter(|_| reboots) {
             // `kontiki init` reboots the machine.
             Some(init) => rustix::process::kill_process(init, Signal::USR1)
@@ -450,9 +458,11 @@ impl Agent {
             if let Some(request) = status.stage.clone().filter(|r| {
                 r.version != program_version() && !state.dirs.other_versions().contains(&r.version)
             }) {
-                match releases::stage(&state.dirs, masters, &request.version, *eviction_bytes).await
-                {
-                    Ok(()) => tracing::info!(version = request.version, "a release is staged"),
+                let span = self.span("stage", &request.version, "");
+                let stage =
+                    releases::stage(&state.dirs, masters, &request.version, *eviction_bytes);
+                match span.clone().instrument(stage).await {
+                    Ok(()) => span.in_scope(|| tracing::info!("a release is staged")),
                     Err(StageError::Refused(message)) => {
                         failure = Some(StageFailure {
                             request,
@@ -462,11 +472,9 @@ impl Agent {
                     }
                     Err(StageError::Interrupted(error)) => {
                         let message = error_chain(&error);
-                        tracing::warn!(
-                            version = request.version,
-                            error = message,
-                            "a release is not staged yet"
-                        );
+                        span.in_scope(|| {
+                            tracing::warn!(error = message, "a release is not staged yet");
+                        });
                         failure = Some(StageFailure {
                             request,
                             message,

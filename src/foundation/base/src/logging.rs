@@ -7,6 +7,11 @@ use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
+pub use span::LogSpan;
+use span::WithSpans;
+
+mod span;
+
 const RECENT_BYTES_MAX: usize = 256 << 10;
 
 static RECENT: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
@@ -94,8 +99,14 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
         .with_writer(writer);
     // A process can install only one subscriber. Tests start several nodes in one process.
     let _already_installed = match format {
-        LogFormat::Text => builder.with_ansi(false).try_init(),
-        LogFormat::Json => builder.json().try_init(),
+        LogFormat::Text => builder
+            .with_ansi(false)
+            .map_event_format(|e| WithSpans(e, format))
+            .try_init(),
+        LogFormat::Json => builder
+            .json()
+            .map_event_format(|e| WithSpans(e, format))
+            .try_init(),
     };
     Ok(())
 }

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use http::{Method, StatusCode};
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason, Resource, UserInfo};
+use kontiki_base::LogSpan;
 use kontiki_raft::ObserverRegistration;
 use kontiki_reconcile::{
     Api, CallError, ExtensionResources, ListPage, ListParams, Request, Verb, WatchEvent,
@@ -162,6 +163,15 @@ impl InProcessApi {
     }
 }
 
+fn request_span(method: Method, path: Arc<ResourcePath>) -> LogSpan {
+    LogSpan::new("request", move || {
+        vec![
+            ("method", method.to_string()),
+            ("path", path.uri(&RequestQuery::default())),
+        ]
+    })
+}
+
 fn collection_path(resource: &Resource, namespace: String) -> ResourcePath {
     ResourcePath::new(resource, namespace, String::new(), "")
 }
@@ -282,9 +292,11 @@ impl Api for InProcessApi {
                 self.send_to_extension(&service, (method, &uri), content_type, request.body);
             return response.await;
         }
-        let (reply, _) = self
-            .dispatch(&method, &path, &query, content_type, request.body)
-            .await?;
+        let path = Arc::new(path);
+        let span = request_span(method.clone(), path.clone());
+        let dispatch =
+            std::pin::pin!(self.dispatch(&method, &path, &query, content_type, request.body));
+        let (reply, _) = span.instrument(dispatch).await?;
         match reply {
             Reply::Object(_, kind, object) => Ok(kind.encode_in_served_version(object)),
             Reply::Value(_, v) => Ok(v.to_string().into()),

@@ -166,7 +166,7 @@ impl Reconciler<String> for AddonController {
             let condition = pruned_condition(held, is_deleting);
             let message = condition.message.clone();
             if conditions::set(&mut all, condition) && !held.is_empty() {
-                tracing::warn!(addon = key.as_str(), "{message}");
+                tracing::warn!("{message}");
                 self.events.warning(about(), "ObjectsKept", message);
             }
         }

@@ -239,10 +239,15 @@ impl ClusterController {
         loop {
             let plan = self.planner.plan(&inventory);
             for action in plan.actions {
-                self.execute(action, &inventory).await?;
+                let span = executor::action_span(&action, &record);
+                span.instrument(self.execute(action, &inventory)).await?;
             }
             match plan.next {
-                Next::Run(task) => self.run_task(task, &mut inventory, &mut downloads).await?,
+                Next::Run(task) => {
+                    let span = executor::task_span(&task, &record);
+                    span.instrument(self.run_task(task, &mut inventory, &mut downloads))
+                        .await?;
+                }
                 Next::NewPass => {
                     self.changed.notify_one();
                     return Ok(true);

@@ -182,7 +182,10 @@ pub async fn serve(
         let state = state.clone();
         move |request| {
             let (state, peer, connection) = (state.clone(), peer.clone(), connection.clone());
-            async move { Ok(router::handle(&state, &peer, &connection, request).await) }
+            let span = router::request_span(&request);
+            span.instrument(
+                async move { Ok(router::handle(&state, &peer, &connection, request).await) },
+            )
         }
     });
     tasks.spawn("kubelet server", served);

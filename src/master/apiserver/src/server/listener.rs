@@ -1,10 +1,11 @@
 //! Connects the listener to the router: verifies the certificate of each client, and tells the
 //! listener which clients have authenticated.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use kontiki_auth::authenticator::ClientCertificate;
-use kontiki_base::Metrics;
+use kontiki_base::{LogSpan, Metrics};
 use kontiki_listener::{
     FiniteBody, HttpListener, HttpPeer, HttpRequest, HttpTransport, RequestHandler,
 };
@@ -13,6 +14,7 @@ use kontiki_pki::rotation::Validity;
 use rustls::ServerConfig;
 use tokio::sync::watch;
 
+use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::server::connection::ClientConnection;
 use crate::server::router::{Authenticated, Router};
 
@@ -83,7 +85,8 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
         let connection = connection.clone();
         async move {
             let (router, client, peer) = &*connection;
-            let mut response = router.serve(client, request).await;
+            let span = request_span(&request);
+            let mut response = span.instrument(pin!(router.serve(client, request))).await;
             if let Some(Authenticated(user)) = response.extensions().get() {
                 peer.set_user(user);
             }
@@ -94,5 +97,36 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
             }
             Ok(response)
         }
+    }
+}
+
+fn request_span(request: &HttpRequest) -> LogSpan {
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    LogSpan::new("request", move || {
+        vec![
+            ("method", method.to_string()),
+            ("path", logged_path(uri.path())),
+        ]
+    })
+}
+
+/// Leaves out the rest of a proxied path, which belongs to an application and may have its secrets.
+fn logged_path(path: &str) -> String {
+    match ResourcePath::parse(path) {
+        Ok(Some(resource)) => resource.uri(&RequestQuery::default()),
+        Ok(None) => path.to_owned(),
+        Err(_) => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_span_has_no_path_of_an_application() {
+        let proxy = "/api/v1/namespaces/a/services/web/proxy";
+        assert_eq!(logged_path(&format!("{proxy}/reset/secret")), proxy);
+        assert_eq!(logged_path("/readyz"), "/readyz");
     }
 }

@@ -109,7 +109,7 @@ impl Reconciler<ControllerKey> for HorizontalController {
             let why = e.to_string();
             self.recorder.warning(object_ref, "FailedUpdateStatus", why);
             let error = error_chain(&e);
-            tracing::debug!(?key, error, "failed to update the status of an autoscaler");
+            tracing::debug!(error, "failed to update the status of an autoscaler");
         }
         Ok(Action::RequeueAfter(SYNC_PERIOD))
     }

@@ -189,7 +189,6 @@ impl Reconciler<String> for NodeLifecycleController {
                 format!("Node {key} status is now: NodeNotReady"),
             );
             tracing::warn!(
-                node = key,
                 grace_period_seconds = NODE_MONITOR_GRACE_PERIOD.as_secs(),
                 "the node has sent no heartbeat within the grace period"
             );

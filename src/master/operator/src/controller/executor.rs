@@ -1,7 +1,7 @@
 //! Executes the actions and tasks of a plan. It decides nothing.
 
 use kontiki_api::catalogue::known;
-use kontiki_base::error_chain;
+use kontiki_base::{LogSpan, error_chain};
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::DrainState;
 use kontiki_cluster::{CLUSTER_NAME, cluster_configs, machines, revocations};
@@ -14,8 +14,42 @@ use crate::ca_rotation;
 use crate::machines::{FINALIZER, KnownMachine, merge_patch, set_finalizer};
 use crate::planner::plan::{Action, Inventory, MachineAction, Notice, Task};
 use crate::planner::upgrade::Upgrade;
-use crate::record::internal;
+use crate::record::{Record, internal};
 use crate::upgrade::RemoteRelease;
+
+pub(super) fn action_span(action: &Action<'_>, record: &Record) -> LogSpan {
+    match action {
+        Action::Machine(machine, _) => step_span("update", &machine.name, record),
+        Action::SaveNewKeys => step_span("save keys", "", record),
+        Action::WriteRecord(_) | Action::WriteStatus(_) | Action::Notify(_) => {
+            step_span("report", "", record)
+        }
+    }
+}
+
+pub(super) fn task_span(task: &Task<'_>, record: &Record) -> LogSpan {
+    let (step, machine) = match task {
+        Task::ReplaceEncryptionKeys | Task::ReplaceTokenKeys { .. } => ("replace keys", ""),
+        Task::PrepareCas { .. } => ("prepare CAs", ""),
+        Task::InspectUpgrade { .. } => ("inspect upgrade", ""),
+        Task::PrepareUpgrade { .. } => ("prepare upgrade", ""),
+        Task::Drain { machine, .. } => ("drain", machine.name.as_str()),
+        Task::RemoveMember { .. } => ("remove member", ""),
+        Task::Revoke { .. } => ("revoke", ""),
+    };
+    step_span(step, machine, record)
+}
+
+/// `machine` is empty for a step of the whole cluster.
+fn step_span(step: &str, machine: &str, record: &Record) -> LogSpan {
+    let fields = [
+        ("step", step),
+        ("machine", machine),
+        ("version", &record.target().version),
+    ];
+    let fields = fields.map(|(name, value)| (name, value.to_owned()));
+    LogSpan::new("rollout", move || fields.to_vec())
+}
 
 impl ClusterController {
     pub(super) async fn execute(
@@ -61,11 +95,9 @@ impl ClusterController {
             Action::Machine(machine, actions) => {
                 match self.update_machine(machine, actions).await {
                     Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
-                    Err(e) => tracing::warn!(
-                        machine = machine.name,
-                        error = error_chain(&e),
-                        "a Machine is not up to date"
-                    ),
+                    Err(e) => {
+                        tracing::warn!(error = error_chain(&e), "a Machine is not up to date")
+                    }
                     Ok(()) => {}
                 }
             }

@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_base::error_chain;
+use kontiki_base::{LogSpan, error_chain};
 use kontiki_reconcile::{Action, Api, CallError, InformerEvent, Reconciler, Selection, WorkQueue};
 use parking_lot::Mutex;
 
@@ -318,11 +318,7 @@ impl PodWorkers {
                 true
             }
             Err(e) => {
-                tracing::debug!(
-                    uid,
-                    error = error_chain(&e),
-                    "cannot read a pod's containers"
-                );
+                tracing::debug!(error = error_chain(&e), "cannot read a pod's containers");
                 runtime.observed_at = None;
                 false
             }
@@ -356,6 +352,12 @@ impl PodWorkers {
             return Action::AwaitChange;
         };
         let pod = state.lock().pod.clone();
+        let named = pod.clone();
+        let span = LogSpan::new("sync", move || vec![("pod", named.metadata.key())]);
+        span.instrument(self.sync_pod(state, pod)).await
+    }
+
+    async fn sync_pod(&self, state: SharedPodState, pod: Arc<Pod>) -> Action {
         if !self.observe(&pod, &state).await
             || !self.executor.observe_runtime_features(&pod, &state).await
             || !self
@@ -380,6 +382,7 @@ impl PodWorkers {
         let locked_state = state.lock();
         if locked_state.is_finished() {
             drop(locked_state);
+            let uid = &pod.metadata.uid;
             self.prober.forget(&pod);
             self.context.volumes.forget_pod(uid);
             self.context.allocations.remove(uid);
@@ -506,10 +509,11 @@ impl PodWorkers {
             queue: self.context.queue.clone(),
         };
         let (executor, state, pod) = (self.executor.clone(), state.clone(), pod.clone());
-        self.context.tasks.spawn_transient(name, async move {
+        let task = LogSpan::inherit(async move {
             executor.execute(&state, &pod, command).await;
             drop(guard);
         });
+        self.context.tasks.spawn_transient(name, task);
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::{Metrics, metrics};
+use kontiki_base::{LogSpan, Metrics, metrics};
 use kontiki_listener::{HttpPeer, HttpRequest};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -127,6 +127,16 @@ impl<'a> KubeletRoute<'a> {
     }
 }
 
+pub(super) fn request_span(req: &HttpRequest) -> LogSpan {
+    let (method, uri) = (req.method().clone(), req.uri().clone());
+    LogSpan::new("request", move || {
+        vec![
+            ("method", method.to_string()),
+            ("path", uri.path().to_owned()),
+        ]
+    })
+}
+
 /// Handles a request. The connection of an authorized client is exempt
 /// from the timeout for anonymous clients.
 pub(super) async fn handle(
@@ -161,7 +171,7 @@ pub(super) async fn handle(
     };
     state.request_counter.get_or_create(&labels).inc();
     if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
-        tracing::debug!(path, "a request failed");
+        tracing::debug!("a request failed");
     }
     response
 }

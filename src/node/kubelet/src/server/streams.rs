@@ -316,7 +316,7 @@ pub(super) async fn handle(
     };
     let client = hyper::upgrade::on(&mut req);
     let token = state.tasks.token().clone();
-    state.tasks.spawn_transient("kubelet stream", async move {
+    let stream = async move {
         let work = async {
             let mut client = match client.await {
                 Ok(c) => TokioIo::new(c),
@@ -331,7 +331,9 @@ pub(super) async fn handle(
                         tracing::debug!(error = %e, "a stream failed");
                     }
                 }
-                Some(WebSocketFraming::Tunnel { .. }) => port_forward::tunnel(websocket(client).await, io).await,
+                Some(WebSocketFraming::Tunnel { .. }) => {
+                    port_forward::tunnel(websocket(client).await, io).await
+                }
                 Some(WebSocketFraming::Channels(p)) => {
                     let runtime = Framed::new(io, Codec::default());
                     let client = websocket(client).await;
@@ -348,7 +350,10 @@ pub(super) async fn handle(
             () = work => {}
         }
         drop(permit);
-    });
+    };
+    state
+        .tasks
+        .spawn_transient("kubelet stream", kontiki_base::LogSpan::inherit(stream));
     Ok(response)
 }
 

@@ -121,7 +121,6 @@ impl TokenCache {
             }
             (Err(e), Some((token, _))) if !token.has_expired(SystemClock.now()) => {
                 tracing::warn!(
-                    pod = pod.key(),
                     error = kontiki_base::error_chain(&e),
                     "cannot renew a service-account token, using the cached one"
                 );

@@ -124,7 +124,6 @@ impl PodAdmission {
             Ok(Err(e)) if e.is_not_found() => initial(),
             Ok(Err(e)) => {
                 tracing::debug!(
-                    pod = pod.key(),
                     error = error_chain(&e),
                     "cannot read the Node to admit a pod"
                 );

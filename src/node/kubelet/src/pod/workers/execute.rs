@@ -91,11 +91,11 @@ impl PodExecutor {
             PodCommand::SetUp => self.set_up(state, pod).await,
             PodCommand::RefreshVolumes => self.refresh_volumes(state, pod).await,
             PodCommand::CreateSandbox { attempt } => self.create_sandbox(state, pod, attempt).await,
-            PodCommand::StopSandbox { id } => self.stop_sandbox(state, pod, id).await,
+            PodCommand::StopSandbox { id } => self.stop_sandbox(state, id).await,
             PodCommand::ReleaseSandboxNetwork { id } => {
-                self.release_sandbox_network(state, pod, id).await;
+                self.release_sandbox_network(state, id).await;
             }
-            PodCommand::RemoveSandbox { id } => self.remove_sandbox(pod, id).await,
+            PodCommand::RemoveSandbox { id } => self.remove_sandbox(id).await,
             PodCommand::StartContainer {
                 name,
                 attempt,
@@ -188,9 +188,8 @@ fn operation_type(command: &PodCommand) -> &'static str {
 }
 
 /// Logs a failed call that is retried.
-fn log_retry(pod: &Pod, operation: &str, result: &Result<(), RuntimeError>) {
+fn log_retry(operation: &str, result: &Result<(), RuntimeError>) {
     if let Err(e) = result {
-        let (pod, error) = (pod.key(), error_chain(e));
-        tracing::warn!(pod, error, "cannot {operation}, will retry");
+        tracing::warn!(error = error_chain(e), "cannot {operation}, will retry");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_base::{Backoff, error_chain};
+use kontiki_base::{Backoff, LogSpan, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PodPhase};
 use kontiki_reconcile::{CallError, Client, PatchKind};
@@ -240,7 +240,7 @@ impl StatusWriter {
         }
         let (context, state, pod) = (self.context.clone(), state.clone(), pod.clone());
         let task = format!("status-{}", pod.key());
-        self.context.tasks.spawn_transient(task, async move {
+        let write = async move {
             let result = patch_status(&context.client, &pod, &status).await;
             let mut delay = Duration::ZERO;
             {
@@ -261,7 +261,7 @@ impl StatusWriter {
                         // deletion of the pod.
                         if !e.is_conflict() && !e.is_not_found() {
                             let error = error_chain(e);
-                            tracing::warn!(pod = pod.key(), error, "cannot write a pod's status");
+                            tracing::warn!(error, "cannot write a pod's status");
                         }
                     }
                 }
@@ -271,7 +271,10 @@ impl StatusWriter {
             }
             // The delay is explicit, because the next sync would reset the queue's own backoff.
             context.queue.add_after(uid, delay);
-        });
+        };
+        self.context
+            .tasks
+            .spawn_transient(task, LogSpan::inherit(write));
     }
 
     /// Stores the status of a static pod, which is then copied to its mirror pod.

@@ -46,11 +46,7 @@ impl PodExecutor {
         let result = Box::pin(self.context.dra.unprepare(&pod.metadata.uid)).await;
         self.update_pod_operation_backoff(state, &result, PREPARE_RETRY);
         if let Err(error) = result {
-            tracing::warn!(
-                pod = pod.key(),
-                error,
-                "cannot unprepare the devices of a pod, will retry"
-            );
+            tracing::warn!(error, "cannot unprepare the devices of a pod, will retry");
         }
     }
 

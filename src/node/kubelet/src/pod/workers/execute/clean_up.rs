@@ -31,11 +31,7 @@ impl PodExecutor {
                 };
             }
             Err(error) => {
-                tracing::debug!(
-                    uid = metadata.uid,
-                    error,
-                    "cannot clean up a pod, will retry"
-                );
+                tracing::debug!(error, "cannot clean up a pod, will retry");
             }
         }
     }
@@ -83,8 +79,8 @@ impl PodExecutor {
             .await;
         let retry = match &result {
             Err(e) if !e.is_not_found() && !e.is_conflict() => {
-                let (pod, error) = (pod.key(), error_chain(e));
-                tracing::warn!(pod, error, "cannot delete a terminated pod, will retry");
+                let error = error_chain(e);
+                tracing::warn!(error, "cannot delete a terminated pod, will retry");
                 TERMINATION_RETRY
             }
             // The pod is deleted, or replaced by a pod of the same name. There is nothing to do

@@ -80,9 +80,9 @@ impl PodExecutor {
         created.map(drop).map_err(|e| e.to_go_grpc_message())
     }
 
-    pub(super) async fn stop_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
+    pub(super) async fn stop_sandbox(&self, state: &Mutex<PodState>, id: String) {
         let result = self.context.runtime.stop_sandbox(&id).await;
-        log_retry(pod, "stop a sandbox", &result);
+        log_retry("stop a sandbox", &result);
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
         }
@@ -90,23 +90,18 @@ impl PodExecutor {
     }
 
     /// Releases the network of a sandbox that is not ready: it can still hold its address.
-    pub(super) async fn release_sandbox_network(
-        &self,
-        state: &Mutex<PodState>,
-        pod: &Pod,
-        id: String,
-    ) {
+    pub(super) async fn release_sandbox_network(&self, state: &Mutex<PodState>, id: String) {
         let result = self.context.runtime.stop_sandbox(&id).await;
-        log_retry(pod, "release a sandbox", &result);
+        log_retry("release a sandbox", &result);
         delay_retry(&result).await;
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
         }
     }
 
-    pub(super) async fn remove_sandbox(&self, pod: &Pod, id: String) {
+    pub(super) async fn remove_sandbox(&self, id: String) {
         let result = self.try_remove_sandbox(id).await;
-        log_retry(pod, "remove a sandbox", &result);
+        log_retry("remove a sandbox", &result);
         delay_retry(&result).await;
     }
 

@@ -163,7 +163,7 @@ impl PodExecutor {
             result = self.try_refresh_volumes(state, pod, &terminating) => result,
         };
         if let Err(error) = result {
-            tracing::warn!(pod = pod.key(), error, "cannot update a pod's volumes");
+            tracing::warn!(error, "cannot update a pod's volumes");
             self.context.record_warning(pod, "FailedMount", error);
         }
     }

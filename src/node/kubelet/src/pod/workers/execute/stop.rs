@@ -69,7 +69,6 @@ impl PodExecutor {
             && !e.is_not_found()
         {
             tracing::warn!(
-                pod = pod.key(),
                 container = name,
                 error = error_chain(&e),
                 "cannot stop a container, will retry"

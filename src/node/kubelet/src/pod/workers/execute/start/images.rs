@@ -298,8 +298,8 @@ impl PodExecutor {
             .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
             .unwrap_or_else(|e| {
-                let (pod, error) = (pod.key(), error_chain(&e));
-                tracing::warn!(pod, error, "cannot read pull secrets, pulling without them");
+                let error = error_chain(&e);
+                tracing::warn!(error, "cannot read pull secrets, pulling without them");
                 ConfigObjects::default()
             });
         let secrets = references.secrets.iter();
