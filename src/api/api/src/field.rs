@@ -6,6 +6,10 @@ use std::fmt;
 
 use kontiki_json::Value;
 
+pub use linked::{FieldPath, PathStep};
+
+mod linked;
+
 /// A response shows at most this many errors or conflicts.
 pub const ERRORS_MAX: usize = 1000;
 /// An error shows at most this much of a value.

@@ -1,10 +1,8 @@
 //! [`DefinitionErrors`]: a size-limited list of the field errors of a CRD. Validation functions
 //! take the path of the value that they check as `at`.
 
-use kontiki_api::field::{Error, ErrorKind, Path};
+use kontiki_api::field::{Error, ErrorKind, FieldPath, Path};
 use kontiki_json::Value;
-
-use crate::linked_path::FieldPath;
 
 /// The maximum size of the collected errors. A property's name is part of every path below it, so a
 /// small CRD could otherwise produce errors of any size.

@@ -13,7 +13,6 @@ pub mod definition;
 // The size-limited list of the errors of a CRD.
 mod errors;
 mod json_path;
-mod linked_path;
 pub mod openapi;
 // The CEL validation rules of a schema (`x-kubernetes-validations`).
 mod rules;

@@ -11,11 +11,10 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::{Error, FieldPath, Path};
 use kontiki_cel::{Declaration, Program};
 use kontiki_json::Value;
 
-use crate::linked_path::FieldPath;
 use crate::structural::node::StructuralNode;
 
 /// The compiled rules of a schema. Clones share them.

@@ -3,11 +3,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kontiki_api::field::{Error, ErrorKind, Path};
+use kontiki_api::field::{Error, ErrorKind, FieldPath, Path};
 use kontiki_json::Value;
 use kontiki_schema::Schema;
 
-use crate::linked_path::FieldPath;
 use crate::rules::{Rules, Violations};
 
 // Converts to the `Schema` type that built-in kinds use.

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use kontiki_api::field::{FieldPath, PathStep};
 use kontiki_json::{Map, Value};
 
 use crate::budget::{DecodeBudget, LimitExceeded};
@@ -124,7 +125,7 @@ pub(crate) fn check_keeping_empty_lists(
     if value.is_null() {
         *value = zero_value(schema);
     }
-    checker.value(schema, value, None)?;
+    checker.value(schema, value, &FieldPath::root())?;
     Ok(Checked {
         unknown_fields: checker.unknown,
     })
@@ -166,77 +167,25 @@ fn empty_value(property: &Property) -> Value {
     }
 }
 
-/// The path to a value as a linked list on the stack, which is only formatted for errors.
-#[derive(Clone, Copy)]
-struct PathFrame<'a> {
-    parent: Option<&'a PathFrame<'a>>,
-    step: CheckedPathStep<'a>,
-}
-
-#[derive(Clone, Copy)]
-enum CheckedPathStep<'a> {
-    /// A field, of the struct with this name.
-    Field(&'a str, &'a str),
-    Key(&'a str),
-    Index(usize),
-}
-
-impl PathFrame<'_> {
-    /// The name of the struct that contains this field.
-    fn struct_name(&self) -> &str {
-        match self.step {
-            CheckedPathStep::Field(_, owner) => owner,
-            CheckedPathStep::Key(_) | CheckedPathStep::Index(_) => "",
-        }
+/// The name and the struct of a step, unless it leads to an item of a list or a map.
+fn struct_field(step: PathStep<'_>) -> Option<(&str, &str)> {
+    match step {
+        PathStep::StructField(name, owner) => Some((name, owner)),
+        PathStep::Child(_) | PathStep::Key(_) | PathStep::Index(_) => None,
     }
-
-    /// Whether the value is inside an item of a list or map.
-    fn is_in_list(&self) -> bool {
-        let mut frames = std::iter::successors(Some(self), |frame| frame.parent);
-        frames.any(|frame| !matches!(frame.step, CheckedPathStep::Field(..)))
-    }
-}
-
-fn path(frame: Option<&PathFrame<'_>>) -> String {
-    let Some(frame) = frame else {
-        return String::new();
-    };
-    let mut s = path(frame.parent);
-    match frame.step {
-        CheckedPathStep::Field(name, _) | CheckedPathStep::Key(name) => {
-            if !s.is_empty() {
-                s.push('.');
-            }
-            s.push_str(name);
-        }
-        CheckedPathStep::Index(i) => s.push_str(&format!("[{i}]")),
-    }
-    s
 }
 
 /// `Struct.path.of.fields`: the innermost struct, and the fields without indices and keys.
-fn go_field(frame: Option<&PathFrame<'_>>) -> String {
-    let mut fields = Vec::new();
-    let mut owner = "";
-    let mut next = frame;
-    while let Some(f) = next {
-        if let CheckedPathStep::Field(name, struct_name) = f.step {
-            if fields.is_empty() {
-                owner = struct_name;
-            }
-            fields.push(name);
-        }
-        next = f.parent;
-    }
-    if fields.is_empty() {
-        return String::new();
-    }
-    fields.reverse();
-    format!(
-        "{}.{}",
-        owner.rsplit('.').next().unwrap_or(owner),
-        fields.join(".")
-    )
+fn go_field(path: &FieldPath<'_>) -> String {
+    let fields = || path.steps_upwards().filter_map(struct_field);
+    let mut names = Vec::from_iter(fields().map(|(name, _)| name));
+    names.extend(
+        fields()
+            .next()
+            .and_then(|(_, owner)| owner.rsplit('.').next()),
+    );
+    names.reverse();
+    names.join(".")
 }
 
 /// Whether upstream decodes a value as the `JSONSchemaPropsOr…` type of this name. The types with
@@ -294,7 +243,7 @@ fn go_type(schema: &Schema) -> String {
     }
 }
 
-fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> DecodeError {
+fn type_error(schema: &Schema, value: &Value, path: &FieldPath<'_>) -> DecodeError {
     let found = match (schema.ty, value) {
         // The message includes a number that is out of range or not an integer.
         (SchemaType::Int32 | SchemaType::Int64 | SchemaType::IntOrString, Value::Number(n)) => {
@@ -304,7 +253,7 @@ fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> 
     };
     DecodeError::Type {
         found,
-        field: go_field(frame),
+        field: go_field(path),
         wanted: go_type(schema),
     }
 }
@@ -326,7 +275,7 @@ impl SchemaChecker {
         &mut self,
         schema: &Schema,
         json: &mut Value,
-        frame: Option<&PathFrame<'_>>,
+        path: &FieldPath<'_>,
     ) -> Result<(), DecodeError> {
         match (schema.ty, &mut *json) {
             (SchemaType::Any | SchemaType::Json, _)
@@ -337,9 +286,9 @@ impl SchemaChecker {
             | (SchemaType::RawObject, Value::Object(_)) => Ok(()),
             // The validation of each such field says that it has to be an object.
             (SchemaType::RawObject, _) if schema.name.ends_with("RawExtension") => Ok(()),
-            (SchemaType::Struct, Value::Object(map)) => self.object(schema, map, frame),
-            (SchemaType::Map, Value::Object(map)) => self.map(schema, map, frame),
-            (SchemaType::Array, Value::Array(items)) => self.array(schema, items, frame),
+            (SchemaType::Struct, Value::Object(map)) => self.object(schema, map, path),
+            (SchemaType::Map, Value::Object(map)) => self.map(schema, map, path),
+            (SchemaType::Array, Value::Array(items)) => self.array(schema, items, path),
             (SchemaType::Int64, Value::Number(n)) if n.is_i64() => Ok(()),
             (SchemaType::Int32 | SchemaType::IntOrString, Value::Number(n))
                 if n.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) =>
@@ -362,18 +311,11 @@ impl SchemaChecker {
             // or a boolean.
             (SchemaType::JsonSchemaUnion, inner) if is_union_member(&schema.name, inner) => {
                 match (schema.additional_properties.as_deref(), inner) {
-                    (Some(props), Value::Object(map)) => self.object(props, map, frame),
+                    (Some(props), Value::Object(map)) => self.object(props, map, path),
                     (Some(props), Value::Array(items)) => {
                         for (i, item) in items.iter_mut().enumerate() {
                             if let Value::Object(map) = item {
-                                self.object(
-                                    props,
-                                    map,
-                                    Some(&PathFrame {
-                                        parent: frame,
-                                        step: CheckedPathStep::Index(i),
-                                    }),
-                                )?;
+                                self.object(props, map, &path.index(i))?;
                             }
                         }
                         Ok(())
@@ -381,7 +323,7 @@ impl SchemaChecker {
                     _ => Ok(()),
                 }
             }
-            _ => Err(type_error(schema, json, frame)),
+            _ => Err(type_error(schema, json, path)),
         }
     }
 
@@ -389,20 +331,13 @@ impl SchemaChecker {
         &mut self,
         schema: &Schema,
         items: &mut [Value],
-        frame: Option<&PathFrame<'_>>,
+        path: &FieldPath<'_>,
     ) -> Result<(), DecodeError> {
         let Some(item) = schema.items.as_deref() else {
             return Ok(());
         };
         for (i, v) in items.iter_mut().enumerate() {
-            self.element(
-                item,
-                v,
-                &PathFrame {
-                    parent: frame,
-                    step: CheckedPathStep::Index(i),
-                },
-            )?;
+            self.element(item, v, &path.index(i))?;
         }
         Ok(())
     }
@@ -411,20 +346,13 @@ impl SchemaChecker {
         &mut self,
         schema: &Schema,
         map: &mut Map,
-        frame: Option<&PathFrame<'_>>,
+        path: &FieldPath<'_>,
     ) -> Result<(), DecodeError> {
         let Some(field_schema) = schema.additional_properties.as_deref() else {
             return Ok(());
         };
         for (key, v) in map.iter_mut() {
-            self.element(
-                field_schema,
-                v,
-                &PathFrame {
-                    parent: frame,
-                    step: CheckedPathStep::Key(key),
-                },
-            )?;
+            self.element(field_schema, v, &path.child(key))?;
         }
         Ok(())
     }
@@ -434,7 +362,7 @@ impl SchemaChecker {
         &mut self,
         schema: &Schema,
         value: &mut Value,
-        frame: &PathFrame<'_>,
+        path: &FieldPath<'_>,
     ) -> Result<(), DecodeError> {
         if value.is_null() {
             *value = match schema.ty {
@@ -444,14 +372,14 @@ impl SchemaChecker {
             // The zero value is charged like a copy, under a field name of length 0.
             return Ok(self.budget.charge_copy(0, value)?);
         }
-        self.value(schema, value, Some(frame))
+        self.value(schema, value, path)
     }
 
     fn object(
         &mut self,
         schema: &Schema,
         map: &mut Map,
-        frame: Option<&PathFrame<'_>>,
+        path: &FieldPath<'_>,
     ) -> Result<(), DecodeError> {
         // Fields and properties are sorted, so one pass finds the property of every field.
         let mut properties = schema.properties.iter().peekable();
@@ -464,20 +392,17 @@ impl SchemaChecker {
                 .next_if(|p| p.name.as_ref() < key.as_str())
                 .is_some()
             {}
-            let here = PathFrame {
-                parent: frame,
-                step: CheckedPathStep::Field(key, &schema.name),
-            };
+            let here = path.join(PathStep::StructField(key, &schema.name));
             let result = match (
                 properties.next_if(|p| p.name.as_ref() == key.as_str()),
                 schema.additional_properties.as_deref(),
             ) {
-                (Some(p), _) => self.property(p, v, &here),
+                (Some(p), _) => self.property(&schema.name, p, v, &here),
                 (None, Some(field_schema)) => self.element(field_schema, v, &here).map(|()| true),
                 (None, None) if schema.preserve_unknown => Ok(true),
                 (None, None) => {
                     if self.reports_unknown && self.unknown.len() < UNKNOWN_FIELDS_MAX {
-                        self.unknown.push(path(Some(&here)));
+                        self.unknown.push(here.text());
                     }
                     Ok(false)
                 }
@@ -499,17 +424,18 @@ impl SchemaChecker {
         }
     }
 
-    /// Checks a property, and returns whether it is kept.
+    /// Checks a property of the struct `owner`, and returns whether it is kept.
     fn property(
         &mut self,
+        owner: &str,
         prop: &Property,
         value: &mut Value,
-        frame: &PathFrame<'_>,
+        path: &FieldPath<'_>,
     ) -> Result<bool, DecodeError> {
         if value.is_null() {
             return Ok(prop.schema.nullable);
         }
-        self.value(&prop.schema, value, Some(frame))?;
+        self.value(&prop.schema, value, path)?;
         if matches!(prop.schema.ty, SchemaType::Time | SchemaType::MicroTime)
             && ZERO_TIMES.iter().any(|zero| value == zero)
         {
@@ -517,8 +443,10 @@ impl SchemaChecker {
             return Ok(prop.schema.nullable);
         }
         if is_zero(value)
-            && frame.is_in_list()
-            && empty_lists::is_null_if_empty(frame.struct_name(), prop)
+            && path
+                .steps_upwards()
+                .any(|step| struct_field(step).is_none())
+            && empty_lists::is_null_if_empty(owner, prop)
         {
             *value = Value::Null;
         }

@@ -1,6 +1,7 @@
 //! A JSON parser for request bodies. It reports duplicate fields, limits depth and memory, and has
 //! the error messages of Go's decoder. No I/O.
 
+use kontiki_api::field::{FieldPath, PathStep};
 use kontiki_json::{Map, Number, Value};
 
 use crate::budget::{DecodeBudget, LimitExceeded, check_key};
@@ -58,7 +59,7 @@ pub(crate) fn parse_with_budget(
         budget,
         duplicates: Vec::new(),
     };
-    let value = p.value(None)?;
+    let value = p.value(&FieldPath::root())?;
     p.skip_whitespace();
     match p.peek() {
         None => Ok(Parsed {
@@ -69,30 +70,6 @@ pub(crate) fn parse_with_budget(
             byte,
             context: "after top-level value",
         }),
-    }
-}
-
-/// The path to a value as a linked list on the stack, which is only formatted for duplicate fields.
-struct PathFrame<'a> {
-    parent: Option<&'a PathFrame<'a>>,
-    /// The name of a field or, as `Err`, the index of a list item.
-    name: Result<&'a str, usize>,
-}
-
-impl PathFrame<'_> {
-    fn format_path(&self, out: &mut String) {
-        if let Some(p) = self.parent {
-            p.format_path(out);
-        }
-        match self.name {
-            Ok(name) => {
-                if !out.is_empty() {
-                    out.push('.');
-                }
-                out.push_str(name);
-            }
-            Err(index) => out.push_str(&format!("[{index}]")),
-        }
     }
 }
 
@@ -120,7 +97,7 @@ impl JsonParser<'_> {
         self.peek().ok_or(SyntaxError::UnexpectedEnd)
     }
 
-    fn value(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
+    fn value(&mut self, path: &FieldPath<'_>) -> Result<Value, SyntaxError> {
         self.budget.charge_value()?;
         match self.peek_token()? {
             b'{' => self.nested(path, |p| p.object(path)),
@@ -139,10 +116,13 @@ impl JsonParser<'_> {
 
     fn nested(
         &mut self,
-        path: Option<&PathFrame<'_>>,
+        path: &FieldPath<'_>,
         f: impl FnOnce(&mut Self) -> Result<Value, SyntaxError>,
     ) -> Result<Value, SyntaxError> {
-        let name_bytes = path.and_then(|p| p.name.ok()).map_or(0, str::len);
+        let name_bytes = match path.steps_upwards().next() {
+            Some(PathStep::Child(name)) => name.len(),
+            _ => 0,
+        };
         // The budget limits the depth, and charges each nested value for the length of its path.
         self.budget.enter(name_bytes)?;
         self.position += 1;
@@ -151,7 +131,7 @@ impl JsonParser<'_> {
         v
     }
 
-    fn object(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
+    fn object(&mut self, path: &FieldPath<'_>) -> Result<Value, SyntaxError> {
         let mut map = Map::new();
         if self.peek_token()? == b'}' {
             self.position += 1;
@@ -176,10 +156,7 @@ impl JsonParser<'_> {
                 });
             }
             self.position += 1;
-            let value = self.value(Some(&PathFrame {
-                parent: path,
-                name: Ok(&key),
-            }))?;
+            let value = self.value(&path.child(&key))?;
             if map.contains_key(&key) {
                 self.record_duplicate(path, &key);
             }
@@ -199,31 +176,23 @@ impl JsonParser<'_> {
         }
     }
 
-    fn record_duplicate(&mut self, path: Option<&PathFrame<'_>>, key: &str) {
+    fn record_duplicate(&mut self, path: &FieldPath<'_>, key: &str) {
         if self.duplicates.len() < DUPLICATES_MAX {
-            let mut path_text = String::new();
-            let step = PathFrame {
-                parent: path,
-                name: Ok(key),
-            };
-            step.format_path(&mut path_text);
+            let path_text = path.child(key).text();
             if !self.duplicates.contains(&path_text) {
                 self.duplicates.push(path_text);
             }
         }
     }
 
-    fn array(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
+    fn array(&mut self, path: &FieldPath<'_>) -> Result<Value, SyntaxError> {
         let mut items = Vec::new();
         if self.peek_token()? == b']' {
             self.position += 1;
             return Ok(Value::Array(items));
         }
         loop {
-            items.push(self.value(Some(&PathFrame {
-                parent: path,
-                name: Err(items.len()),
-            }))?);
+            items.push(self.value(&path.index(items.len()))?);
             let byte = self.peek_token()?;
             self.position += 1;
             match byte {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::field::Error;
+use kontiki_api::field::{Error, FieldPath};
 use kontiki_api::names::dns1035_label_errors;
 use kontiki_api::webhook::{service_path_error, url_errors};
 use kontiki_json::Value;
@@ -11,7 +11,6 @@ use kontiki_json::Value;
 use super::ca_bundle;
 use super::node::SchemaNode;
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 
 /// The versions of ConversionReview that the API server supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];

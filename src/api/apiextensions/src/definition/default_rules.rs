@@ -1,13 +1,12 @@
 //! Validates the `default` values in a CRD's schema: each must be valid against the schema that
 //! declares it. No I/O.
 
-use kontiki_api::field::{Error, ErrorKind};
+use kontiki_api::field::{Error, ErrorKind, FieldPath};
 use kontiki_json::{Value, json};
 
 use super::node::SchemaNode;
 use crate::StructuralSchema;
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 use crate::structural::{has_unknown_fields, is_type_or_object_meta_field};
 
 /// Puts a value of `apiVersion`, `kind` or `metadata`, or one below it, into a resource.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_api::field::FieldPath;
 use kontiki_json::Value;
 
 use super::node::SchemaNode;
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";

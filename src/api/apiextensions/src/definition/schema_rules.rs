@@ -1,11 +1,12 @@
 //! Validates the keywords of a CRD's schema, whether it is structural or not (upstream's
 //! `ValidateCustomResourceDefinitionOpenAPISchema`). No I/O.
 
+use kontiki_api::field::FieldPath;
+
 use super::field_path::{self, PathNotation};
 use super::list_rules;
 use super::node::SchemaNode;
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 /// The allowed values of `reason` in a CEL validation rule.

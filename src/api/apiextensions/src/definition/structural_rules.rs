@@ -2,11 +2,10 @@
 //! `allOf`, `anyOf`, `oneOf` and `not`, which may only restrict values (upstream's
 //! `schema.ValidateStructural`). No I/O.
 
-use kontiki_api::field::Error;
+use kontiki_api::field::{Error, FieldPath};
 
 use super::node::{ALL_ANY_ONE_OF, SchemaNode};
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::field::{Error, ErrorKind};
+use kontiki_api::field::{Error, ErrorKind, FieldPath};
 use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
 use kontiki_api::object::name;
 use kontiki_json::{Value, json};
@@ -24,7 +24,6 @@ use super::node::{SchemaNode, is_deeper_than};
 use super::version_rules::{PerVersionField, Versions};
 use super::{ca_bundle, conversion_rules, version_rules};
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 
 /// Validates a new CRD.
 pub fn validate(definition: &Value) -> Vec<Error> {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_api::field::Error;
+use kontiki_api::field::{Error, FieldPath};
 use kontiki_api::object::get;
 use kontiki_json::Value;
 use kontiki_model::apiextensions_v1::{CustomResourceDefinitionVersion, SelectableField};
@@ -12,7 +12,6 @@ use super::field_path::{self, PathNotation};
 use super::node::SchemaNode;
 use super::{default_rules, schema_rules, structural_rules};
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 use crate::rules::Rules;
 
 /// The maximum number of selectable fields of a version.

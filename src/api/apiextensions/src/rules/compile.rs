@@ -1,7 +1,7 @@
 //! Compiles the CEL validation rules of a CRD's schema, and enforces the limits on their estimated
 //! cost. No I/O.
 
-use kontiki_api::field::{Error, ErrorKind, Path};
+use kontiki_api::field::{Error, ErrorKind, FieldPath, Path};
 use kontiki_api::object::{is_true, list, text};
 use kontiki_cel::{Declaration, Environment, Program, Type};
 use kontiki_json::Value;
@@ -9,7 +9,6 @@ use kontiki_schema::DEPTH_MAX;
 
 use super::{CompiledCelRule, SchemaRules};
 use crate::errors::DefinitionErrors;
-use crate::linked_path::FieldPath;
 
 /// The limit on the estimated cost of one rule, summed over all values of an object that it applies
 /// to.

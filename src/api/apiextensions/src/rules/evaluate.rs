@@ -1,13 +1,12 @@
 //! Evaluates the CEL validation rules of a schema against a custom resource, within cost limits. No
 //! I/O.
 
-use kontiki_api::field::{Error, ErrorKind};
+use kontiki_api::field::{Error, ErrorKind, FieldPath};
 use kontiki_cel::{EvaluationError, Value as Evaluated};
 use kontiki_json::Value;
 
 use super::correlation::{Correlation, NewAndOldValue};
 use super::{CompiledCelRule, SchemaRules, Violations};
-use crate::linked_path::FieldPath;
 use crate::structural::node::StructuralNode;
 
 /// The limit on the total cost of all rules for one object, in CEL cost units.

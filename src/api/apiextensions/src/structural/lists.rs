@@ -4,12 +4,11 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use kontiki_api::field::{ERRORS_MAX, Error};
+use kontiki_api::field::{ERRORS_MAX, Error, FieldPath};
 use kontiki_json::{Map, Value};
 use kontiki_schema::ListType;
 
 use super::node::{AdditionalProperties, StructuralNode};
-use crate::linked_path::FieldPath;
 
 /// Up to this number of items, pairwise comparison is faster than a hash map.
 const PAIRWISE_ITEMS_MAX: usize = 16;

@@ -1,6 +1,7 @@
 //! Prunes custom resources: removes fields that the schema does not specify and nulls that it does
 //! not allow, and normalizes numbers and metadata. No I/O.
 
+use kontiki_api::field::FieldPath;
 use kontiki_json::{Map, Value};
 
 use super::metadata::{
@@ -9,7 +10,6 @@ use super::metadata::{
 };
 use super::node::{AdditionalProperties, StructuralNode};
 use super::{StructuralSchema, numbers};
-use crate::linked_path::FieldPath;
 
 /// The limit for reported fields; further ones are removed silently.
 const REPORTED_MAX: usize = kontiki_schema::check::UNKNOWN_FIELDS_MAX;

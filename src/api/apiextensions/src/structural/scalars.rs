@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use kontiki_api::field::ErrorKind;
+use kontiki_api::field::{ErrorKind, FieldPath};
 use kontiki_json::{Number, Value};
 
 use super::formats::SchemaFormat;
@@ -11,7 +11,6 @@ use super::json_type::JsonType;
 use super::node::Constraints;
 use super::numbers::{format_float_as_go, format_number_as_go, is_integer};
 use super::validation_result::ValidationResult;
-use crate::linked_path::FieldPath;
 
 /// Formats a value for a message.
 fn format_value(value: &Value) -> String {

@@ -1,7 +1,7 @@
 //! Validates the values of a custom resource against its schema. It accepts the same values and
 //! gives the same messages as upstream's OpenAPI validator. No I/O.
 
-use kontiki_api::field::ErrorKind;
+use kontiki_api::field::{ErrorKind, FieldPath};
 use kontiki_json::{Map, Value};
 
 use super::correlation::{OldItems, is_unchanged};
@@ -11,7 +11,6 @@ use super::node::{AdditionalProperties, StructuralNode};
 use super::numbers::is_integer;
 use super::scalars::{check_enum, check_number, check_text};
 use super::validation_result::ValidationResult;
-use crate::linked_path::FieldPath;
 
 // `anyOf`, `oneOf`, `allOf` and `not`.
 mod alternatives;

@@ -3,9 +3,7 @@
 
 use std::collections::HashSet;
 
-use kontiki_api::field::{ERRORS_MAX, Error, ErrorKind};
-
-use crate::linked_path::FieldPath;
+use kontiki_api::field::{ERRORS_MAX, Error, ErrorKind, FieldPath};
 
 /// The limit for the size of the errors of an object: each can contain a long value, and the
 /// response holds several copies.

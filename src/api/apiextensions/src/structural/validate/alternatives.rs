@@ -1,10 +1,10 @@
 //! Validates a custom resource's value against the `anyOf`, `oneOf`, `allOf` and `not` of its
 //! schema. No I/O.
 
+use kontiki_api::field::FieldPath;
 use kontiki_json::Value;
 
 use super::validate;
-use crate::linked_path::FieldPath;
 use crate::structural::node::{Constraints, StructuralNode};
 use crate::structural::validation_result::{ResultDetail, ValidationResult};
 
