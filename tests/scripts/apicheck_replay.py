@@ -169,6 +169,12 @@ def unused_patch_directive(step):
         del step.recorded["headers"]["warning"]
 
 
+def repeated_causes(step):
+    for answer in (step.recorded, step.ours):
+        causes = at(answer, "body", "details", "causes") or []
+        causes[:] = [cause for index, cause in enumerate(causes) if cause not in causes[:index]]
+
+
 # Each cause with its origin: the recording (its server is not plain Kubernetes, or an order is by chance), or Kontiki differs on purpose.
 CAUSES = {
     service_ca_volume: RECORDING,
@@ -187,6 +193,7 @@ CAUSES = {
     debug_pages: KONTIKI,
     custom_openapi_details: KONTIKI,
     unused_patch_directive: KONTIKI,
+    repeated_causes: KONTIKI,
 }
 
 

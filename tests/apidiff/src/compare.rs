@@ -326,6 +326,15 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_cause_counts_once() {
+        let once = || refusal("metadata.labels", "one");
+        let mut twice = once();
+        let cause = twice.body["details"]["causes"][0].clone();
+        twice.body["details"]["causes"] = json!([cause.clone(), cause]);
+        assert!(signatures(twice, once()).is_empty());
+    }
+
+    #[test]
     fn codes_defaults_and_the_number_of_warnings_are_compared() {
         let port = |port: Value| answer(201, json!({"spec": {"ports": [port]}}));
         assert_eq!(

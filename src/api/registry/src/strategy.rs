@@ -119,9 +119,6 @@ pub struct KindOptions {
     pub has_spec_finalizers: bool,
     /// Whether the validation of an object can take long.
     pub has_costly_validation: bool,
-    /// How many times an update validates labels and annotations. Upstream reports each error that
-    /// many times.
-    pub metadata_error_repeats: u8,
     /// The version in discovery's `storageVersionHash`, if upstream stores an older version than it
     /// serves. Clients of several servers compare the hashes.
     pub storage_version_for_hash: Option<&'static str>,
@@ -148,7 +145,6 @@ impl Default for KindOptions {
             deprecation_warning: None,
             has_spec_finalizers: false,
             has_costly_validation: false,
-            metadata_error_repeats: 3,
             storage_version_for_hash: None,
             unsupported: &[],
         }

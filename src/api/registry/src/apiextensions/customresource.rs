@@ -50,7 +50,6 @@ impl CustomResource {
             allow_unconditional_update: false,
             allow_unqualified_finalizers: true,
             deprecation_warning: warning.map(interned::text),
-            metadata_error_repeats: 2,
             status_metadata: WritableMetadata::Only(&[]),
             ..KindOptions::default()
         };

@@ -22,7 +22,6 @@ impl Strategy for ApiService {
             allow_unqualified_finalizers: true,
             categories: &["api-extensions"],
             allow_unconditional_update: false,
-            metadata_error_repeats: 4,
             status_metadata: WritableMetadata::Only(&[
                 "uid",
                 "generateName",

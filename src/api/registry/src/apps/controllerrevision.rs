@@ -4,20 +4,13 @@ use jiff::Timestamp;
 use kontiki_json::Value;
 use kontiki_model::{Report, apps_v1};
 
-use crate::strategy::{Context, KindOptions, Strategy};
+use crate::strategy::{Context, Strategy};
 use crate::validation::Errors;
 use crate::validation::values::validate_non_negative;
 
 pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
-    fn options(&self) -> KindOptions {
-        KindOptions {
-            metadata_error_repeats: 5,
-            ..KindOptions::default()
-        }
-    }
-
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let revision = apps_v1::ControllerRevision::of(object);

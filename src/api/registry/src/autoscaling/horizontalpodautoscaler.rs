@@ -163,10 +163,7 @@ fn default_scaling_rules(mut rules: FieldMut<'_, HPAScalingRules>, policies: Val
 
 fn validate_metric(errors: &mut Errors, metric: Field<'_, MetricSpec>) {
     errors.check_has_text(metric.type_(), "must specify a metric source type");
-    // Upstream reports an unknown type twice: for the type, and for its missing source.
-    if errors.check_known(metric.type_()).is_none() {
-        errors.check_known(metric.type_());
-    }
+    errors.check_known(metric.type_());
     let present = Vec::from_iter(
         sources(metric)
             .into_iter()

@@ -42,7 +42,6 @@ impl Strategy for Job {
             categories: &["all"],
             has_generation: true,
             garbage_collection: GarbageCollectionPolicy::OrphanDependents,
-            metadata_error_repeats: 4,
             propagation_warning: Some(
                 "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
             ),

@@ -23,7 +23,6 @@ impl Strategy for CertificateSigningRequest {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["csr"],
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -18,7 +18,6 @@ impl Strategy for ConfigMap {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["cm"],
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -22,7 +22,6 @@ impl Strategy for Endpoints {
         KindOptions {
             short_names: &["ep"],
             allow_create_on_update: true,
-            metadata_error_repeats: 4,
             deprecation_warning: Some(
                 "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
             ),

@@ -58,7 +58,6 @@ impl Strategy for Event {
             allow_create_on_update: true,
             allow_unqualified_finalizers: !self.is_events_group,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
-            metadata_error_repeats: if self.is_events_group { 3 } else { 2 },
             ..KindOptions::default()
         }
     }
@@ -114,8 +113,6 @@ impl Strategy for Event {
             validate_series(&mut errors, new.series());
         }
         errors.check_immutable(new.involved_object(), old.involved_object());
-        // Upstream validates the reason twice.
-        errors.check_immutable(new.reason(), old.reason());
         errors.check_immutable(new.reason(), old.reason());
         errors.check_immutable(new.message(), old.message());
         errors.check_immutable(new.source(), old.source());
@@ -357,7 +354,7 @@ mod tests {
                 &changed,
                 &o
             )),
-            ["reason", "reason"]
+            ["reason"]
         );
     }
 

@@ -24,7 +24,6 @@ impl Strategy for Namespace {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ns"],
-            metadata_error_repeats: 4,
             has_spec_finalizers: true,
             ..KindOptions::default()
         }

@@ -38,7 +38,6 @@ impl Strategy for Node {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["no"],
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -32,7 +32,6 @@ impl Strategy for PersistentVolume {
         KindOptions {
             short_names: &["pv"],
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             unsupported: &[Unsupported {
                 path: &["spec", "fc"],
                 warning: VOLUME_NOT_MOUNTED_WARNING,

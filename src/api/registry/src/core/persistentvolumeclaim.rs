@@ -50,7 +50,6 @@ impl Strategy for PersistentVolumeClaim {
         KindOptions {
             short_names: &["pvc"],
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

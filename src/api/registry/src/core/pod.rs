@@ -32,7 +32,6 @@ impl Strategy for Pod {
             categories: &["all"],
             has_generation: true,
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             unsupported: &[Unsupported {
                 path: &["spec", "volumes", "*", "fc"],
                 warning: VOLUME_NOT_MOUNTED_WARNING,

@@ -9,7 +9,7 @@ use kontiki_model::core_v1::SecretType;
 use kontiki_model::{Bytes, Field, Map, Report, core_v1};
 
 use super::configmap::{DATA_BYTES_MAX, forbid_change, validate_binary_data};
-use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
+use crate::strategy::{Context, SelectableFields, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::labels::annotation;
@@ -17,13 +17,6 @@ use crate::validation::labels::annotation;
 pub(crate) struct Secret;
 
 impl Strategy for Secret {
-    fn options(&self) -> KindOptions {
-        KindOptions {
-            metadata_error_repeats: 4,
-            ..KindOptions::default()
-        }
-    }
-
     fn default(&self, object: &mut Value) {
         let mut secret = core_v1::Secret::of_mut(object);
         secret.type_().default_zero_to(SecretType::Opaque);

@@ -18,7 +18,6 @@ impl Strategy for ServiceAccount {
         KindOptions {
             short_names: &["sa"],
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -28,7 +28,6 @@ impl Strategy for Ingress {
         KindOptions {
             short_names: &["ing"],
             has_generation: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

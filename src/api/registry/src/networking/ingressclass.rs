@@ -23,7 +23,6 @@ impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -21,7 +21,6 @@ impl Strategy for IpAddress {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ip"],
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

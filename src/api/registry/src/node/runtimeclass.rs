@@ -23,7 +23,6 @@ impl Strategy for RuntimeClass {
             allow_unqualified_finalizers: true,
             allow_create_on_update: true,
             allow_unconditional_update: false,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

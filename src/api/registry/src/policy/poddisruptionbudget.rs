@@ -22,7 +22,6 @@ impl Strategy for PodDisruptionBudget {
             short_names: &["pdb"],
             has_generation: true,
             allow_unconditional_update: false,
-            metadata_error_repeats: 2,
             allow_unqualified_finalizers: true,
             ..KindOptions::default()
         }

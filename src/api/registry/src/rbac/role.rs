@@ -19,7 +19,6 @@ impl Strategy for Role {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -24,7 +24,6 @@ impl Strategy for RoleBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

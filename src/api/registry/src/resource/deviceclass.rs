@@ -18,7 +18,6 @@ impl Strategy for DeviceClass {
         KindOptions {
             has_generation: true,
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             // Validation compiles the CEL selectors, so the server keeps it from blocking other
             // requests.
             has_costly_validation: true,

@@ -24,7 +24,6 @@ impl Strategy for ResourceClaim {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             // Validation compiles CEL selectors, so it runs as CPU-bound work.
             has_costly_validation: true,
             status_metadata: WritableMetadata::UNRESET,

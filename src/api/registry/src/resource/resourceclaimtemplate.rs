@@ -15,7 +15,6 @@ impl Strategy for ResourceClaimTemplate {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             // Validation can take long, so it runs in a way that does not block other requests.
             has_costly_validation: true,
             ..KindOptions::default()

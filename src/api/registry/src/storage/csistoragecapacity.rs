@@ -17,7 +17,6 @@ impl Strategy for CsiStorageCapacity {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unconditional_update: false,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -32,7 +32,6 @@ impl Strategy for StorageClass {
         KindOptions {
             short_names: &["sc"],
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -16,7 +16,6 @@ impl Strategy for VolumeAttributesClass {
         KindOptions {
             short_names: &["vac"],
             returns_deleted_object: true,
-            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

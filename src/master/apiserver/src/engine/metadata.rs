@@ -184,14 +184,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
         new.deletion_grace_period_seconds(),
         old.deletion_grace_period_seconds(),
     );
-    // Upstream reports the errors above twice for the kinds whose labels and annotations it
-    // validates more than twice.
-    if kind.options.metadata_error_repeats > 2 {
-        errors.extend(errors.clone());
-    }
-    for _ in 0..kind.options.metadata_error_repeats {
-        validate_common_fields(new, kind, &mut errors);
-    }
+    validate_common_fields(new, kind, &mut errors);
     validate_managers(&mut errors, new);
     errors
 }

@@ -32,10 +32,7 @@ fn metrics_need_a_target() {
                 "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),
         ))
     };
-    assert_eq!(
-        error_fields(json!({"type": "x"})),
-        ["spec.metrics[0].type", "spec.metrics[0].type"]
-    );
+    assert_eq!(error_fields(json!({"type": "x"})), ["spec.metrics[0].type"]);
     assert_eq!(
         error_fields(json!({"type": "Resource", "resource": {"name": "cpu"}})),
         [
