@@ -21,7 +21,7 @@ RELEASE_BIN := $(RELEASE_DIR)/kontiki
 UI := src/master/dashboard/ui
 
 # What is measured or released links an optimised RocksDB.
-release install image dist build-image-tool build-bench bench bench-ha sim apicheck: ROCKSDB_BUILD := release
+release install image dist build-image-tool build-bench bench bench-ha sim: ROCKSDB_BUILD := release
 
 # $(call option,--name,VALUE) is empty without a value.
 option = $(if $(2),$(1) '$(2)')
@@ -130,8 +130,10 @@ ifneq ($(filter cost,$(or $(FUZZ_NAMES),cost)),)
 	  $(call option,--minutes,$(MINUTES)) $(call option,--seed,$(SEED)) $(call option,--replay,$(REPLAY))
 endif
 
-apicheck: release ## Replays upstream's recorded answers: make apicheck RECORDINGS=DIR [ONLY='kind.core/*']
-	cargo xtask apicheck $(RELEASE_BIN) "$(RECORDINGS)" "$(ONLY)"
+apicheck: build-scenario ## Replays upstream's recorded answers: make apicheck RECORDINGS=DIR [ONLY='kind.core/*']
+	$(MAKE) release
+	@tests/scripts/setup apicheck
+	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/scenario apicheck "$(RECORDINGS)" "$(ONLY)"
 
 apidiff: build ## Compares the answers to generated requests with upstream's: make apidiff REFERENCE=PATH/TO/kube-apiserver [SEED=N] [OBJECTS=N] [REQUESTS=N] [SCHEMAS=N] [EXPRESSIONS=N] [CASES=FILE] [ONLY=pod,apps]
 	@tests/scripts/setup bench
@@ -140,14 +142,17 @@ apidiff: build ## Compares the answers to generated requests with upstream's: ma
 	  $(call option,--objects,$(OBJECTS)) $(call option,--requests,$(REQUESTS)) $(call option,--only,$(ONLY)) \
 	  $(call option,--schemas,$(SCHEMAS)) $(call option,--expressions,$(EXPRESSIONS)) $(call option,--cases,$(CASES))
 
-crdcheck: build setup-test ## Installs and uses the CRDs that five operators publish: make crdcheck CRDS=DIR (see docs/workloads/custom-resources.md)
-	cargo xtask crdcheck $(BIN) "$(CRDS)"
+crdcheck: build build-scenario ## Installs and uses the CRDs that five operators publish: make crdcheck CRDS=DIR (see docs/workloads/custom-resources.md)
+	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario crdcheck "$(CRDS)"
 
-go-operator: build setup-test ## An operator on client-go through the loss of leaders: make go-operator OPERATOR=PATH (the program of tests/go-operator)
-	cargo xtask go-operator $(BIN) "$(OPERATOR)"
+go-operator: build build-scenario ## An operator on client-go through the loss of leaders: make go-operator OPERATOR=PATH (the program of tests/go-operator)
+	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario go-operator "$(OPERATOR)"
 
-csi-sidecars: build setup-test ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIR (docs/storage/csi.md lists its files)
-	cargo xtask csi-sidecars $(BIN) "$(SIDECARS)"
+csi-sidecars: build build-scenario ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIR (docs/storage/csi.md lists its files)
+	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario csi-sidecars "$(SIDECARS)"
+
+build-scenario: setup-test
+	cargo build --locked -p kontiki-tests --bin scenario
 
 preflight-%:
 	@tests/scripts/preflight $*

@@ -85,13 +85,17 @@ impl TestLab {
         self.dir.path().join("lab")
     }
 
+    /// `kontiki lab COMMAND` for this lab. The caller adds the arguments, and runs it.
+    pub fn subcommand(&self, subcommand: &str) -> Command {
+        command(&self.program, &self.path(), subcommand, &[])
+    }
+
     /// Runs `kontiki lab COMMAND` for this lab.
     ///
     /// # Errors
     /// The command fails; the message has its output.
     pub fn run_subcommand(&self, subcommand: &str, args: &[&str]) -> Result<String> {
-        let args: Vec<String> = args.iter().map(|s| (*s).to_owned()).collect();
-        let out = command(&self.program, &self.path(), subcommand, &args).output()?;
+        let out = self.subcommand(subcommand).args(args).output()?;
         if !out.status.success() {
             match String::from_utf8_lossy(&out.stderr).trim() {
                 "" => bail!("{}: {}", out.status, String::from_utf8_lossy(&out.stdout)),
@@ -141,11 +145,8 @@ impl TestLab {
     /// # Errors
     /// kubectl fails; the message has its output.
     pub fn kubectl_in_context(&self, context: &str, args: &[&str]) -> Result<String> {
-        let mut c = Command::new("kubectl");
-        c.arg("--kubeconfig").arg(self.lab.kubeconfig());
-        c.arg("--cache-dir").arg(self.dir.path().join("kubectl"));
-        c.args(["--context", context, "--request-timeout=5s"])
-            .args(args);
+        let mut c = self.new_kubectl(context);
+        c.arg("--request-timeout=5s").args(args);
         let out = c.output().context("cannot run kubectl")?;
         if !out.status.success() {
             bail!(
@@ -155,6 +156,22 @@ impl TestLab {
             );
         }
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
+    }
+
+    /// kubectl against any master, to be run by the caller. White space separates the arguments.
+    pub fn kubectl_command(&self, arguments: &str) -> Command {
+        let mut c = self.new_kubectl(ANY_MASTER_CONTEXT);
+        c.arg("--request-timeout=5m")
+            .args(arguments.split_whitespace());
+        c
+    }
+
+    fn new_kubectl(&self, context: &str) -> Command {
+        let mut c = Command::new("kubectl");
+        c.arg("--kubeconfig").arg(self.lab.kubeconfig());
+        c.arg("--cache-dir").arg(self.dir.path().join("kubectl"));
+        c.args(["--context", context]);
+        c
     }
 
     /// The status of a node.

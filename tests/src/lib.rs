@@ -3,7 +3,8 @@
 //!
 //! Entry points: [`host::TestHost`] (a namespace without a default route), [`node::TestNode`] (a
 //! `kontiki up` in it), [`lab::TestLab`] (a multi-node cluster), [`faults::run`] (clients during
-//! faults, and the checks of their history), [`conformance::run`] (upstream's specs).
+//! faults, and the checks of their history), [`conformance::run`] (upstream's specs),
+//! [`scenarios`] (programs and files of other projects).
 //!
 //! Invariants: no packet leaves the namespaces that this crate creates, and every process that it
 //! starts is stopped, by process id.
@@ -37,6 +38,7 @@ pub mod process;
 pub mod reference;
 // A read-only container image registry.
 pub mod registry;
+pub mod scenarios;
 pub mod wait;
 pub mod worker;
 // The API clients that write, read and watch during faults.

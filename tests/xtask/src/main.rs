@@ -9,7 +9,6 @@ mod fuzz;
 mod gates;
 mod lint;
 mod nextest;
-mod scenarios;
 mod tools;
 mod upstream;
 
@@ -18,8 +17,6 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use xtask::artefacts;
 use xtask::process::Run;
-
-use scenarios::{apicheck, crdcheck, csi_sidecars, go_operator};
 
 const USAGE: &str = "usage: cargo xtask COMMAND; `make help` lists the targets that call them
   lint                         checks tiers, cycles, features, sizes, string paths and links
@@ -34,10 +31,6 @@ const USAGE: &str = "usage: cargo xtask COMMAND; `make help` lists the targets t
   fuzz MINUTES [TARGET,...]    runs each fuzz target, or those named, for so long
   web-image | postgresql-image | zookeeper-image | storage-tools | vm-kernel
                                builds it from Debian's packages and prints its path
-  apicheck KONTIKI DIR [ONLY]  replays upstream's recorded answers
-  crdcheck KONTIKI DIR         installs and uses published CRDs
-  go-operator KONTIKI PATH     runs an operator on client-go through the loss of leaders
-  csi-sidecars KONTIKI DIR     runs Kubernetes' CSI sidecars
   upstream PATH                rewrites the API's facts from a source tree of Kubernetes
 Paths are relative to the root of the repository.";
 
@@ -65,11 +58,6 @@ fn run(arguments: &[&str]) -> Result<()> {
         ["zookeeper-image"] => artefacts::zookeeper_image().map(print),
         ["storage-tools"] => artefacts::storage_tools().map(print),
         ["vm-kernel"] => artefacts::vm_kernel().map(print),
-        ["apicheck", kontiki, dir] => apicheck::run(kontiki, dir, ""),
-        ["apicheck", kontiki, dir, only] => apicheck::run(kontiki, dir, only),
-        ["crdcheck", kontiki, dir] => crdcheck::run(kontiki, dir),
-        ["go-operator", kontiki, operator] => go_operator::run(kontiki, operator),
-        ["csi-sidecars", kontiki, dir] => csi_sidecars::run(kontiki, dir),
         ["upstream", tree] => upstream::run(tree),
         _ => bail!(USAGE),
     }

@@ -3,15 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_api::well_known::ANNOTATIONS_BYTES_MAX;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use xtask::process::{Run, command};
 
-use super::cluster::Master;
+use crate::host::TestHost;
+use crate::node::{Role, TestNode};
+use crate::process::kontiki_path;
 
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 const SERVER_SIDE: &str = "apply --server-side";
 
 /// An object of a project.
@@ -77,10 +79,15 @@ fn samples() -> [Sample; 5] {
     ]
 }
 
-pub(crate) fn run(kontiki: &str, dir: &str) -> Result<()> {
+/// Checks the definitions in a directory, with both kinds of `kubectl apply`.
+///
+/// # Errors
+/// A definition or one of its objects does not work.
+pub fn run(dir: &str) -> Result<()> {
     let files = definition_files(dir)?;
+    let _host = TestHost::enter_new_network_namespace()?;
     for apply in ["apply", SERVER_SIDE] {
-        let master = Master::start(kontiki, TempDir::new()?, "--secure-port=16444")?;
+        let master = TestNode::start(&kontiki_path()?, Role::Server)?;
         let installed = files.iter().map(|file| install(&master, file, apply));
         let mut installed = installed.collect::<Result<BTreeMap<_, _>>>()?;
         for name in installed.keys() {
@@ -100,6 +107,10 @@ pub(crate) fn run(kontiki: &str, dir: &str) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn kubectl(master: &TestNode, arguments: &str) -> Command {
+    master.kubectl_command(&Vec::from_iter(arguments.split_whitespace()))
 }
 
 fn definition_files(dir: &str) -> Result<Vec<String>> {
@@ -125,8 +136,12 @@ fn definition_files(dir: &str) -> Result<Vec<String>> {
 
 /// Applies a file with one definition twice. Returns the name of the definition, and whether it is
 /// too large for client-side apply.
-fn install(master: &Master, file: &str, apply: &str) -> Result<(String, bool)> {
-    let with_file = |verb, output| master.kubectl(verb).args(["-f", file, "-o", output]).read();
+fn install(master: &TestNode, file: &str, apply: &str) -> Result<(String, bool)> {
+    let with_file = |verb, output| {
+        kubectl(master, verb)
+            .args(["-f", file, "-o", output])
+            .read()
+    };
     let apply_file = || with_file(apply, "jsonpath={.metadata.name} {.metadata.generation}");
     let first = match apply_file() {
         Err(refusal)
@@ -153,12 +168,12 @@ fn install(master: &Master, file: &str, apply: &str) -> Result<(String, bool)> {
 }
 
 /// Checks that `kubectl explain` shows all fields of the spec, in each version.
-fn explain(master: &Master, name: &str) -> Result<()> {
-    let kubectl = |arguments: String| master.kubectl(&arguments).read();
-    kubectl(format!(
+fn explain(master: &TestNode, name: &str) -> Result<()> {
+    let read = |arguments: String| kubectl(master, &arguments).read();
+    read(format!(
         "wait --for=condition=Established --timeout=60s crd/{name}"
     ))?;
-    let definition: Value = serde_json::from_str(&kubectl(format!("get crd/{name} -o json"))?)?;
+    let definition: Value = serde_json::from_str(&read(format!("get crd/{name} -o json"))?)?;
     let (plural, group) = name.split_once('.').context("a definition has no group")?;
     let versions = definition["spec"]["versions"]
         .as_array()
@@ -167,7 +182,7 @@ fn explain(master: &Master, name: &str) -> Result<()> {
     for version in versions.filter(|version| version["served"] == true) {
         let fields = version.pointer("/schema/openAPIV3Schema/properties/spec/properties");
         let version = version["name"].as_str().unwrap_or_default();
-        let text = kubectl(format!(
+        let text = read(format!(
             "explain {plural}.spec --api-version={group}/{version}"
         ))?;
         let shown = text.lines().filter_map(|line| line.split_once('<'));
@@ -183,7 +198,7 @@ fn explain(master: &Master, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn write_objects(master: &Master, sample: &Sample, apply: &str) -> Result<()> {
+fn write_objects(master: &TestNode, sample: &Sample, apply: &str) -> Result<()> {
     let Sample {
         api_version, kind, ..
     } = sample;
@@ -197,11 +212,14 @@ fn write_objects(master: &Master, sample: &Sample, apply: &str) -> Result<()> {
         let object = json!({
             "apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec,
         });
-        let mut kubectl = master.kubectl(&format!("{verb} -f - -o json"));
+        let mut kubectl = kubectl(master, &format!("{verb} -f - -o json"));
         has_change(kubectl.read_with_input(&object.to_string())?)
     };
     let patch = |spec: &Value| {
-        let mut kubectl = master.kubectl(&format!("patch {resource} created --type=merge -o json"));
+        let mut kubectl = kubectl(
+            master,
+            &format!("patch {resource} created --type=merge -o json"),
+        );
         has_change(
             kubectl
                 .arg(format!("--patch={}", json!({"spec": spec})))
@@ -226,7 +244,7 @@ fn write_objects(master: &Master, sample: &Sample, apply: &str) -> Result<()> {
         !write(apply, "applied", &sample.spec)?,
         "apply does not remove a field"
     );
-    let table = master.kubectl("get --no-headers").arg(&resource).read()?;
+    let table = kubectl(master, "get --no-headers").arg(&resource).read()?;
     ensure!(table.lines().count() == 2, "the table is wrong:\n{table}");
     Ok(())
 }

@@ -4,37 +4,54 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use xtask::process::{Run, command};
+use xtask::process::Run;
 
-use super::cluster::{Background, Lab, expect, retry};
+use super::{expect, get};
+use crate::lab::TestLab;
+use crate::process::log_tail;
+use crate::wait;
 
 const OBJECTS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(crate) fn run(kontiki: &str, operator: &str) -> Result<()> {
+/// A process of the operator, which is killed when it is dropped.
+struct Instance(Child);
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok();
+    }
+}
+
+/// `operator` is the path of the program.
+///
+/// # Errors
+/// A change is lost, or reconciled twice.
+pub fn run(operator: &str) -> Result<()> {
     ensure!(
         Path::new(operator).is_file(),
         "OPERATOR=PATH must name the program that is built from tests/go-operator"
     );
-    let lab = Lab::start(kontiki, "--masters 3")?;
-    lose_leaders(&lab, operator).inspect_err(|_| {
-        let mut logs = command("tail", "-n 20 first.log second.log");
-        logs.current_dir(&lab.dir).run().ok();
+    let lab = TestLab::start_with_masters(3, &[])?;
+    lose_leaders(&lab, operator).with_context(|| {
+        let logs = ["first", "second"].map(|name| log_tail(&lab.path().join(name)));
+        format!("the logs of the instances end with:\n{}", logs.join("\n\n"))
     })
 }
 
-fn lose_leaders(lab: &Lab<'_>, operator: &str) -> Result<()> {
+fn lose_leaders(lab: &TestLab, operator: &str) -> Result<()> {
     let start = |instance: &str| {
-        let log = File::create(lab.dir.path().join(format!("{instance}.log")))?;
-        let mut command = command(operator, "");
-        Background::start(command.args([&lab.kubeconfig(), instance]).stderr(log))
+        let log = File::create(lab.path().join(instance))?;
+        let mut command = Command::new(operator);
+        command.arg(lab.lab().kubeconfig()).arg(instance);
+        command.stderr(log).spawn().map(Instance)
     };
-    lab.kubectl("apply -f tests/go-operator/greetings.yaml")
+    lab.kubectl_command("apply -f tests/go-operator/greetings.yaml")
         .run()?;
     let first = start("first")?;
     let mut change = 1;
@@ -46,7 +63,7 @@ fn lose_leaders(lab: &Lab<'_>, operator: &str) -> Result<()> {
         println!("killing {master}");
         change += 1;
         let mut kill = lab
-            .command("kill")
+            .subcommand("kill")
             .arg(master)
             .stdout(Stdio::null())
             .spawn()?;
@@ -54,36 +71,34 @@ fn lose_leaders(lab: &Lab<'_>, operator: &str) -> Result<()> {
         ensure!(kill.wait()?.success(), "`kontiki lab kill` has failed");
         written?;
         wait_until_reconciled(lab, change, "first")?;
-        lab.command("heal").stdout(Stdio::null()).run()?;
+        lab.run_subcommand("heal", &[])?;
     }
 
     println!("killing the first instance");
     drop(first);
     write_greetings(lab, change + 1)?;
     wait_until_reconciled(lab, change + 1, "second")?;
-    retry(TIMEOUT, || lab.kubectl("delete greetings --all").read())?;
-    let config_maps = || lab.kubectl("get configmaps -l app=greeting -o name").read();
+    wait::until("the deletion", TIMEOUT, || {
+        lab.kubectl_command("delete greetings --all").read()
+    })?;
+    let config_maps = || {
+        lab.kubectl_command("get configmaps -l app=greeting -o name")
+            .read()
+    };
     expect(TIMEOUT, "", config_maps)?;
     println!("passed: every change was reconciled once, and the ConfigMaps were collected");
     Ok(())
 }
 
 /// The leader comes first. The others follow, as the operator's connection can be to any master.
-fn masters(lab: &Lab<'_>) -> Result<Vec<String>> {
-    let status = lab.command("status").read()?;
-    let mut masters = Vec::new();
-    for line in status.lines() {
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
-            [name, "leader", ..] => masters.insert(0, name.to_owned()),
-            [name, "voter", ..] => masters.push(name.to_owned()),
-            _ => {}
-        }
-    }
-    ensure!(!masters.is_empty(), "the lab has no masters:\n{status}");
+fn masters(lab: &TestLab) -> Result<Vec<String>> {
+    let leader = lab.leader()?;
+    let mut masters = Vec::from_iter(lab.masters()?.into_iter().map(|master| master.name));
+    masters.sort_by_key(|name| *name != leader);
     Ok(masters)
 }
 
-fn write_greetings(lab: &Lab<'_>, change: u32) -> Result<()> {
+fn write_greetings(lab: &TestLab, change: u32) -> Result<()> {
     let greeting = |number| {
         json!({
             "apiVersion": "example.com/v1",
@@ -94,19 +109,19 @@ fn write_greetings(lab: &Lab<'_>, change: u32) -> Result<()> {
     };
     let greetings: String = (1..=OBJECTS).map(|n| greeting(n).to_string()).collect();
     let apply = || {
-        lab.kubectl("apply --server-side -f -")
+        lab.kubectl_command("apply --server-side -f -")
             .read_with_input(&greetings)
     };
-    retry(TIMEOUT, apply).map(drop)
+    wait::until("the apply", TIMEOUT, apply).map(drop)
 }
 
 /// Waits until this instance has reconciled the newest change, and has counted each change once.
-fn wait_until_reconciled(lab: &Lab<'_>, change: u32, instance: &str) -> Result<()> {
+fn wait_until_reconciled(lab: &TestLab, change: u32, instance: &str) -> Result<()> {
     let expect_of_all = |resource: &str, template: &str, expected: String| {
         let objects = format!("{resource} -l app=greeting");
         let template = format!("{{range .items[*]}}{template};{{end}}");
         let expected = format!("{expected};").repeat(OBJECTS);
-        expect(TIMEOUT, &expected, || lab.get(&objects, &template))
+        expect(TIMEOUT, &expected, || get(lab, &objects, &template))
     };
     let status = "{.metadata.generation} {.status.reconciled} {.status.instance}";
     expect_of_all("greetings", status, format!("{change} {change} {instance}"))?;

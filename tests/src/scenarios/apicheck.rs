@@ -6,23 +6,26 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use tempfile::TempDir;
 use xtask::process::{Run, command};
 
-use super::cluster::Master;
-use crate::tools::install_packages;
+use crate::host::TestHost;
+use crate::master::TestMaster;
+use crate::process::kontiki_path;
 
 /// `only` selects cases unless it is empty. The variable `OUT` can name a file for the results.
-pub(crate) fn run(kontiki: &str, recordings: &str, only: &str) -> Result<()> {
+///
+/// # Errors
+/// An answer differs without a known cause.
+pub fn run(recordings: &str, only: &str) -> Result<()> {
     ensure!(
         Path::new(recordings).join("apicheck.py").exists(),
         "RECORDINGS=DIR must name the directory with apicheck.py; the recordings are not in this \
          repository"
     );
-    install_packages("apicheck")?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut master = TestMaster::new(&kontiki_path()?, 1)?;
     // The type of the key that signs tokens and the Service range are those of the recorded server.
-    let dir = TempDir::new()?;
-    let pki = dir.path().join("config/pki");
+    let pki = master.path("config/pki");
     DirBuilder::new().recursive(true).mode(0o700).create(&pki)?;
     command(
         "openssl",
@@ -30,11 +33,13 @@ pub(crate) fn run(kontiki: &str, recordings: &str, only: &str) -> Result<()> {
     )
     .arg(pki.join("sa.key"))
     .read()?;
-    let options = "--controllers= --secure-port=16443 --service-cluster-ip-range=10.96.0.0/16";
-    let master = Master::start(kontiki, dir, options)?;
+    let options = "server --bind-address 127.0.0.1 --node-ip 127.0.0.1 --peer-port 0 \
+        --secure-port 16443 --service-cluster-ip-range 10.96.0.0/16 --controllers";
+    master.start(&Vec::from_iter(options.split(' ').chain([""])))?;
 
     let mut replay = command("python3", "-B tests/scripts/apicheck_replay.py");
-    replay.args([recordings, "--b-kubeconfig", &master.kubeconfig()]);
+    replay.args([recordings, "--b-kubeconfig"]);
+    replay.arg(master.path("config/admin.kubeconfig"));
     replay.args(["--replay", &format!("{recordings}/recorded-1.36.json.gz")]);
     let out = std::env::var("OUT").unwrap_or_default();
     for (option, value) in [("--only", only), ("--out", &out)] {

@@ -11,15 +11,20 @@ use serde_json::{Value, json};
 use xtask::artefacts::web_image;
 use xtask::process::Run;
 
-use super::cluster::{Lab, expect, retry};
+use super::{expect, get};
+use crate::lab::TestLab;
+use crate::wait;
 
 const PROGRAMS: &str = "hostpathplugin csi-node-driver-registrar csi-provisioner csi-attacher \
     csi-resizer csi-snapshotter snapshot-controller";
 const STORAGE: &str = "pvc,pv,volumeattachments,volumesnapshots,volumesnapshotcontents";
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// `dir` has the static [`PROGRAMS`], and the RBAC manifests of their releases in `rbac`.
-pub(crate) fn run(kontiki: &str, dir: &str) -> Result<()> {
+/// `dir` has the static programs, and the RBAC manifests of their releases in `rbac`.
+///
+/// # Errors
+/// A file is missing, or an operation on a volume fails.
+pub fn run(dir: &str) -> Result<()> {
     let dir = Path::new(dir);
     for file in PROGRAMS.split(' ').chain(["rbac"]) {
         ensure!(
@@ -28,9 +33,11 @@ pub(crate) fn run(kontiki: &str, dir: &str) -> Result<()> {
         );
     }
     let image = web_image()?;
-    let lab = Lab::start(kontiki, "--masters 1 --workers 2")?;
+    // Nodes of a lab have a /var of their own, so `dir` may not be visible there.
+    let programs = tempfile::tempdir()?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
     let result = prepare_nodes(&lab, &image)
-        .and_then(|()| deploy(&lab, dir))
+        .and_then(|()| deploy(&lab, dir, programs.path()))
         .and_then(|()| use_volumes(&lab))
         .and_then(|()| delete_volumes(&lab));
     result.inspect_err(|_| {
@@ -40,29 +47,34 @@ pub(crate) fn run(kontiki: &str, dir: &str) -> Result<()> {
             "events --types Warning",
             "logs -l app --prefix --tail 10",
         ] {
-            lab.kubectl(arguments).run().ok();
+            lab.kubectl_command(arguments).run().ok();
         }
     })
 }
 
-fn prepare_nodes(lab: &Lab<'_>, image: &str) -> Result<()> {
+fn prepare_nodes(lab: &TestLab, image: &str) -> Result<()> {
     for node in ["worker-1", "worker-2"] {
-        let import = format!("exec {node} -- kontiki image import");
-        retry(TIMEOUT, || lab.command(&import).arg(image).read())?;
+        let import = || {
+            lab.exec_command(node)
+                .args(["kontiki", "image", "import", image])
+                .read()
+        };
+        wait::until("the import of the image", TIMEOUT, import)?;
     }
     // Snapshots of local volumes need reflinks.
     let mount = "cd /var/lib/kontiki; truncate -s 300M xfs; /usr/sbin/mkfs.xfs -q xfs; \
         mount -o loop xfs kubelet/local-volumes";
-    lab.command("exec worker-1 -- sh -ec").arg(mount).run()
+    lab.exec_command("worker-1")
+        .args(["sh", "-ec", mount])
+        .run()
 }
 
-fn deploy(lab: &Lab<'_>, dir: &Path) -> Result<()> {
-    // Nodes of a lab have a /var of their own, so `dir` may not be visible there.
-    let programs = lab.dir.path().join("programs");
-    fs::create_dir(&programs)?;
-    lab.kubectl("apply -f").arg(dir.join("rbac")).read()?;
-    retry(TIMEOUT, || {
-        lab.kubectl("get volumesnapshotclass local").read()
+fn deploy(lab: &TestLab, dir: &Path, programs: &Path) -> Result<()> {
+    lab.kubectl_command("apply -f")
+        .arg(dir.join("rbac"))
+        .read()?;
+    wait::until("the snapshot class", TIMEOUT, || {
+        lab.kubectl_command("get volumesnapshotclass local").read()
     })?;
     apply(lab, include_str!("csi_sidecars/classes.yaml"))?;
     for program in PROGRAMS.split(' ') {
@@ -119,7 +131,7 @@ fn invocation(program: &str) -> (&str, &str, &str) {
     }
 }
 
-fn use_volumes(lab: &Lab<'_>) -> Result<()> {
+fn use_volumes(lab: &TestLab) -> Result<()> {
     copy_volume(lab, "csi")?;
     expect_field(
         lab,
@@ -131,7 +143,9 @@ fn use_volumes(lab: &Lab<'_>) -> Result<()> {
 
     let patch = |claim: &str, spec: Value| {
         let patch = json!({"spec": spec}).to_string();
-        lab.kubectl("patch pvc").args([claim, "-p", &patch]).read()
+        lab.kubectl_command("patch pvc")
+            .args([claim, "-p", &patch])
+            .read()
     };
     patch(
         "csi",
@@ -150,7 +164,7 @@ fn use_volumes(lab: &Lab<'_>) -> Result<()> {
     )?;
     let resizing = "get pvc/csi-clone -o jsonpath={.status.allocatedResourceStatuses}";
     expect_part(lab, resizing, "NodeResize")?;
-    lab.kubectl("delete pod csi-clone").read()?;
+    lab.kubectl_command("delete pod csi-clone").read()?;
     start_pod(lab, "csi-clone")?;
     expect_file(lab, "csi-clone", "second")?;
     expect_part(lab, "events --for pvc/csi-clone", "exceeds maximum allowed")?;
@@ -158,23 +172,23 @@ fn use_volumes(lab: &Lab<'_>) -> Result<()> {
     Ok(())
 }
 
-fn delete_volumes(lab: &Lab<'_>) -> Result<()> {
+fn delete_volumes(lab: &TestLab) -> Result<()> {
     expect_field(lab, "csistoragecapacities", "{.items[*].capacity}", "40Mi")?;
     start_workload(lab, "large", "csi", "90Mi", &Value::Null)?;
     let messages = "get pod/large -o jsonpath={.status.conditions[*].message}";
     expect_part(lab, messages, "did not have enough free storage")?;
-    lab.kubectl("delete pods,pvc,volumesnapshots -l test=workload --wait=false")
+    lab.kubectl_command("delete pods,pvc,volumesnapshots -l test=workload --wait=false")
         .arg("--field-selector=metadata.name!=large")
         .read()?;
     expect_field(lab, "pod/large", "{.status.phase}", "Running")?;
     println!("a pod waits for capacity, and starts when there is enough");
 
-    lab.kubectl("delete pod/large pvc/large --wait=false")
+    lab.kubectl_command("delete pod/large pvc/large --wait=false")
         .read()?;
     expect(TIMEOUT, "", || {
-        lab.kubectl("get -o name").arg(STORAGE).read()
+        lab.kubectl_command("get -o name").arg(STORAGE).read()
     })?;
-    let on_node = |line: &str| lab.command(&format!("exec worker-1 -- {line}")).read();
+    let on_node = |line: &str| lab.exec_command("worker-1").args(line.split(' ')).read();
     expect(TIMEOUT, "state.json", || on_node("ls /var/lib/hostpath"))?;
     let local_files =
         "find /var/lib/kontiki/kubelet/local-volumes -name file -not -path */deleted-*";
@@ -189,13 +203,13 @@ fn delete_volumes(lab: &Lab<'_>) -> Result<()> {
 
 /// Writes to a new volume of a class, and checks a snapshot of it, a volume from that snapshot, and
 /// a clone. The claim, its pod and its snapshot have the name of the class.
-fn copy_volume(lab: &Lab<'_>, class: &str) -> Result<()> {
+fn copy_volume(lab: &TestLab, class: &str) -> Result<()> {
     let write = |text| {
-        let mut shell = lab.kubectl(&format!("exec {class} -- sh -c"));
+        let mut shell = lab.kubectl_command(&format!("exec {class} -- sh -c"));
         shell.arg(format!("echo {text} >/data/file")).read()
     };
     start_workload(lab, class, class, "10Mi", &Value::Null)?;
-    retry(TIMEOUT, || write("first"))?;
+    wait::until("the first write", TIMEOUT, || write("first"))?;
     let spec = json!({"source": {"persistentVolumeClaimName": class}});
     create(
         lab,
@@ -228,7 +242,7 @@ fn copy_volume(lab: &Lab<'_>, class: &str) -> Result<()> {
 
 /// Creates a claim, and a pod that has it at `/data`.
 fn start_workload(
-    lab: &Lab<'_>,
+    lab: &TestLab,
     name: &str,
     class: &str,
     size: &str,
@@ -244,7 +258,7 @@ fn start_workload(
     start_pod(lab, name)
 }
 
-fn start_pod(lab: &Lab<'_>, claim: &str) -> Result<()> {
+fn start_pod(lab: &TestLab, claim: &str) -> Result<()> {
     // Only worker-1 has reflinks for local volumes; the other pods get there by their topology.
     let selector = (claim == "local").then(|| json!({"kubernetes.io/hostname": "worker-1"}));
     let spec = json!({
@@ -261,34 +275,34 @@ fn start_pod(lab: &Lab<'_>, claim: &str) -> Result<()> {
     create(lab, "v1", "Pod", claim, &spec)
 }
 
-fn create(lab: &Lab<'_>, api_version: &str, kind: &str, name: &str, spec: &Value) -> Result<()> {
+fn create(lab: &TestLab, api_version: &str, kind: &str, name: &str, spec: &Value) -> Result<()> {
     let metadata = json!({"name": name, "labels": {"test": "workload"}});
     let object =
         json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec});
     apply(lab, &object.to_string())
 }
 
-fn apply(lab: &Lab<'_>, manifest: &str) -> Result<()> {
-    lab.kubectl("apply -f -")
+fn apply(lab: &TestLab, manifest: &str) -> Result<()> {
+    lab.kubectl_command("apply -f -")
         .read_with_input(manifest)
         .map(drop)
 }
 
 #[track_caller]
-fn expect_field(lab: &Lab<'_>, objects: &str, template: &str, expected: &str) -> Result<()> {
-    expect(TIMEOUT, expected, || lab.get(objects, template))
+fn expect_field(lab: &TestLab, objects: &str, template: &str, expected: &str) -> Result<()> {
+    expect(TIMEOUT, expected, || get(lab, objects, template))
 }
 
 #[track_caller]
-fn expect_file(lab: &Lab<'_>, pod: &str, expected: &str) -> Result<()> {
+fn expect_file(lab: &TestLab, pod: &str, expected: &str) -> Result<()> {
     let cat = format!("exec {pod} -- cat /data/file");
-    expect(TIMEOUT, expected, || lab.kubectl(&cat).read())
+    expect(TIMEOUT, expected, || lab.kubectl_command(&cat).read())
 }
 
 /// Waits until the output of kubectl contains a text.
-fn expect_part(lab: &Lab<'_>, arguments: &str, part: &str) -> Result<()> {
-    retry(TIMEOUT, || {
-        let text = lab.kubectl(arguments).read()?;
+fn expect_part(lab: &TestLab, arguments: &str, part: &str) -> Result<()> {
+    wait::until(part, TIMEOUT, || {
+        let text = lab.kubectl_command(arguments).read()?;
         ensure!(
             text.contains(part),
             "`kubectl {arguments}` lacks {part:?}: {text}"
