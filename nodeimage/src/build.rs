@@ -189,7 +189,7 @@ fn fingerprint(inputs: &BuildInputs, scope: BuildScope) -> Result<String> {
     let options = format!("{scope:?} {}\n", inputs.compression_level);
     let keys = &inputs.trusted_keys;
     let text = format!("{programs:?}{options}{keys}{}", inputs.lock.text());
-    Ok(lock::hex(&digest(&SHA256, text.as_bytes())))
+    Ok(hex::encode(digest(&SHA256, text.as_bytes())))
 }
 
 /// Writes the tree as a squashfs file system.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use ring::digest::{self, Digest, SHA256};
+use ring::digest::{self, SHA256};
 use rustix::fs::FlockOperation;
 
 use crate::command::run;
@@ -181,16 +181,10 @@ fn checksum(file: &Path) -> Result<String> {
     let (mut context, mut buffer) = (digest::Context::new(&SHA256), vec![0; BUFFER_BYTES]);
     loop {
         match reader.read(&mut buffer).with_context(unreadable)? {
-            0 => return Ok(hex(&context.finish())),
+            0 => return Ok(hex::encode(context.finish())),
             n => context.update(&buffer[..n]),
         }
     }
-}
-
-/// A digest as hexadecimal digits.
-pub(crate) fn hex(digest: &Digest) -> String {
-    let bytes = digest.as_ref().iter();
-    bytes.map(|b| format!("{b:02x}")).collect()
 }
 
 fn cached_path(cache: &Path, package: &LockedPackage) -> PathBuf {

@@ -337,9 +337,7 @@ fn unowned_finalizers(request: &Request, answers: &mut Answers) -> bool {
     let differences = answers.differences();
     let mut signatures = Vec::from_iter(differences.iter().map(signature_in_object));
     // The removal is a write, or for a deleted object the end.
-    signatures.retain(|s| {
-        !s.starts_with("metadata.resourceVersion") && !s.starts_with("metadata.managedFields")
-    });
+    signatures.retain(|signature| !follows_from_managers(signature));
     let is_known = request.content_type == APPLY
         && managers.iter().any(owns_only_the_list)
         && signatures == ["metadata.finalizers: value only in Kontiki"];
@@ -435,9 +433,16 @@ fn state_before_deletion(request: &Request, answers: &mut Answers) -> bool {
 
 /// Another manager alone makes a write, and so another version.
 fn differ_only_in_managers(answers: &Answers) -> bool {
-    let known = ["metadata.managedFields", "metadata.resourceVersion"];
-    let is_known = |d: &Difference| known.iter().any(|k| signature_in_object(d).starts_with(k));
-    answers.differences().iter().all(is_known)
+    let differences = answers.differences();
+    differences
+        .iter()
+        .map(signature_in_object)
+        .all(follows_from_managers)
+}
+
+fn follows_from_managers(signature: &str) -> bool {
+    let fields = ["metadata.managedFields", "metadata.resourceVersion"];
+    fields.iter().any(|field| signature.starts_with(field))
 }
 
 /// The object of an answer, which may be a table with one row.

@@ -11,7 +11,8 @@ use crate::allocator::Allocations;
 
 /// The limits are checked after this much work.
 const CHECK_INTERVAL: u64 = 256 << 10;
-const STEP_WORK: usize = 40;
+/// The work of a [`step`].
+pub const STEP_WORK: usize = 40;
 
 /// What a request may use.
 #[derive(Clone, Copy, Debug)]

@@ -16,5 +16,7 @@ mod budget;
 mod lazy;
 
 pub use allocator::{Allocations, CountingAllocator};
-pub use budget::{BudgetExceeded, RequestBudget, charge, exempt, grant, renew, reserve, step};
+pub use budget::{
+    BudgetExceeded, RequestBudget, STEP_WORK, charge, exempt, grant, renew, reserve, step,
+};
 pub use lazy::Lazy;

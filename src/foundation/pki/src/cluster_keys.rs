@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 
 use crate::files::ReadableBy;
@@ -295,11 +295,10 @@ impl ClusterKeys {
             }
         }
         if self.service_account_key_pem.is_empty() {
-            let key =
-                KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| Error::Issue {
-                    subject: "service accounts".into(),
-                    source,
-                })?;
+            let key = crate::ca::generate_key().map_err(|source| Error::Issue {
+                subject: "service accounts".into(),
+                source,
+            })?;
             self.service_account_key_pem = key.serialize_pem();
         }
         Ok(())

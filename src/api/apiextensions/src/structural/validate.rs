@@ -2,6 +2,7 @@
 //! gives the same messages as upstream's OpenAPI validator. No I/O.
 
 use kontiki_api::field::{ErrorKind, FieldPath};
+use kontiki_cost::STEP_WORK;
 use kontiki_json::{Map, Value};
 
 use super::correlation::{OldItems, is_unchanged};
@@ -101,11 +102,10 @@ pub(super) fn validate(
 
 /// The work of reading a value without its children. Each alternative of a schema reads it again.
 fn reading_work(value: &Value) -> usize {
-    const VALUE_WORK: usize = 40;
-    VALUE_WORK
+    STEP_WORK
         + match value {
             Value::String(text) => text.len(),
-            Value::Object(map) => map.len() * VALUE_WORK,
+            Value::Object(map) => map.len() * STEP_WORK,
             _ => 0,
         }
 }

@@ -42,8 +42,25 @@ pub fn remove(headers: &mut HeaderMap) {
     }
 }
 
-fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let header = headers.get(SEC_WEBSOCKET_PROTOCOL);
-    let protocols = header.and_then(|v| v.to_str().ok()).unwrap_or_default();
-    protocols.split(',').map(str::trim)
+/// The WebSocket subprotocols that a client offers, including one with a token.
+pub fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter();
+    let offered = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
+    offered.map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_in_a_second_header_counts_and_is_not_passed_on() {
+        let mut headers = HeaderMap::new();
+        for list in ["chat".to_owned(), format!("{WEBSOCKET_PREFIX}YQ, mail")] {
+            headers.append(SEC_WEBSOCKET_PROTOCOL, list.try_into().expect("a value"));
+        }
+        assert_eq!(parse(&headers).as_deref(), Some("a"));
+        remove(&mut headers);
+        assert_eq!(Vec::from_iter(subprotocols(&headers)), ["chat", "mail"]);
+    }
 }

@@ -16,7 +16,7 @@ use http::{Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use kontiki_auth::authenticator::bearer_token::WEBSOCKET_PREFIX;
+use kontiki_auth::authenticator::bearer_token::{WEBSOCKET_PREFIX, subprotocols};
 use kontiki_base::Tasks;
 use kontiki_listener::{HttpRequest, UnsentLimit};
 use tokio_tungstenite::WebSocketStream;
@@ -51,10 +51,8 @@ impl Handshake {
     /// `None` for any other request.
     pub(crate) fn of(req: &HttpRequest) -> Option<Handshake> {
         let headers = is_websocket(req).then(|| req.headers())?;
-        let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter();
-        let offered = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
         let is_protocol = |name: &&str| !name.is_empty() && !name.starts_with(WEBSOCKET_PREFIX);
-        let protocols = offered.map(str::trim).filter(is_protocol);
+        let protocols = subprotocols(headers).filter(is_protocol);
         Some(Handshake {
             protocols: protocols.map(str::to_owned).collect(),
             accept_key: derive_accept_key(headers.get(SEC_WEBSOCKET_KEY)?.as_bytes()),
