@@ -8,6 +8,30 @@ use jiff::{SignedDuration, Timestamp, ToSpan, ZonedDateTime};
 
 use crate::go_duration::{self, GO_UNITS};
 
+/// Why a schedule is invalid, in upstream's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum ScheduleError {
+    #[error("failed to parse duration {EVERY}{0}: time: invalid duration {0:?}")]
+    Interval(String),
+    #[error("unrecognized descriptor: {0}")]
+    Descriptor(String),
+    #[error("expected exactly 5 fields, found {0}: [{1}]")]
+    FieldCount(usize, String),
+    #[error("the field {0:?} has no value")]
+    EmptyField(String),
+    #[error("failed to parse int from {0}: strconv.Atoi: parsing {0:?}: invalid syntax")]
+    Number(String),
+    #[error("step of range should be a positive number: {0}")]
+    ZeroStep(String),
+    #[error("beginning of range ({0}) below minimum ({1}): {2}")]
+    BelowMinimum(u32, u32, String),
+    #[error("end of range ({0}) above maximum ({1}): {2}")]
+    AboveMaximum(u32, u32, String),
+    #[error("beginning of range ({0}) beyond end of range ({1}): {2}")]
+    Reversed(u32, u32, String),
+}
+
 /// A field of a schedule.
 struct CronField {
     min: u32,
@@ -90,34 +114,27 @@ impl Schedule {
     /// Parses a schedule.
     ///
     /// # Errors
-    /// Returns upstream's error message.
-    pub fn parse(schedule: &str) -> Result<Schedule, String> {
+    /// [`ScheduleError`].
+    pub fn parse(schedule: &str) -> Result<Schedule, ScheduleError> {
         let mut text = schedule;
         if schedule.starts_with('@') {
             if let Some(interval) = schedule.strip_prefix(EVERY) {
-                let interval = go_duration::parse(interval, GO_UNITS).ok_or_else(|| {
-                    format!(
-                        "failed to parse duration {schedule}: time: invalid duration {interval:?}"
-                    )
-                })?;
+                let interval = go_duration::parse(interval, GO_UNITS)
+                    .ok_or_else(|| ScheduleError::Interval(interval.into()))?;
                 let seconds = Duration::from_secs(interval.as_secs().max(1));
                 return Ok(Schedule(ScheduleForm::Every(seconds)));
             }
             let known = DESCRIPTORS.iter().find(|(name, _)| *name == schedule);
-            (_, text) = *known.ok_or_else(|| format!("unrecognized descriptor: {schedule}"))?;
+            (_, text) = *known.ok_or_else(|| ScheduleError::Descriptor(schedule.into()))?;
         }
         let fields: Vec<&str> = text.split_whitespace().collect();
         if fields.len() != FIELDS.len() {
-            return Err(format!(
-                "expected exactly 5 fields, found {}: [{}]",
-                fields.len(),
-                fields.join(" ")
-            ));
+            return Err(ScheduleError::FieldCount(fields.len(), fields.join(" ")));
         }
         let mut values = [Values::default(); 5];
         for ((values, text), field) in values.iter_mut().zip(fields).zip(&FIELDS) {
             if text.bytes().all(|b| b == b',') {
-                return Err(format!("the field {text:?} has no value"));
+                return Err(ScheduleError::EmptyField(text.into()));
             }
             for part in text.split(',').filter(|part| !part.is_empty()) {
                 let range = parse_range(part, field)?;
@@ -177,7 +194,7 @@ impl Schedule {
 }
 
 /// One of `*`, `n`, `n-m`, each with an optional `/step`.
-fn parse_range(part: &str, field: &CronField) -> Result<Values, String> {
+fn parse_range(part: &str, field: &CronField) -> Result<Values, ScheduleError> {
     let CronField { min, max, names } = *field;
     let number = |s: &str| {
         let named = names
@@ -186,9 +203,9 @@ fn parse_range(part: &str, field: &CronField) -> Result<Values, String> {
             .and_then(|i| u32::try_from(i).ok());
         match named {
             Some(i) => Ok(i + min),
-            None => s.parse::<u32>().map_err(|_| {
-                format!("failed to parse int from {s}: strconv.Atoi: parsing {s:?}: invalid syntax")
-            }),
+            None => s
+                .parse::<u32>()
+                .map_err(|_| ScheduleError::Number(s.into())),
         }
     };
     let (body, step) = part
@@ -208,22 +225,16 @@ fn parse_range(part: &str, field: &CronField) -> Result<Values, String> {
     };
     let step = step.map_or(Ok(1), number)?;
     if step == 0 {
-        return Err(format!("step of range should be a positive number: {part}"));
+        return Err(ScheduleError::ZeroStep(part.into()));
     }
     if start < min {
-        return Err(format!(
-            "beginning of range ({start}) below minimum ({min}): {part}"
-        ));
+        return Err(ScheduleError::BelowMinimum(start, min, part.into()));
     }
     if end > max {
-        return Err(format!(
-            "end of range ({end}) above maximum ({max}): {part}"
-        ));
+        return Err(ScheduleError::AboveMaximum(end, max, part.into()));
     }
     if start > end {
-        return Err(format!(
-            "beginning of range ({start}) beyond end of range ({end}): {part}"
-        ));
+        return Err(ScheduleError::Reversed(start, end, part.into()));
     }
     let values = (start..=end).step_by(usize::try_from(step).unwrap_or(usize::MAX));
     Ok(Values {
@@ -236,7 +247,7 @@ fn parse_range(part: &str, field: &CronField) -> Result<Values, String> {
 mod tests {
     use super::*;
 
-    fn check(schedule: &str) -> Result<(), String> {
+    fn check(schedule: &str) -> Result<(), ScheduleError> {
         Schedule::parse(schedule).map(drop)
     }
 
@@ -265,7 +276,7 @@ mod tests {
             assert!(check(bad).is_err(), "{bad}");
         }
         assert_eq!(
-            check("x").expect_err("too few"),
+            check("x").expect_err("too few").to_string(),
             "expected exactly 5 fields, found 1: [x]"
         );
     }

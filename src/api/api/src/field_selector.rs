@@ -23,19 +23,33 @@ pub struct Selector {
     pub terms: Vec<Term>,
 }
 
+/// Why a field selector is invalid, in upstream's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum SelectorError {
+    #[error("a selector may have at most {TERMS_MAX} terms")]
+    TooManyTerms,
+    #[error("invalid selector: '{0}'; can't understand '{1}'")]
+    NoOperator(String, String),
+    #[error("invalid field selector: invalid escape sequence: \\{0}")]
+    Escape(String),
+    #[error("invalid field selector: unescaped character in value: {0}")]
+    Unescaped(String),
+}
+
 impl Selector {
     /// Parses the text form; `\`, `,` and `=` may be escaped with `\`.
     ///
     /// # Errors
-    /// The message of upstream.
-    pub fn parse(text: &str) -> Result<Selector, String> {
+    /// [`SelectorError`].
+    pub fn parse(text: &str) -> Result<Selector, SelectorError> {
         let mut terms = Vec::new();
         for part in split_terms(text).into_iter().filter(|p| !p.is_empty()) {
             if terms.len() == TERMS_MAX {
-                return Err(format!("a selector may have at most {TERMS_MAX} terms"));
+                return Err(SelectorError::TooManyTerms);
             }
             let (field, op, value) = split_term(&part)
-                .ok_or_else(|| format!("invalid selector: '{text}'; can't understand '{part}'"))?;
+                .ok_or_else(|| SelectorError::NoOperator(text.into(), part.clone()))?;
             terms.push(Term {
                 field: field.into(),
                 value: unescape(value)?,
@@ -112,24 +126,17 @@ fn split_term(term: &str) -> Option<(&str, &'static str, &str)> {
     None
 }
 
-fn unescape(value: &str) -> Result<String, String> {
+fn unescape(value: &str) -> Result<String, SelectorError> {
     let mut out = String::with_capacity(value.len());
     let mut chars = value.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {
                 Some(c @ ('\\' | ',' | '=')) => out.push(c),
-                Some(c) => {
-                    return Err(format!(
-                        "invalid field selector: invalid escape sequence: \\{c}"
-                    ));
-                }
-                None => return Err("invalid field selector: invalid escape sequence: \\".into()),
+                other => return Err(SelectorError::Escape(String::from_iter(other))),
             },
             '=' => {
-                return Err(format!(
-                    "invalid field selector: unescaped character in value: {value}"
-                ));
+                return Err(SelectorError::Unescaped(value.into()));
             }
             c => out.push(c),
         }

@@ -22,12 +22,36 @@ pub struct Url {
     pub fragment: String,
 }
 
+/// The part of a URL that is malformed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum UrlError {
+    #[error("invalid control character in URL")]
+    ControlCharacter,
+    #[error("invalid URI for request")]
+    Relative,
+    #[error("invalid scheme")]
+    Scheme,
+    #[error("invalid user information")]
+    User,
+    #[error("missing ']' in host")]
+    Bracket,
+    #[error("invalid IPv6 address")]
+    Ipv6Address,
+    #[error("invalid port after host")]
+    Port,
+    #[error("invalid character in host name")]
+    Host,
+    #[error("invalid URL escape")]
+    Escape,
+}
+
 impl Url {
     /// Parses an absolute or a relative URL (`url.Parse`).
     ///
     /// # Errors
-    /// Names the part that is malformed.
-    pub fn parse(text: &str) -> Result<Url, &'static str> {
+    /// [`UrlError`].
+    pub fn parse(text: &str) -> Result<Url, UrlError> {
         let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
         let mut url = parse(text, true)?;
         url.fragment = with_valid_escapes(fragment)?;
@@ -38,8 +62,8 @@ impl Url {
     /// meaning in these.
     ///
     /// # Errors
-    /// Names the part that is malformed.
-    pub fn parse_request_uri(text: &str) -> Result<Url, &'static str> {
+    /// [`UrlError`].
+    pub fn parse_request_uri(text: &str) -> Result<Url, UrlError> {
         parse(text, false)
     }
 
@@ -68,9 +92,9 @@ impl Url {
     }
 }
 
-fn parse(text: &str, may_be_relative: bool) -> Result<Url, &'static str> {
+fn parse(text: &str, may_be_relative: bool) -> Result<Url, UrlError> {
     if text.contains(|c: char| c.is_ascii_control()) {
-        return Err("invalid control character in URL");
+        return Err(UrlError::ControlCharacter);
     }
     let is_scheme =
         |s: &str| s.starts_with(|c: char| c.is_ascii_alphabetic()) && consists_of(s, b"+-.");
@@ -86,9 +110,9 @@ fn parse(text: &str, may_be_relative: bool) -> Result<Url, &'static str> {
         if !scheme.is_empty() {
             return Ok(url);
         } else if !may_be_relative {
-            return Err("invalid URI for request");
+            return Err(UrlError::Relative);
         } else if path.split('/').next().is_some_and(|s| s.contains(':')) {
-            return Err("invalid scheme");
+            return Err(UrlError::Scheme);
         }
     }
     if let Some(rest) = path.strip_prefix("//")
@@ -98,7 +122,7 @@ fn parse(text: &str, may_be_relative: bool) -> Result<Url, &'static str> {
         (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if let Some((user, rest)) = host.rsplit_once('@') {
             if !consists_of(user, b"-._:~!$&'()*+,;=%@") {
-                return Err("invalid user information");
+                return Err(UrlError::User);
             }
             url.user = Some(with_valid_escapes(user)?);
             host = rest;
@@ -109,17 +133,15 @@ fn parse(text: &str, may_be_relative: bool) -> Result<Url, &'static str> {
     Ok(url)
 }
 
-fn parse_host(scheme: &str, host: &str) -> Result<String, &'static str> {
+fn parse_host(scheme: &str, host: &str) -> Result<String, UrlError> {
     let is_plain = |byte| is_alphanumeric_or(byte, b"-_.~!$&'()*+,;=:]<>\"%");
     let bracketed = host.strip_prefix('[');
     let port = match bracketed {
         Some(rest) => {
-            let (address, port) = rest.rsplit_once(']').ok_or("missing ']' in host")?;
+            let (address, port) = rest.rsplit_once(']').ok_or(UrlError::Bracket)?;
             let zoned = address.split_once("%25").filter(|(_, z)| !z.is_empty());
             let address = zoned.map_or(address, |(address, _)| address);
-            address
-                .parse::<Ipv6Addr>()
-                .or(Err("invalid IPv6 address"))?;
+            address.parse::<Ipv6Addr>().or(Err(UrlError::Ipv6Address))?;
             port
         }
         None if matches!(scheme, "http" | "https") => &host[host.find(':').unwrap_or(host.len())..],
@@ -127,7 +149,7 @@ fn parse_host(scheme: &str, host: &str) -> Result<String, &'static str> {
         None => &host[host.rfind(':').unwrap_or(host.len())..],
     };
     if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_port) {
-        return Err("invalid port after host");
+        return Err(UrlError::Port);
     }
     let may_be_escaped = |byte: u8| match bracketed {
         Some(_) => is_plain(byte) || b" [".contains(&byte),
@@ -137,7 +159,7 @@ fn parse_host(scheme: &str, host: &str) -> Result<String, &'static str> {
     if !bytes.all(|byte| is_plain(byte) || !byte.is_ascii())
         || !escapes(host).all(|byte| byte.is_some_and(may_be_escaped))
     {
-        return Err("invalid character in host name");
+        return Err(UrlError::Host);
     }
     Ok(percent_decode_str(host).decode_utf8_lossy().into_owned())
 }
@@ -150,9 +172,9 @@ fn escapes(text: &str) -> impl Iterator<Item = Option<u8>> {
     })
 }
 
-fn with_valid_escapes(text: &str) -> Result<String, &'static str> {
+fn with_valid_escapes(text: &str) -> Result<String, UrlError> {
     let is_valid = escapes(text).all(|byte| byte.is_some());
-    is_valid.then(|| text.into()).ok_or("invalid URL escape")
+    is_valid.then(|| text.into()).ok_or(UrlError::Escape)
 }
 
 fn is_port(text: &str) -> bool {

@@ -149,8 +149,8 @@ impl Selector {
     /// Parses the text form: `a=b,c!=d,e in (f,g),h notin (i),j,!k,l>1,m<2`.
     ///
     /// # Errors
-    /// The message of upstream.
-    pub fn parse(text: &str) -> Result<Selector, String> {
+    /// [`SelectorError`].
+    pub fn parse(text: &str) -> Result<Selector, SelectorError> {
         let tokens = lex(text);
         let mut parser = SelectorParser {
             tokens: &tokens,
@@ -168,19 +168,14 @@ impl Selector {
                         SelectorToken::Comma => {
                             if !matches!(parser.peek(), SelectorToken::Word(_) | SelectorToken::Not)
                             {
-                                return Err(format!(
-                                    "found '{}', expected: identifier after ','",
-                                    parser.peek()
-                                ));
+                                return Err(parser.peek().unexpected("identifier after ','"));
                             }
                         }
-                        t => return Err(format!("found '{t}', expected: ',' or 'end of string'")),
+                        t => return Err(t.unexpected("',' or 'end of string'")),
                     }
                 }
                 t => {
-                    return Err(format!(
-                        "found '{t}', expected: !, identifier, or 'end of string'"
-                    ));
+                    return Err(t.unexpected("!, identifier, or 'end of string'"));
                 }
             }
         }
@@ -211,11 +206,41 @@ impl fmt::Display for Selector {
     }
 }
 
-fn check_count(requirements: usize) -> Result<(), String> {
+/// Why a label selector is invalid, in upstream's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum SelectorError {
+    #[error("found '{found}', expected: {expected}")]
+    Unexpected {
+        found: String,
+        expected: &'static str,
+    },
+    #[error("found '{0}' expected: '('")]
+    NoList(String),
+    #[error("key: Invalid value: {0:?}: {1}")]
+    Key(String, String),
+    #[error("values[{index}][{key}]: Invalid value: {value:?}: {why}")]
+    Value {
+        index: usize,
+        key: String,
+        value: String,
+        why: String,
+    },
+    #[error(
+        "values[0]: Invalid value: {0:?}: for 'Gt', 'Lt' operators, the value must be an integer"
+    )]
+    NotAnInteger(String),
+    #[error("{0:?} is not a valid label selector operator")]
+    Operator(String),
+    #[error("a selector may have at most {REQUIREMENTS_MAX} requirements")]
+    TooManyRequirements,
+    #[error("{0}")]
+    Malformed(String),
+}
+
+fn check_count(requirements: usize) -> Result<(), SelectorError> {
     if requirements > REQUIREMENTS_MAX {
-        return Err(format!(
-            "a selector may have at most {REQUIREMENTS_MAX} requirements"
-        ));
+        return Err(SelectorError::TooManyRequirements);
     }
     Ok(())
 }
@@ -233,6 +258,13 @@ enum SelectorToken {
     Close,
     Comma,
     End,
+}
+
+impl SelectorToken {
+    fn unexpected(&self, expected: &'static str) -> SelectorError {
+        let found = self.to_string();
+        SelectorError::Unexpected { found, expected }
+    }
 }
 
 impl fmt::Display for SelectorToken {
@@ -301,17 +333,17 @@ impl SelectorParser<'_> {
         t
     }
 
-    fn requirement(&mut self) -> Result<Requirement, String> {
+    fn requirement(&mut self) -> Result<Requirement, SelectorError> {
         let negated = self.peek() == SelectorToken::Not;
         if negated {
             self.next();
         }
         let SelectorToken::Word(key) = self.next() else {
             self.position -= 1;
-            return Err(format!("found '{}', expected: identifier", self.peek()));
+            return Err(self.peek().unexpected("identifier"));
         };
         if let Some(e) = names::qualified_name_errors(&key).first() {
-            return Err(format!("key: Invalid value: {key:?}: {e}"));
+            return Err(SelectorError::Key(key, e.clone()));
         }
         let with_key = |operator, values| {
             Ok(Requirement {
@@ -339,9 +371,7 @@ impl SelectorParser<'_> {
             SelectorToken::Word(w) if w == "in" => (LabelOperator::In, self.list()?),
             SelectorToken::Word(w) if w == "notin" => (LabelOperator::NotIn, self.list()?),
             t => {
-                return Err(format!(
-                    "found '{t}', expected: in, notin, =, ==, !=, gt, lt"
-                ));
+                return Err(t.unexpected("in, notin, =, ==, !=, gt, lt"));
             }
         };
         if matches!(
@@ -349,34 +379,36 @@ impl SelectorParser<'_> {
             LabelOperator::GreaterThan | LabelOperator::LessThan
         ) && values[0].parse::<i64>().is_err()
         {
-            return Err(format!(
-                "values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer",
-                values[0]
-            ));
+            return Err(SelectorError::NotAnInteger(values[0].clone()));
         }
         for (i, v) in values.iter().enumerate() {
             if let Some(e) = names::label_value_errors(v).first() {
-                return Err(format!("values[{i}][{key}]: Invalid value: {v:?}: {e}"));
+                return Err(SelectorError::Value {
+                    index: i,
+                    key,
+                    value: v.clone(),
+                    why: e.clone(),
+                });
             }
         }
         with_key(operator, values)
     }
 
-    fn value(&mut self) -> Result<String, String> {
+    fn value(&mut self) -> Result<String, SelectorError> {
         match self.peek() {
             SelectorToken::Word(w) => {
                 self.next();
                 Ok(w)
             }
             SelectorToken::End | SelectorToken::Comma => Ok(String::new()),
-            t => Err(format!("found '{t}', expected: identifier")),
+            t => Err(t.unexpected("identifier")),
         }
     }
 
-    fn list(&mut self) -> Result<Vec<String>, String> {
+    fn list(&mut self) -> Result<Vec<String>, SelectorError> {
         if self.next() != SelectorToken::Open {
             self.position -= 1;
-            return Err(format!("found '{}' expected: '('", self.peek()));
+            return Err(SelectorError::NoList(self.peek().to_string()));
         }
         let mut values = Vec::new();
         loop {
@@ -386,7 +418,7 @@ impl SelectorParser<'_> {
                     match self.next() {
                         SelectorToken::Comma => {}
                         SelectorToken::Close => break,
-                        t => return Err(format!("found '{t}', expected: ',' or ')'")),
+                        t => return Err(t.unexpected("',' or ')'")),
                     }
                 }
                 SelectorToken::Comma => values.push(String::new()),
@@ -395,7 +427,7 @@ impl SelectorParser<'_> {
                     values.push(String::new());
                     break;
                 }
-                t => return Err(format!("found '{t}', expected: ',', ')' or identifier")),
+                t => return Err(t.unexpected("',', ')' or identifier")),
             }
         }
         values.sort();
@@ -434,7 +466,7 @@ impl LabelSelector {
     ///
     /// # Errors
     /// If an operator is unknown, or there are more than [`REQUIREMENTS_MAX`] requirements.
-    pub fn to_selector(&self) -> Result<Selector, String> {
+    pub fn to_selector(&self) -> Result<Selector, SelectorError> {
         let mut selector = Selector::from_map(&self.match_labels);
         for expression in &self.match_expressions {
             let operator = match expression.operator.as_str() {
@@ -442,7 +474,7 @@ impl LabelSelector {
                 "NotIn" => LabelOperator::NotIn,
                 "Exists" => LabelOperator::Exists,
                 "DoesNotExist" => LabelOperator::DoesNotExist,
-                other => return Err(format!("{other:?} is not a valid label selector operator")),
+                other => return Err(SelectorError::Operator(other.into())),
             };
             let mut values = expression.values.clone();
             values.sort();

@@ -47,7 +47,7 @@ pub struct TranslatedPattern {
 ///
 /// # Errors
 /// Go's message for an expression that is not valid.
-pub fn translate_go_regex(expression: &str) -> Result<TranslatedPattern, String> {
+pub fn translate_go_regex(expression: &str) -> Result<TranslatedPattern, PatternError> {
     let mut translation = PatternTranslation {
         expression,
         rest: expression,
@@ -74,8 +74,17 @@ pub fn translate_go_regex(expression: &str) -> Result<TranslatedPattern, String>
     })
 }
 
-fn error(code: &str, expression: &str) -> String {
-    format!("error parsing regexp: {code}: `{expression}`")
+/// Why Go refuses a regular expression, in its words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("error parsing regexp: {code}: `{part}`")]
+pub struct PatternError {
+    code: &'static str,
+    part: String,
+}
+
+fn error(code: &'static str, part: &str) -> PatternError {
+    let part = part.to_owned();
+    PatternError { code, part }
 }
 
 /// The size of a part with its repetitions written out, and the highest product of nested
@@ -120,7 +129,7 @@ struct PatternTranslation<'a> {
 }
 
 impl<'a> PatternTranslation<'a> {
-    fn translate_token(&mut self) -> Result<(), String> {
+    fn translate_token(&mut self) -> Result<(), PatternError> {
         let token_start = self.rest;
         let repeat = self.last_repeat.take();
         let Some(c) = self.next_char() else {
@@ -197,7 +206,7 @@ impl<'a> PatternTranslation<'a> {
         }
     }
 
-    fn push_size(&mut self, units: usize) -> Result<(), String> {
+    fn push_size(&mut self, units: usize) -> Result<(), PatternError> {
         self.check_size(units)?;
         let group = self.current_group();
         group.finish_operand();
@@ -205,14 +214,14 @@ impl<'a> PatternTranslation<'a> {
         Ok(())
     }
 
-    fn check_size(&mut self, more: usize) -> Result<(), String> {
+    fn check_size(&mut self, more: usize) -> Result<(), PatternError> {
         if self.current_group().total.units.saturating_add(more) > SIZE_MAX {
             return Err(error("expression too large", self.expression));
         }
         Ok(())
     }
 
-    fn open_group(&mut self, token_start: &'a str) -> Result<(), String> {
+    fn open_group(&mut self, token_start: &'a str) -> Result<(), PatternError> {
         if self.groups.len() > DEPTH_MAX {
             return Err(error("expression nests too deeply", self.expression));
         }
@@ -261,7 +270,7 @@ impl<'a> PatternTranslation<'a> {
         Ok(())
     }
 
-    fn close_group(&mut self) -> Result<(), String> {
+    fn close_group(&mut self) -> Result<(), PatternError> {
         self.out.push(')');
         if self.groups.len() == 1 {
             return Err(error("unexpected )", self.expression));
@@ -281,7 +290,7 @@ impl<'a> PatternTranslation<'a> {
         token_start: &'a str,
         previous: Option<&'a str>,
         count_max: usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), PatternError> {
         if self.consume_prefix("?") {
             self.out.push('?');
         }
@@ -326,7 +335,7 @@ impl<'a> PatternTranslation<'a> {
         Some(counts)
     }
 
-    fn escape(&mut self, token_start: &'a str) -> Result<(), String> {
+    fn escape(&mut self, token_start: &'a str) -> Result<(), PatternError> {
         match self.rest.chars().next() {
             Some(c @ ('A' | 'z')) => {
                 self.next_char();
@@ -360,7 +369,7 @@ impl<'a> PatternTranslation<'a> {
 
     /// Translates `\d`, `\p{Greek}` and the like after a backslash. Returns false, and consumes
     /// nothing, for other escapes.
-    fn class_escape(&mut self, token_start: &'a str) -> Result<bool, String> {
+    fn class_escape(&mut self, token_start: &'a str) -> Result<bool, PatternError> {
         let class = match self.rest.chars().next() {
             Some('d') => "[0-9]",
             Some('D') => "[^0-9]",
@@ -401,7 +410,7 @@ impl<'a> PatternTranslation<'a> {
     }
 
     /// Reads a character after a backslash.
-    fn escaped_char(&mut self, token_start: &'a str) -> Result<char, String> {
+    fn escaped_char(&mut self, token_start: &'a str) -> Result<char, PatternError> {
         let Some(c) = self.next_char() else {
             return Err(error("trailing backslash at end of expression", ""));
         };
@@ -448,7 +457,7 @@ impl<'a> PatternTranslation<'a> {
     }
 
     /// Translates a class after its opening bracket.
-    fn class(&mut self, opening: &'a str) -> Result<(), String> {
+    fn class(&mut self, opening: &'a str) -> Result<(), PatternError> {
         self.out.push('[');
         if self.consume_prefix("^") {
             self.out.push('^');
@@ -509,7 +518,7 @@ impl<'a> PatternTranslation<'a> {
         }
     }
 
-    fn class_char(&mut self, opening: &'a str) -> Result<char, String> {
+    fn class_char(&mut self, opening: &'a str) -> Result<char, PatternError> {
         let token_start = self.rest;
         match self.next_char() {
             Some('\\') => self.escaped_char(token_start),
@@ -573,7 +582,7 @@ mod tests {
         ] {
             let expected = format!("error parsing regexp: {why}");
             assert_eq!(
-                translate_go_regex(expression),
+                translate_go_regex(expression).map_err(|e| e.to_string()),
                 Err(expected),
                 "{expression}"
             );

@@ -410,6 +410,18 @@ impl ApiError {
     }
 }
 
+impl From<crate::labels::SelectorError> for ApiError {
+    fn from(error: crate::labels::SelectorError) -> ApiError {
+        ApiError::bad_request(error.to_string())
+    }
+}
+
+impl From<crate::field_selector::SelectorError> for ApiError {
+    fn from(error: crate::field_selector::SelectorError) -> ApiError {
+        ApiError::bad_request(error.to_string())
+    }
+}
+
 impl From<BudgetExceeded> for ApiError {
     fn from(why: BudgetExceeded) -> ApiError {
         let remedy = "shorten its lists, simplify its expressions, or split the object";

@@ -11,6 +11,26 @@ use kontiki_json::Value;
 /// The longest path, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
 
+/// Why a path is invalid, or is not supported.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum JsonPathError {
+    #[error("a JSON path has at most {PATH_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("a name is missing before {0:?}")]
+    NoName(String),
+    #[error("a bracket is not closed")]
+    OpenBracket,
+    #[error("[{0}] is not supported")]
+    Subscript(String),
+    #[error("filters cannot be nested")]
+    NestedFilter,
+    #[error("the filter {0:?} does not begin with @")]
+    FilterStart(String),
+    #[error("{0:?} is neither text in quotes nor a number")]
+    Operand(String),
+}
+
 /// A parsed path.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JsonPath(Vec<JsonPathStep>);
@@ -59,10 +79,10 @@ impl JsonPath {
     /// Parses a path such as `.status.conditions[?(@.type=="Ready")].status`.
     ///
     /// # Errors
-    /// Returns a description of the unsupported syntax.
-    pub fn parse(text: &str) -> Result<JsonPath, String> {
+    /// [`JsonPathError`].
+    pub fn parse(text: &str) -> Result<JsonPath, JsonPathError> {
         if text.len() > PATH_BYTES_MAX {
-            return Err(format!("a JSON path has at most {PATH_BYTES_MAX} bytes"));
+            return Err(JsonPathError::TooLong);
         }
         let mut steps = Vec::new();
         let mut rest = text.strip_prefix('$').unwrap_or(text);
@@ -175,7 +195,7 @@ impl JsonPathFilter {
 }
 
 /// Parses a name up to the next unescaped `.` or `[`.
-fn parse_field(text: &str) -> Result<(JsonPathStep, &str), String> {
+fn parse_field(text: &str) -> Result<(JsonPathStep, &str), JsonPathError> {
     let mut name = String::new();
     let mut chars = text.char_indices();
     let mut end = text.len();
@@ -190,15 +210,15 @@ fn parse_field(text: &str) -> Result<(JsonPathStep, &str), String> {
         }
     }
     match name.as_str() {
-        "" => Err(format!("a name is missing before {:?}", &text[end..])),
+        "" => Err(JsonPathError::NoName(text[end..].into())),
         "*" => Ok((JsonPathStep::All, &text[end..])),
         _ => Ok((JsonPathStep::Field(name), &text[end..])),
     }
 }
 
 /// Parses the contents of brackets; `text` begins after the opening bracket.
-fn parse_bracket(text: &str) -> Result<(JsonPathStep, &str), String> {
-    let end = closing_bracket(text).ok_or("a bracket is not closed")?;
+fn parse_bracket(text: &str) -> Result<(JsonPathStep, &str), JsonPathError> {
+    let end = closing_bracket(text).ok_or(JsonPathError::OpenBracket)?;
     let (inner, rest) = (text[..end].trim(), &text[end + 1..]);
     let step = if inner == "*" {
         JsonPathStep::All
@@ -209,7 +229,7 @@ fn parse_bracket(text: &str) -> Result<(JsonPathStep, &str), String> {
     } else {
         let index = |text: &str| {
             text.parse::<i64>()
-                .map_err(|_| format!("[{inner}] is not supported"))
+                .map_err(|_| JsonPathError::Subscript(inner.into()))
         };
         let bound = |text: &str| (!text.is_empty()).then(|| index(text)).transpose();
         match inner.split_once(':') {
@@ -251,15 +271,15 @@ fn unquoted(text: &str) -> Option<String> {
     Some(out)
 }
 
-fn parse_filter(text: &str) -> Result<JsonPathFilter, String> {
+fn parse_filter(text: &str) -> Result<JsonPathFilter, JsonPathError> {
     // kubectl's dialect has no nested filters either, and they would need unbounded recursion.
     if text.contains("?(") {
-        return Err("filters cannot be nested".into());
+        return Err(JsonPathError::NestedFilter);
     }
     let text = text.trim();
     let path = text
         .strip_prefix('@')
-        .ok_or_else(|| format!("the filter {text:?} does not begin with @"))?;
+        .ok_or_else(|| JsonPathError::FilterStart(text.into()))?;
     let operators = OPERATORS.iter();
     let found = operators.filter_map(|(symbol, op)| Some((path.find(symbol)?, *symbol, *op)));
     // `<=` also contains `<`: at the same position the longer operator wins.
@@ -274,8 +294,9 @@ fn parse_filter(text: &str) -> Result<JsonPathFilter, String> {
     let operand = path[offset + symbol.len()..].trim();
     let operand = match unquoted(operand) {
         Some(text) => Value::String(text),
-        None => serde_json::from_str(operand)
-            .map_err(|_| format!("{operand:?} is neither text in quotes nor a number"))?,
+        None => {
+            serde_json::from_str(operand).map_err(|_| JsonPathError::Operand(operand.into()))?
+        }
     };
     Ok(JsonPathFilter {
         path: JsonPath::parse(path[..offset].trim())?,

@@ -24,6 +24,6 @@ pub use definition::{
     Conversion, CustomResourceNames, CustomResourceVersion, Definition, ParseError, PrinterColumn,
     ScalePath, ScalePaths,
 };
-pub use json_path::JsonPath;
+pub use json_path::{JsonPath, JsonPathError};
 pub use rules::{Rules, Violations};
 pub use structural::{EncodedDefault, StructuralSchema, canonicalize_numbers};

@@ -197,7 +197,7 @@ impl ServiceAccountTokens {
     ///
     /// # Errors
     /// The reason why the token is invalid, in upstream's wording.
-    pub fn review(
+    pub(crate) fn review(
         &self,
         token: &str,
         audiences: &[&str],

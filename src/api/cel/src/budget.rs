@@ -166,7 +166,8 @@ impl<'a> CostBudget<'a> {
             return Ok(known.clone());
         }
         self.charge_work(PATTERN_WORK)?;
-        let translated = translate_go_regex(pattern).map_err(EvaluationError::new)?;
+        let translated =
+            translate_go_regex(pattern).map_err(|e| EvaluationError::new(e.to_string()))?;
         self.charge_work(translated.parse_work / REQUEST_WORK_PER_WORK)?;
         let compiled = pattern::compile(pattern, &translated).map_err(EvaluationError::new)?;
         if self.patterns.len() < PATTERNS_MAX {

@@ -12,7 +12,7 @@ use kontiki_json::{Value as Json, json};
 use crate::environment::Environment;
 use crate::error::EvaluationError;
 use crate::opaque::semver;
-use crate::program::{DEVICE_VARIABLE, Program};
+use crate::program::{DEVICE_VARIABLE, Program, ProgramError};
 use crate::types::{Declaration, JsonDecoding, ObjectField, ObjectType, Type};
 use crate::value::Value;
 
@@ -125,18 +125,15 @@ impl DeviceSelector {
     ///
     /// # Errors
     /// Upstream's message if the expression is invalid or its result is not a bool.
-    pub fn compile(expression: &str) -> Result<DeviceSelector, String> {
+    pub fn compile(expression: &str) -> Result<DeviceSelector, ProgramError> {
         let mut environment =
             Environment::new().with_variable(DEVICE_VARIABLE, DEVICE_DECLARATION.clone());
         environment.allows_bind_macro = true;
         environment.regex_memory_bytes_max = Some(PATTERNS_BYTES_MAX);
-        let program = Program::compile(&environment, expression);
-        let program = program.map_err(|e| format!("compilation failed: {e}"))?;
+        let program = Program::compile_as(&environment, expression, &[])?;
         match program.result_type() {
             Type::Bool | Type::Dyn => Ok(DeviceSelector(program)),
-            other => Err(format!(
-                "must evaluate to bool or the unknown type, not {other}"
-            )),
+            other => Err(ProgramError::SelectorType(other.clone())),
         }
     }
 
@@ -190,7 +187,7 @@ mod tests {
             attributes.into_iter(),
             capacity.into_iter(),
         );
-        let selector = DeviceSelector::compile(expression)?;
+        let selector = DeviceSelector::compile(expression).map_err(|e| e.to_string())?;
         assert!(!selector.is_too_complex(), "{expression}");
         let (result, _) = selector.matches(&device, u64::MAX);
         result.map_err(|e| e.to_string())

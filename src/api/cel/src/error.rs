@@ -1,8 +1,6 @@
 //! Compile and evaluation errors of CEL expressions. They use cel-go's wording, because API clients
 //! see them.
 
-use std::fmt;
-
 /// The maximum number of errors reported for one expression; further errors are only counted.
 const ERRORS_MAX: usize = 100;
 
@@ -10,23 +8,21 @@ const ERRORS_MAX: usize = 100;
 const SNIPPET_CHARS_MAX: usize = 16 << 10;
 
 /// All errors of an expression that does not compile, with their positions in the source.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct CompileError(String);
 
-impl fmt::Display for CompileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for CompileError {}
-
 /// The error of a failed evaluation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluationError {
     /// The evaluation exceeded its cost limit.
+    #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
-    /// A run-time error, such as a missing key or a division by zero.
+    /// No operator or function takes arguments of these types.
+    #[error("no such overload")]
+    NoOverload,
+    /// Another run-time error, such as a missing key or a division by zero.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -36,26 +32,13 @@ impl EvaluationError {
     }
 
     pub(crate) fn no_overload() -> EvaluationError {
-        EvaluationError::new("no such overload")
+        EvaluationError::NoOverload
     }
 
     pub(crate) fn no_such_key(key: &str) -> EvaluationError {
         EvaluationError::new(format!("no such key: {key}"))
     }
 }
-
-impl fmt::Display for EvaluationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EvaluationError::CostLimit => {
-                f.write_str("operation cancelled: actual cost limit exceeded")
-            }
-            EvaluationError::Failed(message) => f.write_str(message),
-        }
-    }
-}
-
-impl std::error::Error for EvaluationError {}
 
 /// Collects the errors of one expression.
 #[derive(Debug, Default)]

@@ -42,7 +42,15 @@ impl Type {
     }
 }
 
-const NOT_JSON: &str = "the value of the expression is too large, or has parts that are not JSON";
+/// Why the result of an expression is no patch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum PatchValueError {
+    #[error("the value of the expression is too large, or has parts that are not JSON")]
+    NotJson,
+    #[error("type mismatch: {0}")]
+    TypeNames(String),
+}
 
 impl Value<'_> {
     /// Converts the result of an expression of type [`Type::apply_configuration`] to an apply
@@ -51,9 +59,9 @@ impl Value<'_> {
     /// # Errors
     /// The value cannot be expressed in JSON, or an object's type name does not match the field
     /// that contains it.
-    pub fn to_apply_configuration(&self) -> Result<Json, String> {
+    pub fn to_apply_configuration(&self) -> Result<Json, PatchValueError> {
         // The conversion bounds size and depth.
-        let json = self.to_json().ok_or(NOT_JSON)?;
+        let json = self.to_json().ok_or(PatchValueError::NotJson)?;
         check_type_names(self)?;
         Ok(json)
     }
@@ -63,8 +71,8 @@ impl Value<'_> {
     /// # Errors
     /// The value cannot be expressed in JSON, or an object's type name does not match the field
     /// that contains it.
-    pub fn to_json_patch(&self) -> Result<Json, String> {
-        let mut json = self.to_json().ok_or(NOT_JSON)?;
+    pub fn to_json_patch(&self) -> Result<Json, PatchValueError> {
+        let mut json = self.to_json().ok_or(PatchValueError::NotJson)?;
         let mut index = 0;
         while let Some(Ok(operation)) = self.item(index) {
             if let Value::Message(operation) = &operation {
@@ -84,7 +92,7 @@ impl Value<'_> {
 
 /// Checks that each object's type names the field that contains it: the value of `spec` in
 /// `Object{spec: …}` must be an `Object.spec`.
-fn check_type_names(value: &Value<'_>) -> Result<(), String> {
+fn check_type_names(value: &Value<'_>) -> Result<(), PatchValueError> {
     let Value::Message(message) = value else {
         return Ok(());
     };
@@ -92,7 +100,7 @@ fn check_type_names(value: &Value<'_>) -> Result<(), String> {
     collect_type_name_errors(value, message.name, &mut errors);
     match &errors[..] {
         [] => Ok(()),
-        errors => Err(format!("type mismatch: {}", errors.join("\n"))),
+        errors => Err(PatchValueError::TypeNames(errors.join("\n"))),
     }
 }
 

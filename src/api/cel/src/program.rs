@@ -40,6 +40,28 @@ pub struct EvaluationOutcome<'a> {
     pub cost: u64,
 }
 
+/// Why an expression does not compile to a value of the expected type, in upstream's words.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum ProgramError {
+    /// The expression is invalid.
+    #[error("compilation failed: {0}")]
+    Invalid(CompileError),
+    /// The result has none of the expected types, and this one.
+    #[error("must evaluate to {expected} but got {1}", expected = one_of(.0))]
+    ResultType(Vec<Type>, Type),
+    /// The result of a device selector has this type.
+    #[error("must evaluate to bool or the unknown type, not {0}")]
+    SelectorType(Type),
+}
+
+fn one_of(types: &[Type]) -> String {
+    let names = Vec::from_iter(types.iter().map(ToString::to_string)).join(" ");
+    match types {
+        [_] => names,
+        _ => format!("one of [{names}]"),
+    }
+}
+
 impl Program {
     /// Parses and checks an expression.
     ///
@@ -60,6 +82,25 @@ impl Program {
             constant_regexes: checked.patterns,
             estimated_cost_max: cost_max,
         })
+    }
+
+    /// Compiles an expression whose result must have one of these types, or any if there are none.
+    ///
+    /// # Errors
+    /// [`ProgramError`].
+    pub fn compile_as(
+        environment: &Environment,
+        source: &str,
+        result_types: &[Type],
+    ) -> Result<Program, ProgramError> {
+        let program = Program::compile(environment, source).map_err(ProgramError::Invalid)?;
+        if result_types.is_empty() || result_types.contains(&program.result_type) {
+            return Ok(program);
+        }
+        Err(ProgramError::ResultType(
+            result_types.to_vec(),
+            program.result_type,
+        ))
     }
 
     /// The type of the result.

@@ -173,7 +173,11 @@ fn evaluations_fail_with_a_reason() {
         ),
     ] {
         let (value, _) = evaluate_with_cost_limit(source, 1_000_000);
-        assert_eq!(value, Err(EvaluationError::new(reason)), "{source}");
+        assert_eq!(
+            value.map_err(|e| e.to_string()),
+            Err(reason.to_owned()),
+            "{source}"
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads and parses kubeconfig files and the certificate files that they refer to.
 //! `kontiki_pki::kubeconfig` writes them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -92,6 +92,24 @@ struct User {
     token: Option<String>,
 }
 
+/// Why a kubeconfig is not usable.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum KubeconfigError {
+    #[error(transparent)]
+    Yaml(#[from] yaml::YamlError),
+    #[error("there is no {0} {1:?}")]
+    Missing(&'static str, String),
+    #[error("{0}-data: {1}")]
+    Data(&'static str, Box<dyn std::error::Error + Send + Sync>),
+    #[error("{0} {1}: {2}")]
+    File(&'static str, PathBuf, std::io::Error),
+    #[error("user {0:?} must have both a certificate and a key")]
+    HalfIdentity(String),
+    #[error("cluster {0:?} has no certificate-authority-data")]
+    NoCa(String),
+}
+
 impl Kubeconfig {
     /// The namespace of the current context, if the file can be read and names one.
     pub fn read_namespace(path: &Path) -> Option<String> {
@@ -121,43 +139,48 @@ impl Kubeconfig {
     /// cluster and no contexts, as in the ConfigMap `cluster-info`, has no credentials.
     ///
     /// # Errors
-    /// The kubeconfig is malformed or incomplete; the error is the reason as text.
-    pub fn parse(text: &str, path: &Path) -> Result<Kubeconfig, String> {
-        let view: KubeconfigView = yaml::decode_leniently(text).map_err(|e| e.to_string())?;
+    /// The kubeconfig is malformed or incomplete.
+    pub fn parse(text: &str, path: &Path) -> Result<Kubeconfig, KubeconfigError> {
+        let view: KubeconfigView = yaml::decode_leniently(text)?;
         let context = view
             .contexts
             .iter()
             .find(|c| c.name == view.current_context);
         let (c, user) = match (context, view.clusters.as_slice()) {
             (None, [only]) if view.contexts.is_empty() => (only, None),
-            (None, _) => return Err(format!("there is no context {:?}", view.current_context)),
+            (None, _) => {
+                return Err(KubeconfigError::Missing(
+                    "context",
+                    view.current_context.clone(),
+                ));
+            }
             (Some(c), clusters) => {
                 let (cluster_name, user_name) = (&c.context.cluster, &c.context.user);
                 let c = clusters
                     .iter()
                     .find(|c| c.name == *cluster_name)
-                    .ok_or_else(|| format!("there is no cluster {cluster_name:?}"))?;
+                    .ok_or_else(|| KubeconfigError::Missing("cluster", cluster_name.clone()))?;
                 let user = view.users.iter().find(|user| user.name == *user_name);
                 (
                     c,
-                    Some(user.ok_or_else(|| format!("there is no user {user_name:?}"))?),
+                    Some(user.ok_or_else(|| KubeconfigError::Missing("user", user_name.clone()))?),
                 )
             }
         };
         let (cluster_name, anonymous) = (&c.name, User::default());
         let (user_name, user) =
             user.map_or(("", &anonymous), |user| (user.name.as_str(), &user.user));
-        let pem = |field: &str,
+        let pem = |field: &'static str,
                    data: &Option<String>,
                    file: &Option<String>|
-         -> Result<Option<String>, String> {
+         -> Result<Option<String>, KubeconfigError> {
             if let Some(data) = data {
                 let bytes = STANDARD
                     .decode(data.trim())
-                    .map_err(|e| format!("{field}-data: {e}"))?;
+                    .map_err(|e| KubeconfigError::Data(field, e.into()))?;
                 return String::from_utf8(bytes)
                     .map(Some)
-                    .map_err(|e| format!("{field}-data: {e}"));
+                    .map_err(|e| KubeconfigError::Data(field, e.into()));
             }
             let Some(file) = file else {
                 return Ok(None);
@@ -165,7 +188,7 @@ impl Kubeconfig {
             let file_path = path.parent().unwrap_or(Path::new("")).join(file);
             std::fs::read_to_string(&file_path)
                 .map(Some)
-                .map_err(|e| format!("{field} {}: {e}", file_path.display()))
+                .map_err(|e| KubeconfigError::File(field, file_path, e))
         };
         let ca = pem(
             "certificate-authority",
@@ -182,16 +205,12 @@ impl Kubeconfig {
             (Some(cert_pem), Some(key_pem)) => Some(Identity { cert_pem, key_pem }),
             (None, None) => None,
             _ => {
-                return Err(format!(
-                    "user {user_name:?} must have both a certificate and a key"
-                ));
+                return Err(KubeconfigError::HalfIdentity(user_name.into()));
             }
         };
         Ok(Kubeconfig {
             server: c.cluster.server.clone(),
-            ca_pem: ca.ok_or_else(|| {
-                format!("cluster {cluster_name:?} has no certificate-authority-data")
-            })?,
+            ca_pem: ca.ok_or_else(|| KubeconfigError::NoCa(cluster_name.clone()))?,
             identity,
             token: user.token.clone(),
         })
@@ -251,6 +270,6 @@ mod tests {
     #[test]
     fn missing_contexts_are_named() {
         let e = Kubeconfig::parse("current-context: x", Path::new("/c")).expect_err("no context");
-        assert_eq!(e, "there is no context \"x\"");
+        assert_eq!(e.to_string(), "there is no context \"x\"");
     }
 }

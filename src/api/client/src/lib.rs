@@ -23,7 +23,7 @@ mod tests;
 mod tunnels;
 
 pub use connect::ConnectionTimeouts;
-pub use kubeconfig::Kubeconfig;
+pub use kubeconfig::{Kubeconfig, KubeconfigError};
 pub use metrics::{observe_in_process_request, register_metrics};
 pub use request::percent_encode;
 pub use rest_client::{RawResponse, RestClient, RestClientConfig};
@@ -60,6 +60,6 @@ pub enum SetupError {
         /// The file.
         path: String,
         /// The reason.
-        why: String,
+        why: KubeconfigError,
     },
 }

@@ -64,9 +64,11 @@ impl Field<'_, LabelSelector> {
     ///
     /// # Errors
     /// It has an unknown operator, or too many requirements.
-    pub fn parse(&self) -> Result<Option<Selector>, String> {
-        let parse =
-            |json: &Value| labels::LabelSelector::deserialize(json).map_err(|e| e.to_string());
+    pub fn parse(&self) -> Result<Option<Selector>, labels::SelectorError> {
+        let parse = |json: &Value| {
+            labels::LabelSelector::deserialize(json)
+                .map_err(|e| labels::SelectorError::Malformed(e.to_string()))
+        };
         self.json().map(|j| parse(j)?.to_selector()).transpose()
     }
 }

@@ -484,11 +484,12 @@ impl FakeSelectors {
         label_text: &str,
         field_text: &str,
     ) -> Result<FakeSelectors, CallError> {
-        let refused = |e: String| CallError::Refused(ApiError::bad_request(e));
         Ok(FakeSelectors {
             namespace: namespace.to_owned(),
-            labels: labels::Selector::parse(label_text).map_err(refused)?,
-            fields: field_selector::Selector::parse(field_text).map_err(refused)?,
+            labels: labels::Selector::parse(label_text)
+                .map_err(|e| CallError::Refused(e.into()))?,
+            fields: field_selector::Selector::parse(field_text)
+                .map_err(|e| CallError::Refused(e.into()))?,
         })
     }
 

@@ -132,7 +132,9 @@ mod storage {
 }
 
 pub use admissionregistration::match_conditions::{ConditionVariables, MatchConditions};
-pub use admissionregistration::policy_evaluation::{PolicyDecision, PolicyPatch, PolicyRefusal};
+pub use admissionregistration::policy_evaluation::{
+    ExpressionFailure, PolicyDecision, PolicyPatch, PolicyRefusal,
+};
 pub use admissionregistration::policy_expressions::PolicyExpressions;
 pub use admissionregistration::policy_variables::PolicyVariables;
 pub use admissionregistration::type_checking::{

@@ -34,7 +34,7 @@ pub use builtin::{Schemas, definition_name};
 pub use check::{Checked, DecodeError, Strictness, check};
 pub use decode::{DecodedObject, ExpectedKind, body_summary, decode, decode_value};
 pub use default::default;
-pub use scalar::decode_bytes;
+pub use scalar::{BytesError, decode_bytes};
 pub use schema::{
     ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,
     SchemaType,

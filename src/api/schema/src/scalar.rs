@@ -136,22 +136,31 @@ pub(crate) fn normalize_quantity(value: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
+/// Why a value is no `[]byte`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum BytesError {
+    #[error("illegal base64 data at input byte {0}")]
+    Base64(usize),
+    #[error("expected base64 text, or a list of numbers from 0 to 255")]
+    WrongType,
+}
+
 /// Decodes a `[]byte` as Go's `encoding/json` does: from base64 text, from a list of numbers, which
 /// is how serde writes bytes, or from null.
 ///
 /// # Errors
 /// The text is not padded base64, or the value has another type.
-pub fn decode_bytes(value: &Value) -> Result<Vec<u8>, String> {
+pub fn decode_bytes(value: &Value) -> Result<Vec<u8>, BytesError> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) => decode_base64(text),
-        other => Vec::deserialize(other)
-            .map_err(|_| "expected base64 text, or a list of numbers from 0 to 255".to_owned()),
+        other => Vec::deserialize(other).map_err(|_| BytesError::WrongType),
     }
 }
 
 /// Like Go, it ignores line breaks and the unused bits of the last symbol.
-pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, BytesError> {
     let text = text.replace(['\n', '\r'], "");
     WITH_TRAILING_BITS.decode(&text).map_err(|e| {
         let at = match e {
@@ -162,7 +171,7 @@ pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, String> {
                 text.len() / 4 * 4
             }
         };
-        format!("illegal base64 data at input byte {at}")
+        BytesError::Base64(at)
     })
 }
 
@@ -172,7 +181,9 @@ pub(crate) fn normalize_bytes(value: &mut Value) -> Result<(), String> {
         .as_str()
         .is_none_or(|text| STANDARD.decode(text).is_err())
     {
-        *value = STANDARD.encode(decode_bytes(value)?).into();
+        *value = STANDARD
+            .encode(decode_bytes(value).map_err(|e| e.to_string())?)
+            .into();
     }
     Ok(())
 }

@@ -50,13 +50,18 @@ impl Digest {
     }
 }
 
-impl TryFrom<String> for Digest {
-    type Error = String;
+/// A text is no [`Digest`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a SHA-256 digest")]
+pub struct InvalidDigest(String);
 
-    fn try_from(text: String) -> Result<Digest, String> {
+impl TryFrom<String> for Digest {
+    type Error = InvalidDigest;
+
+    fn try_from(text: String) -> Result<Digest, InvalidDigest> {
         let hex = text.strip_prefix(ALGORITHM).unwrap_or_default();
         if hex.len() != 64 || !hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
-            return Err(format!("{text:?} is not a SHA-256 digest"));
+            return Err(InvalidDigest(text));
         }
         Ok(Digest(text))
     }

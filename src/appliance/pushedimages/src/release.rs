@@ -33,7 +33,8 @@ pub fn version_of(image: &str) -> Option<&str> {
 /// # Errors
 /// The hash is malformed.
 pub fn blob_of(file: &FileDigest) -> io::Result<Blob> {
-    let digest = Digest::try_from(format!("{ALGORITHM}{}", file.sha256)).map_err(invalid)?;
+    let digest = Digest::try_from(format!("{ALGORITHM}{}", file.sha256))
+        .map_err(|e| invalid(e.to_string()))?;
     Ok(Blob {
         digest,
         size: file.bytes,
@@ -49,23 +50,35 @@ pub struct SignedManifest {
     pub signature: String,
 }
 
+/// Why a [`SignedManifest`] is not accepted.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum VerifyError {
+    #[error("the release of {0} has the version {1}")]
+    OtherVersion(String, String),
+    #[error(
+        "no key is trusted: put the publisher's {KEYS_FILE} into /etc/kontiki on every master and worker"
+    )]
+    NoKeys,
+    #[error(transparent)]
+    Invalid(ReleaseError),
+}
+
 impl SignedManifest {
     /// The manifest, if one of the keys has signed it and it has this version.
     ///
     /// # Errors
     /// It is not trusted, or is that of another release.
-    pub fn verify(&self, keys: &str, version: &str) -> Result<ReleaseManifest, String> {
+    pub fn verify(&self, keys: &str, version: &str) -> Result<ReleaseManifest, VerifyError> {
         let verified = ReleaseManifest::verify(&self.manifest, &self.signature, keys);
         match verified {
             Ok(release) if release.version.to_string() == version => Ok(release),
-            Ok(release) => Err(format!(
-                "the release of {version} has the version {}",
-                release.version
+            Ok(release) => Err(VerifyError::OtherVersion(
+                version.to_owned(),
+                release.version.to_string(),
             )),
-            Err(ReleaseError::Keys) => Err(format!(
-                "no key is trusted: put the publisher's {KEYS_FILE} into /etc/kontiki on every master and worker"
-            )),
-            Err(error) => Err(error.to_string()),
+            Err(ReleaseError::Keys) => Err(VerifyError::NoKeys),
+            Err(error) => Err(VerifyError::Invalid(error)),
         }
     }
 }

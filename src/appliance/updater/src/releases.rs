@@ -134,7 +134,7 @@ pub(crate) async fn stage(
     let refused = |e: &dyn std::error::Error| StageError::Refused(e.to_string());
     let release = signed
         .verify(&dirs.release_keys(), version)
-        .map_err(StageError::Refused)?;
+        .map_err(|e| refused(&e))?;
     if !is_older(version, program_version()) {
         release
             .check_upgrade(&running, false)

@@ -41,7 +41,7 @@ pub use encryption::{EncryptionKey, WrappingKey};
 pub use master_pki::Pki;
 pub use peer_key::{PeerKey, PeerKeyFiles};
 pub use revocation::{Revocation, RevocationList};
-pub use setup_code::SetupCode;
+pub use setup_code::{InvalidSetupCode, SetupCode};
 pub use subject::{CertificateSubject, CertificateSummary};
 
 /// Errors of keys and certificates.

@@ -61,16 +61,21 @@ impl SetupCode {
     }
 }
 
-impl FromStr for SetupCode {
-    type Err = &'static str;
+/// A text is no [`SetupCode`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the code on the machine's console has five groups of four characters")]
+pub struct InvalidSetupCode;
 
-    fn from_str(text: &str) -> Result<SetupCode, &'static str> {
+impl FromStr for SetupCode {
+    type Err = InvalidSetupCode;
+
+    fn from_str(text: &str) -> Result<SetupCode, InvalidSetupCode> {
         let text = text.to_lowercase().replace(['-', ' '], "");
         let text = text.replace('o', "0").replace(['i', 'l'], "1");
         let is_valid = |chars: &[u8; CHARS]| chars.iter().all(|c| ALPHABET.contains(c));
         let chars = text.as_bytes().try_into().ok().filter(is_valid);
         let code = chars.map(SetupCode);
-        code.ok_or("the code on the machine's console has five groups of four characters")
+        code.ok_or(InvalidSetupCode)
     }
 }
 

@@ -217,7 +217,9 @@ impl PushedImages {
         membership: &dyn Membership,
     ) -> Result<EndpointResponse, ApiError> {
         let parts: Vec<&str> = call.path.split('/').skip(1).collect();
-        let digest = |text: &str| Digest::try_from(text.to_owned()).map_err(ApiError::bad_request);
+        let digest = |text: &str| {
+            Digest::try_from(text.to_owned()).map_err(|e| ApiError::bad_request(e.to_string()))
+        };
         let answer = match (call.method.as_str(), parts.as_slice()) {
             ("GET", []) => json!(self.list(membership).await?),
             ("POST", []) => self.add(parse(&call.body)?, &call.user).await?,

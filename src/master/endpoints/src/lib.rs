@@ -269,7 +269,7 @@ impl KontikiHttpEndpoints {
             self.version,
         )?;
         cluster_version::check(self.membership.cluster_version().as_ref(), &request.version)
-            .map_err(ApiError::bad_request)?;
+            .map_err(|e| ApiError::bad_request(e.to_string()))?;
         join_request::check_features(&request, &self.required_features().await?)?;
         let invited = self.membership.invite(&request.peer_key_pin).await;
         invited.map_err(|e| api_error(&e))?;

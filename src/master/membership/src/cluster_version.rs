@@ -16,16 +16,29 @@ pub fn read(store: &dyn Store) -> Option<Version> {
     std::str::from_utf8(&stored.value).ok()?.parse().ok()
 }
 
+/// A program is older than the cluster version.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster's state is in the formats of Kontiki {cluster}, which {program} may not read: install {cluster} or a later release on this machine"
+)]
+pub struct OlderThanCluster {
+    cluster: Version,
+    program: String,
+}
+
 /// Checks that a master may run a program, whose version may be given as `v1.36.2+kontiki0.1.0`.
 ///
 /// # Errors
-/// The program is older than the cluster version; the text has the remedy.
-pub fn check(cluster: Option<&Version>, program: &str) -> Result<(), String> {
+/// The program is older than the cluster version.
+pub fn check(cluster: Option<&Version>, program: &str) -> Result<(), OlderThanCluster> {
     let program = program.rsplit("+kontiki").next().unwrap_or_default();
     match cluster {
-        Some(cluster) if !Version::parse(program).is_ok_and(|own| own >= *cluster) => Err(format!(
-            "the cluster's state is in the formats of Kontiki {cluster}, which {program} may not read: install {cluster} or a later release on this machine"
-        )),
+        Some(cluster) if !Version::parse(program).is_ok_and(|own| own >= *cluster) => {
+            Err(OlderThanCluster {
+                cluster: cluster.clone(),
+                program: program.to_owned(),
+            })
+        }
         _ => Ok(()),
     }
 }

@@ -59,14 +59,16 @@ impl Operator {
         remote: &mut Vec<RemoteRelease>,
     ) -> Result<ReleaseManifest, String> {
         let parts = &self.parts;
-        let verify =
-            |signed: &SignedManifest| match signed.verify(&(parts.release_keys)(), version)? {
-                release if release.architecture == architecture => Ok(release),
-                release => Err(format!(
-                    "the release is for {}, and machines need one for {architecture}",
-                    release.architecture
-                )),
-            };
+        let verify = |signed: &SignedManifest| match signed
+            .verify(&(parts.release_keys)(), version)
+            .map_err(|e| e.to_string())?
+        {
+            release if release.architecture == architecture => Ok(release),
+            release => Err(format!(
+                "the release is for {}, and machines need one for {architecture}",
+                release.architecture
+            )),
+        };
         let missing = match parts.masters.find_release(version, architecture).await {
             Ok(signed) => return verify(&signed),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),

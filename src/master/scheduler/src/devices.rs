@@ -186,7 +186,9 @@ impl DeviceObjects {
         if cached.len() >= SELECTORS_MAX {
             cached.clear();
         }
-        let compiled = DeviceSelector::compile(expression).map(Arc::new);
+        let compiled = DeviceSelector::compile(expression)
+            .map(Arc::new)
+            .map_err(|e| e.to_string());
         cached.insert(expression.to_owned(), compiled.clone());
         compiled
     }

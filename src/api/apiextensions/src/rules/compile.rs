@@ -3,7 +3,7 @@
 
 use kontiki_api::field::{Error, ErrorKind, FieldPath, Path};
 use kontiki_api::object::{is_true, list, text};
-use kontiki_cel::{Declaration, Environment, Program, Type};
+use kontiki_cel::{Declaration, Environment, Program, ProgramError, Type};
 use kontiki_json::Value;
 use kontiki_schema::DEPTH_MAX;
 
@@ -219,9 +219,15 @@ impl RuleCompiler {
             }
             let value_path = rules_path.index(index);
             let at = value_path.child("rule");
-            let program = match compile_program(environment, source, &Type::Bool) {
+            let program = match Program::compile_as(environment, source, &[Type::Bool]) {
                 Ok(program) => program,
-                Err(why) => {
+                Err(error) => {
+                    let why = match error {
+                        ProgramError::ResultType(..) => {
+                            "cel expression must evaluate to a bool".to_owned()
+                        }
+                        _ => error.to_string(),
+                    };
                     self.errors.add(&at, |p| invalid_rule_error(p, rule, why));
                     continue;
                 }
@@ -265,16 +271,18 @@ impl RuleCompiler {
             return None;
         }
         let at = value_path.child("messageExpression");
-        match compile_program(environment, source, &Type::String) {
+        match Program::compile_as(environment, source, &[Type::String]) {
             Ok(program) => {
                 let cost = program.estimated_cost_max();
                 self.observe_cost("estimated messageExpression cost", cost, &at);
                 Some(program)
             }
-            Err(why) => {
-                let why = match why.strip_prefix("cel expression") {
-                    Some(rest) => format!("messageExpression{rest}"),
-                    None => format!("messageExpression {why}"),
+            Err(error) => {
+                let why = match error {
+                    ProgramError::ResultType(..) => {
+                        "messageExpression must evaluate to a string".to_owned()
+                    }
+                    _ => format!("messageExpression {error}"),
                 };
                 self.errors.add(&at, |p| invalid_rule_error(p, rule, why));
                 None
@@ -296,19 +304,6 @@ impl RuleCompiler {
             self.most_expensive_rules.truncate(EXPENSIVE_RULES_MAX);
         }
     }
-}
-
-fn compile_program(
-    environment: &Environment,
-    source: &str,
-    kind: &Type,
-) -> Result<Program, String> {
-    let program = Program::compile(environment, source)
-        .map_err(|errors| format!("compilation failed: {errors}"))?;
-    if program.result_type() != kind {
-        return Err(format!("cel expression must evaluate to a {kind}"));
-    }
-    Ok(program)
 }
 
 fn limit(schema: &Value, key: &str) -> Option<u64> {

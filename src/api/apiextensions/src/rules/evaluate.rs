@@ -227,12 +227,11 @@ impl RuleEvaluation {
                 return self.stop(invalid(format!("'{error}': {why} for rule: {rule_label}")));
             }
             Err(error) => {
-                let text = error.to_string();
-                self.report(invalid(if text.starts_with("no such overload") {
+                self.report(invalid(if error == EvaluationError::NoOverload {
                     let why = "call arguments did not match a supported operator, function or macro signature";
-                    format!("'{text}': {why} for rule: {rule_label}")
+                    format!("'{error}': {why} for rule: {rule_label}")
                 } else {
-                    format!("{text} evaluating rule: {rule_label}")
+                    format!("{error} evaluating rule: {rule_label}")
                 }));
                 return Ok(());
             }

@@ -36,7 +36,8 @@ impl Pattern {
 
 fn compile(pattern: &str) -> Result<Matcher, String> {
     // A pattern that Go accepts fails here only because of its size or an unknown Unicode class.
-    Matcher::new(&translate_go_regex(pattern)?, COMPILED_BYTES_MAX)
+    let translated = translate_go_regex(pattern).map_err(|e| e.to_string())?;
+    Matcher::new(&translated, COMPILED_BYTES_MAX)
         .ok_or_else(|| "expression is not supported".to_owned())
 }
 

@@ -63,7 +63,7 @@ fn text_and_lists_do_not_grow_without_a_limit() {
         let is_stopped = match &value {
             Err(EvaluationError::CostLimit) => true,
             Err(EvaluationError::Failed(message)) => message == "the formatted text is too long",
-            Ok(_) => false,
+            Err(EvaluationError::NoOverload) | Ok(_) => false,
         };
         assert!(is_stopped, "{step}: {value:?}");
     }

@@ -7,7 +7,7 @@
 
 use kontiki_json::{Value as Json, json};
 
-use crate::{Declaration, Environment, Program, Type, Value};
+use crate::{Declaration, Environment, PatchValueError, Program, Type, Value};
 
 fn compile(source: &str) -> Result<Program, String> {
     let environment = Environment::new().with_variable("object", Declaration::dynamic());
@@ -18,14 +18,14 @@ fn compile(source: &str) -> Result<Program, String> {
 /// Evaluates an expression and converts its value with `read`.
 fn evaluate_patch(
     source: &str,
-    read: fn(&Value<'_>) -> Result<Json, String>,
+    read: fn(&Value<'_>) -> Result<Json, PatchValueError>,
 ) -> Result<Json, String> {
     let program = compile(source)?;
     let object = json!({"spec": {"replicas": 3}, "list": ["a", "b"]});
     let resolve = |_: &str| Some(Value::from_dynamic_json(&object));
     // The number is the cost limit.
     let value = program.evaluate(&resolve, 1_000_000).value;
-    read(&value.map_err(|e| e.to_string())?)
+    read(&value.map_err(|e| e.to_string())?).map_err(|e| e.to_string())
 }
 
 #[test]

@@ -102,7 +102,7 @@ impl Strategy for AdmissionPolicy {
             if path.is_empty() {
                 errors.required(warning.field_ref(), "");
             } else if let Err(why) = JsonPath::parse(path) {
-                errors.invalid(warning.field_ref(), why);
+                errors.invalid(warning.field_ref(), why.to_string());
             }
         }
         validate_conditions(&mut errors, status.conditions());

@@ -3,7 +3,8 @@
 
 use kontiki_api::field::Error;
 use kontiki_cel::{
-    AuthorizationCheck, Authorize, Declaration, Environment, Program, Type, Value as CelValue,
+    AuthorizationCheck, Authorize, Declaration, Environment, Program, ProgramError, Type,
+    Value as CelValue,
 };
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
@@ -11,9 +12,8 @@ use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::ValidatingWebhook;
 
 use super::policy_evaluation::{
-    CONDITIONS_COST_MAX, EVALUATION_COST_MAX, OUT_OF_BUDGET, match_unless_failed,
+    CONDITIONS_COST_MAX, EVALUATION_COST_MAX, ExpressionFailure, match_unless_failed,
 };
-use super::policy_expressions::compile_program;
 use super::policy_variables::with_authorizer;
 
 /// The variables of conditions.
@@ -29,15 +29,19 @@ static ENVIRONMENT: Lazy<Environment> = Lazy::new(|| {
 ///
 /// # Errors
 /// The expression is not valid; the message is upstream's.
-fn compile(expression: &str) -> Result<Program, String> {
-    compile_program(&ENVIRONMENT, expression, &[Type::Bool])
+fn compile(expression: &str) -> Result<Program, ProgramError> {
+    Program::compile_as(&ENVIRONMENT, expression, &[Type::Bool])
 }
 
 /// The error of a condition's expression.
 pub(super) fn compile_error(expression: Field<'_, str>) -> Option<Error> {
     let source = expression.get().trim();
     let why = compile(source).err()?;
-    Some(Error::invalid(&expression.error_path(), source, why))
+    Some(Error::invalid(
+        &expression.error_path(),
+        source,
+        why.to_string(),
+    ))
 }
 
 /// The compiled match conditions of a webhook.
@@ -47,7 +51,7 @@ pub struct MatchConditions(Vec<Condition>);
 #[derive(Debug)]
 struct Condition {
     expression: String,
-    program: Result<Program, String>,
+    program: Result<Program, ProgramError>,
 }
 
 /// The values of the CEL variables for one request.
@@ -87,7 +91,7 @@ impl MatchConditions {
     /// # Errors
     /// A condition cannot be evaluated, and no other condition is false. The failure policy decides
     /// then.
-    pub fn matches(&self, variables: &ConditionVariables<'_>) -> Result<bool, String> {
+    pub fn matches(&self, variables: &ConditionVariables<'_>) -> Result<bool, ExpressionFailure> {
         let (mut errors, mut remaining) = (Vec::new(), CONDITIONS_COST_MAX);
         let resolve = |name: &str| {
             let authorize = variables.authorize;
@@ -118,7 +122,9 @@ impl MatchConditions {
                 }
             };
             let outcome = program.evaluate(&resolve, remaining.min(EVALUATION_COST_MAX));
-            remaining = remaining.checked_sub(outcome.cost).ok_or(OUT_OF_BUDGET)?;
+            remaining = remaining
+                .checked_sub(outcome.cost)
+                .ok_or(ExpressionFailure::OutOfBudget)?;
             match outcome.value {
                 Ok(value) if value.as_bool() == Some(false) => return Ok(false),
                 Ok(_) => {}
@@ -145,16 +151,18 @@ mod tests {
             json!({"metadata": {"name": "skip-me"}}),
             json!({"operation": "CREATE", "userInfo": {"groups": ["system:nodes"]}}),
         );
-        MatchConditions::new(&webhook).matches(&ConditionVariables {
-            object: Some(&object),
-            old_object: None,
-            request: &request,
-            authorize: &|check| AuthorizationDecision {
-                is_allowed: (check.verb.as_str(), check.resource.as_str()) == ("get", "pods"),
-                reason: String::new(),
-            },
-            request_resource_check: AuthorizationCheck::default(),
-        })
+        MatchConditions::new(&webhook)
+            .matches(&ConditionVariables {
+                object: Some(&object),
+                old_object: None,
+                request: &request,
+                authorize: &|check| AuthorizationDecision {
+                    is_allowed: (check.verb.as_str(), check.resource.as_str()) == ("get", "pods"),
+                    reason: String::new(),
+                },
+                request_resource_check: AuthorizationCheck::default(),
+            })
+            .map_err(|e| e.to_string())
     }
 
     #[test]
@@ -194,7 +202,7 @@ mod tests {
 
     #[test]
     fn conditions_are_checked_when_they_are_written() {
-        let refused = |expression| compile(expression).expect_err("refused");
+        let refused = |expression| compile(expression).expect_err("refused").to_string();
         assert!(refused("... [}").starts_with("compilation failed: ERROR: <input>:1:"));
         assert_eq!(refused("'x'"), "must evaluate to bool but got string");
         assert!(refused("params == null").contains("undeclared reference to 'params'"));

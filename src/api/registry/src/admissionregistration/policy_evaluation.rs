@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_cel::{EvaluationError, Program, Value as CelValue};
+use kontiki_cel::{EvaluationError, PatchValueError, Program, Value as CelValue};
 use kontiki_json::Value;
 
 use super::policy_expressions::{Mutation, PolicyExpression, PolicyExpressions, Validation};
@@ -20,7 +20,7 @@ pub(super) const EVALUATION_COST_MAX: u64 = 1_000_000;
 /// The longest result of a `messageExpression`.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
-pub(super) const OUT_OF_BUDGET: &str =
+const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// The result of a ValidatingAdmissionPolicy for a request.
@@ -66,7 +66,7 @@ impl PolicyExpressions {
     /// # Errors
     /// A condition cannot be evaluated, no other condition is false, and the failure policy is
     /// `Fail`.
-    pub fn matches(&self, variables: &PolicyVariables<'_>) -> Result<bool, String> {
+    pub fn matches(&self, variables: &PolicyVariables<'_>) -> Result<bool, ExpressionFailure> {
         if !self.has_conditions() {
             return Ok(true);
         }
@@ -82,7 +82,7 @@ impl PolicyExpressions {
         match self.matches(variables) {
             Ok(true) => {}
             Ok(false) => return PolicyDecision::default(),
-            Err(why) => return self.decision_on_failure(why),
+            Err(why) => return self.decision_on_failure(why.to_string()),
         }
         let mut decision = PolicyDecision::default();
         let mut evaluation = self.evaluation(variables, POLICY_COST_MAX);
@@ -158,24 +158,21 @@ impl PolicyExpressions {
         &self,
         index: usize,
         variables: &PolicyVariables<'_>,
-    ) -> Result<PolicyPatch, String> {
+    ) -> Result<PolicyPatch, ExpressionFailure> {
         let Mutation {
             is_json_patch,
             expression,
         } = &self.mutations[index];
         if let Err(why) = &expression.program {
-            return Err(why.clone());
+            return Err(ExpressionFailure::Failed(why.to_string()));
         }
         // Each mutation evaluates the variables anew, on the result of the previous mutation.
         let mut evaluation = self.evaluation(variables, POLICY_COST_MAX);
-        match evaluation.evaluate(expression) {
-            Ok(value) if *is_json_patch => value.to_json_patch().map(PolicyPatch::Json),
-            Ok(value) => value
-                .to_apply_configuration()
-                .map(PolicyPatch::ApplyConfiguration),
-            Err(ExpressionFailure::OutOfBudget) => Err(OUT_OF_BUDGET.to_owned()),
-            Err(ExpressionFailure::Failed(why)) => Err(why),
-        }
+        let value = evaluation.evaluate(expression)?;
+        Ok(match is_json_patch {
+            true => PolicyPatch::Json(value.to_json_patch()?),
+            false => PolicyPatch::ApplyConfiguration(value.to_apply_configuration()?),
+        })
     }
 
     fn evaluation<'a>(
@@ -193,19 +190,29 @@ impl PolicyExpressions {
 }
 
 /// The result of match conditions of which none is false, given the errors of those that failed.
-pub(super) fn match_unless_failed(errors: &[String]) -> Result<bool, String> {
+pub(super) fn match_unless_failed(errors: &[String]) -> Result<bool, ExpressionFailure> {
     match errors {
         [] => Ok(true),
-        [one] => Err(one.clone()),
-        many => Err(format!("[{}]", many.join(", "))),
+        [one] => Err(ExpressionFailure::Failed(one.clone())),
+        many => Err(ExpressionFailure::Failed(format!("[{}]", many.join(", ")))),
     }
 }
 
-/// Why an expression has no value.
-enum ExpressionFailure {
+/// Why the expressions of a policy or a webhook have no result, in upstream's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExpressionFailure {
     /// The cost budget is exhausted; no further expression is evaluated.
+    #[error("{OUT_OF_BUDGET}")]
     OutOfBudget,
+    /// An expression does not compile, or its evaluation fails.
+    #[error("{0}")]
     Failed(String),
+}
+
+impl From<PatchValueError> for ExpressionFailure {
+    fn from(error: PatchValueError) -> ExpressionFailure {
+        ExpressionFailure::Failed(error.to_string())
+    }
 }
 
 /// The evaluation of a policy for one request.
@@ -241,7 +248,7 @@ impl<'a> PolicyEvaluation<'a> {
                 Ok(program) => self
                     .run(program)?
                     .map_err(|why| ("evaluate", why.to_string())),
-                Err(why) => Err(("compile", why.clone())),
+                Err(why) => Err(("compile", why.to_string())),
             };
             self.values[index] = Some(value.map_err(|(step, why)| {
                 let mut names = self.policy.variable_indexes.iter();
@@ -276,13 +283,13 @@ impl<'a> PolicyEvaluation<'a> {
         Ok(outcome.value)
     }
 
-    fn matches(&mut self) -> Result<bool, String> {
+    fn matches(&mut self) -> Result<bool, ExpressionFailure> {
         let mut errors = Vec::new();
         for condition in &self.policy.conditions {
             match self.evaluate(condition) {
                 Ok(CelValue::Bool(false)) => return Ok(false),
                 Ok(_) => {}
-                Err(ExpressionFailure::OutOfBudget) => return Err(OUT_OF_BUDGET.to_owned()),
+                Err(failure @ ExpressionFailure::OutOfBudget) => return Err(failure),
                 Err(ExpressionFailure::Failed(why)) => errors.push(why),
             }
         }
@@ -445,7 +452,9 @@ mod tests {
                 "mutations": [{"patchType": kind, key: {"expression": expression}}],
             });
             with_sample_request(&spec, |policy, variables| {
-                policy.evaluate_mutation(0, variables)
+                policy
+                    .evaluate_mutation(0, variables)
+                    .map_err(|e| e.to_string())
             })
         };
         assert_eq!(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::field::Error;
-use kontiki_cel::{Declaration, Environment, Program, Type};
+use kontiki_cel::{Declaration, Environment, Program, ProgramError, Type};
 use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::admissionregistration_v1::{
@@ -52,7 +52,7 @@ pub(super) struct Mutation {
 #[derive(Debug)]
 pub(super) struct PolicyExpression {
     pub(super) source: String,
-    pub(super) program: Result<Program, String>,
+    pub(super) program: Result<Program, ProgramError>,
     /// The indexes of the variables that the expression reads. They are all defined earlier.
     pub(super) needed_variables: Vec<usize>,
 }
@@ -82,10 +82,10 @@ impl PolicyCompiler {
         (source, field): (&str, Field<'_, str>),
         result_types: &[Type],
     ) -> PolicyExpression {
-        let program = compile_program(environment, source, result_types);
+        let program = Program::compile_as(environment, source, result_types);
         if let Err(why) = &program {
             let at = field.error_path();
-            let error = Error::invalid(&at, source, why.as_str());
+            let error = Error::invalid(&at, source, why.to_string());
             self.errors.insert(at.as_str().to_owned(), error);
         }
         let read = program.iter().flat_map(Program::variables);
@@ -94,34 +94,6 @@ impl PolicyCompiler {
             source: source.to_owned(),
             needed_variables: needs.collect(),
             program,
-        }
-    }
-}
-
-/// Compiles an expression whose result must have one of these types, or any if there are none.
-///
-/// # Errors
-/// The expression is not valid; the message is upstream's.
-pub(super) fn compile_program(
-    environment: &Environment,
-    source: &str,
-    result_types: &[Type],
-) -> Result<Program, String> {
-    let program = Program::compile(environment, source)
-        .map_err(|errors| format!("compilation failed: {errors}"))?;
-    if !result_types.is_empty() && !result_types.contains(program.result_type()) {
-        return Err(wrong_type(result_types, program.result_type()));
-    }
-    Ok(program)
-}
-
-fn wrong_type(expected: &[Type], found: &Type) -> String {
-    match expected {
-        [kind] => format!("must evaluate to {kind} but got {found}"),
-        _ => {
-            let expected: Vec<String> = expected.iter().map(ToString::to_string).collect();
-            let expected = expected.join(" ");
-            format!("must evaluate to one of [{expected}] but got {found}")
         }
     }
 }

@@ -128,7 +128,7 @@ fn schedule_errors(schedule: &str) -> Vec<String> {
     if schedule.contains("TZ") {
         return vec!["cannot use TZ or CRON_TZ in schedule, use timeZone field instead".into()];
     }
-    Vec::from_iter(Schedule::parse(schedule).err())
+    Vec::from_iter(Schedule::parse(schedule).err().map(|e| e.to_string()))
 }
 
 fn time_zone_errors(zone: &str) -> Vec<String> {

@@ -59,7 +59,7 @@ pub(super) fn validate_selectors(
             errors.required(selector.cel(), "");
         } else if errors.check_bytes(expression, TEXT_BYTES_MAX) {
             match DeviceSelector::compile(expression.get()) {
-                Err(why) => errors.invalid(expression, why),
+                Err(why) => errors.invalid(expression, why.to_string()),
                 Ok(s) if s.is_too_complex() => {
                     errors.forbidden(expression, "too complex, exceeds cost limit");
                 }

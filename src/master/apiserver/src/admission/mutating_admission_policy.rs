@@ -155,6 +155,7 @@ fn matches_conditions(
         return Ok(true);
     }
     view.evaluate(invocation, request, cx, |v| expressions.matches(v))
+        .map_err(|e| e.to_string())
 }
 
 /// The object after a mutation, as it would be stored; `None` if it does not change.
@@ -175,7 +176,7 @@ fn mutate(
             .evaluate_mutation(index, variables)
     });
     let (resource, subresource) = (invocation.resource, request.subresource);
-    let mut patch = patch.map_err(MutationError::Failed)?;
+    let mut patch = patch.map_err(|e| MutationError::Failed(e.to_string()))?;
     let is_json_patch = matches!(patch, PolicyPatch::Json(_));
     // A double without a fraction fits a field that is an integer.
     let (PolicyPatch::ApplyConfiguration(values) | PolicyPatch::Json(values)) = &mut patch;

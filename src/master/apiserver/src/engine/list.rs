@@ -163,10 +163,8 @@ pub(super) fn parse_selectors(
     query: &RequestQuery,
     kind: &Kind,
 ) -> Result<(labels::Selector, field_selector::Selector), ApiError> {
-    let labels =
-        labels::Selector::parse(query.get("labelSelector")).map_err(ApiError::bad_request)?;
-    let mut fields = field_selector::Selector::parse(query.get("fieldSelector"))
-        .map_err(ApiError::bad_request)?;
+    let labels = labels::Selector::parse(query.get("labelSelector"))?;
+    let mut fields = field_selector::Selector::parse(query.get("fieldSelector"))?;
     fields
         .terms
         .retain(|term| !(term.field.is_empty() && term.value.is_empty()));

@@ -7,7 +7,7 @@ use kontiki_api::object::map_mut;
 use kontiki_api::{ApiError, Reason};
 use kontiki_json::Value;
 use kontiki_schema::patch::{PatchError, json, merge, strategic};
-use kontiki_schema::{DecodedObject, ExpectedKind, Schema};
+use kontiki_schema::{DecodedObject, ExpectedKind, Schema, Strictness};
 
 use crate::engine::options::FieldValidation;
 use crate::kinds::kind::Kind;
@@ -158,13 +158,18 @@ fn apply_unchecked(
         }
         Patch::Apply(_) => unreachable!("the callers pass an apply to the field manager"),
     };
+    Ok((value, report(warnings, validation)?))
+}
+
+/// The warnings that the client gets, or with strict validation its refusal.
+fn report(warnings: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, ApiError> {
     match validation {
-        FieldValidation::Ignore => Ok((value, Vec::new())),
+        FieldValidation::Ignore => Ok(Vec::new()),
         FieldValidation::Strict if !warnings.is_empty() => Err(invalid_patch(format!(
             "strict decoding error: {}",
             warnings.join(", ")
         ))),
-        _ => Ok((value, warnings)),
+        _ => Ok(warnings),
     }
 }
 
@@ -185,16 +190,10 @@ fn check_patched_object(
     // (`b""`).
     let patched = std::mem::take(object);
     let checked =
-        kontiki_schema::decode_value(patched, &[], b"", schema, expected, validation.into());
-    let DecodedObject { value, warnings } = checked.map_err(|e| {
-        let why = match e.0.message.split_once(": ") {
-            Some((_, why)) if why.starts_with("strict decoding error") => why.to_owned(),
-            _ => e.0.message.clone(),
-        };
-        invalid_patch(why)
-    })?;
+        kontiki_schema::decode_value(patched, &[], b"", schema, expected, Strictness::Warn);
+    let DecodedObject { value, warnings } = checked.map_err(|e| invalid_patch(e.0.message))?;
     *object = value;
-    Ok(warnings)
+    report(warnings, validation)
 }
 
 fn to_api_error(e: &PatchError) -> ApiError {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_api::Resource;
-use kontiki_api::labels::Selector;
+use kontiki_api::labels::{Selector, SelectorError};
 use kontiki_api::object::name;
 use kontiki_auth::reviews::is_review;
 use kontiki_json::Value;
@@ -80,7 +80,7 @@ pub(in crate::admission) struct PolicyBinding {
 pub(super) struct ParamsReference {
     pub(super) name: String,
     pub(super) namespace: String,
-    pub(super) selector: Result<Selector, String>,
+    pub(super) selector: Result<Selector, SelectorError>,
     /// Whether requests are rejected if no parameter object is found.
     pub(super) denies_if_not_found: bool,
 }

@@ -49,7 +49,7 @@ pub(super) fn resolve(
     let (group, plural) = (resource.group, resource.plural);
     let mut params = Vec::new();
     if reference.name.is_empty() {
-        let selector = reference.selector.as_ref().map_err(Clone::clone)?;
+        let selector = reference.selector.as_ref().map_err(ToString::to_string)?;
         let mut add = |object: &Value| {
             if params.len() <= PARAMS_MAX && matches_object_labels(selector, object) {
                 params.push(object.clone());

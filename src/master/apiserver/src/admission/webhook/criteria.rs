@@ -1,7 +1,7 @@
 //! [`MatchCriteria`]: matches a request against the resource rules, namespace selector and object
 //! selector of a webhook or an admission policy. Reads Namespaces from the watch cache.
 
-use kontiki_api::labels::Selector;
+use kontiki_api::labels::{Selector, SelectorError};
 use kontiki_api::{ApiError, Resource, catalogue};
 use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
@@ -25,8 +25,8 @@ pub(in crate::admission) struct MatchCriteria {
     /// Whether the rules also match other versions of a resource (`matchPolicy: Equivalent`).
     matches_equivalents: bool,
     /// The namespace selector. If it is invalid, requests that match the rules are rejected.
-    namespace_selector: Result<Selector, String>,
-    object_selector: Result<Selector, String>,
+    namespace_selector: Result<Selector, SelectorError>,
+    object_selector: Result<Selector, SelectorError>,
 }
 
 impl MatchCriteria {
@@ -154,7 +154,7 @@ impl MatchCriteria {
 /// Parses a label selector. A missing one matches everything.
 pub(in crate::admission) fn parse_selector(
     selector: Field<'_, LabelSelector>,
-) -> Result<Selector, String> {
+) -> Result<Selector, SelectorError> {
     Ok(selector.parse()?.unwrap_or_default())
 }
 

@@ -141,10 +141,8 @@ fn filter(
     path: &ResourcePath,
     query: &RequestQuery,
 ) -> Result<CacheFilter, ApiError> {
-    let labels = labels::Selector::parse(query.get("labelSelector"));
-    let labels = labels.map_err(ApiError::bad_request)?;
-    let fields = field_selector::Selector::parse(query.get("fieldSelector"));
-    let fields = fields.map_err(ApiError::bad_request)?;
+    let labels = labels::Selector::parse(query.get("labelSelector"))?;
+    let fields = field_selector::Selector::parse(query.get("fieldSelector"))?;
     let scope = match resource {
         MeasuredResource::Nodes => ResourceScope::Cluster,
         MeasuredResource::Pods => ResourceScope::Namespaced,

@@ -153,7 +153,8 @@ impl MetricsReader<'_> {
         ]
         .into_iter();
         let identifier = all.find(Field::is_set).unwrap_or_else(Field::unset);
-        let (metric, selector) = (identifier.name().get(), identifier.selector().parse()?);
+        let metric = identifier.name().get();
+        let selector = identifier.selector().parse().map_err(|e| e.to_string())?;
         let selector = selector.map(|s| s.to_string()).unwrap_or_default();
         let of_resource = |name: &str, container| {
             pod_metrics(pods.as_ref().map_err(Clone::clone)?, name, container)
