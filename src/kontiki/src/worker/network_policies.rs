@@ -28,7 +28,8 @@ impl NetworkAdmission for PolicyAdmission {
         let (namespace, name, uid) = (&pod.namespace, &pod.name, &pod.uid);
         let admitted = self.policies.admit_pod(namespace, name, uid, addresses);
         let (admitted, filtered) = tokio::join!(admitted, self.sources.admit(addresses));
-        admitted.map_err(|e| e.to_string()).and(filtered)
+        admitted.map_err(|e| e.to_string())?;
+        filtered.map_err(|e| e.to_string())
     }
 
     fn needs_addresses_early(&self) -> bool {

@@ -42,4 +42,4 @@ pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};
 pub use preflight::pod_mtu_bytes;
 pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
-pub use source_filter::SourceFilter;
+pub use source_filter::{SourceFilter, UnknownPort};

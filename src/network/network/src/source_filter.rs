@@ -43,6 +43,15 @@ impl std::fmt::Debug for SourceFilter {
     }
 }
 
+/// The bridge port of the sandbox with this address is not known.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the result of the CNI plugins for the address {0} cannot be read in {dir}, so the pod's \
+     packets cannot be checked",
+    dir = cni::CACHE_DIR
+)]
+pub struct UnknownPort(IpAddr);
+
 impl SourceFilter {
     /// Filters the running pods, also after the reload of a firewall.
     pub fn start(ipam_dir: PathBuf, nft: Arc<dyn Nft>, tasks: &Tasks) -> Arc<SourceFilter> {
@@ -67,17 +76,14 @@ impl SourceFilter {
     /// # Errors
     /// The port is not known, and so cannot be filtered. A kernel without bridge tables is only
     /// logged, so that pods run there too.
-    pub async fn admit(&self, addresses: &[IpAddr]) -> Result<(), String> {
+    pub async fn admit(&self, addresses: &[IpAddr]) -> Result<(), UnknownPort> {
         let filtered = self.update().await;
         // A runtime that is managed externally may attach pods to another network.
         let allocated = self.ipam_dir.join(cni::NETWORK_NAME);
         let is_open =
             |ip: &&IpAddr| !filtered.contains(ip) && allocated.join(ip.to_string()).exists();
         match addresses.iter().find(is_open) {
-            Some(ip) => Err(format!(
-                "the result of the CNI plugins for the address {ip} cannot be read in {}, so the pod's packets cannot be checked",
-                cni::CACHE_DIR
-            )),
+            Some(ip) => Err(UnknownPort(*ip)),
             None => Ok(()),
         }
     }
@@ -228,6 +234,7 @@ mod tests {
         assert!(
             refused
                 .expect_err("it has no result")
+                .to_string()
                 .contains("10.244.0.5")
         );
         tasks.stop().await;

@@ -86,18 +86,37 @@ impl std::fmt::Debug for CredentialProviders {
     }
 }
 
+/// Why a `CredentialProviderConfig` is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum ProviderConfigError {
+    /// It is no YAML, or has unknown fields or wrong types.
+    #[error(transparent)]
+    Decode(#[from] kontiki_schema::yaml::YamlError),
+    /// It has another kind or version.
+    #[error("it is not a CredentialProviderConfig of kubelet.config.k8s.io/v1")]
+    Kind,
+    /// A provider is not valid.
+    #[error("provider {name}: {problem}")]
+    Provider {
+        /// The provider's name.
+        name: String,
+        /// The invalid field, and what it has to be.
+        problem: &'static str,
+    },
+}
+
 impl CredentialProviders {
     /// Reads a `CredentialProviderConfig`. The programs need not be in `bin_dir` yet, so that a
     /// DaemonSet can install them.
     ///
     /// # Errors
-    /// The text names the invalid field.
-    pub fn parse(text: &str, bin_dir: &Path) -> Result<CredentialProviders, String> {
-        let document: Document = kontiki_schema::yaml::decode(text).map_err(|e| e.to_string())?;
+    /// [`ProviderConfigError`]
+    pub fn parse(text: &str, bin_dir: &Path) -> Result<CredentialProviders, ProviderConfigError> {
+        let document: Document = kontiki_schema::yaml::decode(text)?;
         if (&*document.api_version, &*document.kind)
             != ("kubelet.config.k8s.io/v1", "CredentialProviderConfig")
         {
-            return Err("it is not a CredentialProviderConfig of kubelet.config.k8s.io/v1".into());
+            return Err(ProviderConfigError::Kind);
         }
         for provider in &document.providers {
             let problem = if provider.name.contains('/') {
@@ -113,7 +132,8 @@ impl CredentialProviders {
             } else {
                 continue;
             };
-            return Err(format!("provider {}: {problem}", provider.name));
+            let name = provider.name.clone();
+            return Err(ProviderConfigError::Provider { name, problem });
         }
         Ok(CredentialProviders {
             bin_dir: bin_dir.to_owned(),
@@ -212,7 +232,7 @@ mod tests {
     use super::*;
     use crate::images::registry_credentials;
 
-    fn parse(change: (&str, Value)) -> Result<CredentialProviders, String> {
+    fn parse(change: (&str, Value)) -> Result<CredentialProviders, ProviderConfigError> {
         // The password is the request, and the user the process.
         let script = r#"read -r request; printf '{"apiVersion": "%s", "cacheKeyType": "%s", "auth": {"*.r.example": {"username": "%s", "password": "%s"}}}' "$V" "$0" $$ "$(echo "$request" | tr -d '"')""#;
         let mut provider = json!({
@@ -275,7 +295,7 @@ mod tests {
             ("tokenAttributes", json!({})),
             ("arguments", json!([])),
         ] {
-            let why = parse((field, value)).expect_err(field);
+            let why = parse((field, value)).expect_err(field).to_string();
             assert!(why.contains(field), "{why}");
         }
     }
