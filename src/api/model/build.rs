@@ -1,4 +1,4 @@
-//! Generates a type for each struct and enum in `facts/`, and a method for each field.
+//! Generates a type for each struct in the tables of `kontiki-view`, and a method for each field.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -46,18 +46,6 @@ fn snake_case(name: &str) -> String {
     out
 }
 
-/// `kubernetes.io/tls` becomes `KubernetesIoTls`.
-fn variant_name(value: &str) -> String {
-    let capitalized = |word: &str| word[..1].to_uppercase() + &word[1..];
-    let words = value.split(|c: char| !c.is_alphanumeric());
-    match value {
-        "" => "Empty".into(),
-        "*" => "Wildcard".into(),
-        _ if value.ends_with('-') => variant_name(value.trim_end_matches('-')) + "Prefix",
-        _ => words.filter(|w| !w.is_empty()).map(capitalized).collect(),
-    }
-}
-
 /// The methods of a struct, with those of the structs that it inlines. `names` numbers the fields.
 fn methods(
     structs: &BTreeMap<String, Vec<Vec<String>>>,
@@ -80,8 +68,8 @@ fn methods(
 }
 
 fn main() {
-    println!("cargo::rerun-if-changed=facts");
-    let structs = table("facts/fields.tsv");
+    println!("cargo::rerun-if-changed=../view/facts");
+    let structs = table("../view/facts/fields.tsv");
     let mut modules = BTreeMap::<String, String>::new();
     let mut names = Vec::new();
     let split = |name: &str| {
@@ -103,14 +91,10 @@ fn main() {
         }
         out.push_str(" });\n");
     }
-    for (full_name, rows) in table("facts/enums.tsv") {
-        let (module, name) = split(&full_name);
-        let variants = rows
-            .iter()
-            .map(|r| format!("{} {:?}", variant_name(&r[0]), r[0]));
-        let variants = Vec::from_iter(variants).join(", ");
-        let out = modules.entry(module).or_default();
-        let _ = writeln!(out, "enumeration!({name} {{ {variants} }});");
+    for full_name in table("../view/facts/enums.tsv").keys() {
+        let (module, name) = split(full_name);
+        let out = modules.entry(module.clone()).or_default();
+        let _ = writeln!(out, "enumeration!({module} {name});");
     }
     let mut code = format!(
         "pub(crate) static NAMES: [&str; {}] = {names:?};\n",

@@ -654,7 +654,7 @@ mod tests {
             key, value, effect, ..
         } = resolved.node_taints[1].clone();
         assert_eq!(
-            [key, value, effect].to_vec(),
+            [key, value, effect.to_string()].to_vec(),
             to_strings(&["c", "", "NoExecute"])
         );
     }

@@ -32,12 +32,12 @@ pub(crate) fn run(tree: &str) -> Result<()> {
         &resources(&source),
     )?;
     write_table(
-        "src/api/model/facts/fields.tsv",
+        "src/api/view/facts/fields.tsv",
         "struct field type",
         2,
         &fields,
     )?;
-    write_table("src/api/model/facts/enums.tsv", "enum value", 2, &enums)?;
+    write_table("src/api/view/facts/enums.tsv", "enum value", 2, &enums)?;
     write_table(
         "src/api/schema/facts/definitions.tsv",
         "definition property type description",

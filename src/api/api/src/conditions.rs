@@ -1,14 +1,16 @@
 //! Finds, sets and removes the conditions in the status of objects, as upstream's
-//! `meta.SetStatusCondition` and its relatives do. `kind` is a condition's `type`.
+//! `meta.SetStatusCondition` and its relatives do. `kind` is a condition's `type`: a constant such
+//! as `PodConditionType::Ready`, or text.
 
 use std::collections::BTreeMap;
 
+use crate::enums::core_v1::ConditionStatus;
 use jiff::Timestamp;
 use kontiki_json::Value;
 use serde::Serialize;
 
 use crate::object::{list, text, time_text};
-use crate::view;
+use crate::{OpenEnum, view};
 
 /// A condition of any kind of object: JSON, or a typed view.
 pub trait StatusCondition: PartialEq {
@@ -24,12 +26,25 @@ pub trait StatusCondition: PartialEq {
 
 /// A condition with the fields that the conditions of the built-in kinds have between them. Empty
 /// fields are not serialized.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(
+    of = [
+        apiextensions_v1::CustomResourceDefinitionCondition,
+        apps_v1::DeploymentCondition,
+        apps_v1::ReplicaSetCondition,
+        batch_v1::JobCondition,
+        certificates_v1::CertificateSigningRequestCondition,
+        core_v1::NamespaceCondition,
+        core_v1::NodeCondition,
+        core_v1::PodCondition,
+        meta_v1::Condition,
+    ],
+    PartialEq, Eq, Serialize, omit_empty
+)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Condition {
     #[serde(rename = "type")]
     pub kind: String,
-    pub status: String,
+    pub status: OpenEnum<ConditionStatus>,
     pub last_heartbeat_time: Option<String>,
     pub last_probe_time: Option<String>,
     pub last_update_time: Option<String>,
@@ -44,19 +59,34 @@ pub struct Condition {
 impl Condition {
     /// A condition that has had its status since `now`.
     pub fn new(
-        kind: &str,
-        status: &str,
+        kind: impl AsRef<str>,
+        status: impl Into<OpenEnum<ConditionStatus>>,
         reason: &str,
         message: impl Into<String>,
         now: Timestamp,
     ) -> Condition {
         Condition {
-            kind: kind.to_owned(),
-            status: status.to_owned(),
+            kind: kind.as_ref().to_owned(),
+            status: status.into(),
             reason: reason.to_owned(),
             message: message.into(),
             last_transition_time: Some(time_text(now)),
             ..Condition::default()
+        }
+    }
+
+    /// Whether it has this type.
+    pub fn is(&self, kind: impl AsRef<str>) -> bool {
+        self.kind == kind.as_ref()
+    }
+}
+
+impl From<bool> for ConditionStatus {
+    fn from(is_true: bool) -> ConditionStatus {
+        if is_true {
+            ConditionStatus::True
+        } else {
+            ConditionStatus::False
         }
     }
 }
@@ -67,7 +97,7 @@ impl StatusCondition for Condition {
     }
 
     fn status(&self) -> &str {
-        &self.status
+        self.status.as_str()
     }
 
     fn transition_time(&self) -> Option<&str> {
@@ -103,13 +133,13 @@ pub fn of(object: &Value) -> &[Value] {
 }
 
 /// The condition of this type.
-pub fn find<'a, C: StatusCondition>(conditions: &'a [C], kind: &str) -> Option<&'a C> {
-    conditions.iter().find(|c| c.kind() == kind)
+pub fn find<C: StatusCondition>(conditions: &[C], kind: impl AsRef<str>) -> Option<&C> {
+    conditions.iter().find(|c| c.kind() == kind.as_ref())
 }
 
 /// Whether the condition of this type has the status `True`.
-pub fn is_true(conditions: &[impl StatusCondition], kind: &str) -> bool {
-    find(conditions, kind).is_some_and(|c| c.status() == "True")
+pub fn is_true(conditions: &[impl StatusCondition], kind: impl AsRef<str>) -> bool {
+    find(conditions, kind).is_some_and(|c| c.status() == ConditionStatus::True.as_ref())
 }
 
 /// Returns `new` with the transition time that it has in `old`, if it has the same status there.
@@ -134,8 +164,8 @@ pub fn set<C: StatusCondition>(conditions: &mut Vec<C>, new: C) -> bool {
 }
 
 /// Removes the condition of this type.
-pub fn remove(conditions: &mut Vec<impl StatusCondition>, kind: &str) {
-    conditions.retain(|c| c.kind() != kind);
+pub fn remove(conditions: &mut Vec<impl StatusCondition>, kind: impl AsRef<str>) {
+    conditions.retain(|c| c.kind() != kind.as_ref());
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::enums::meta_v1::LabelSelectorOperator;
 use kontiki_json::Value;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::names;
-use crate::view;
+use crate::{OpenEnum, view};
 
 /// The limit for the requirements of a selector, as each is compared with every object of a list or
 /// watch.
@@ -162,7 +163,7 @@ impl Selector {
                 SelectorToken::End if requirements.is_empty() => break,
                 SelectorToken::Word(_) | SelectorToken::Not => {
                     requirements.push(parser.requirement()?);
-                    check_count(requirements.len())?;
+                    check_count(requirements.len()).map_err(|e| e.to_string())?;
                     match parser.next() {
                         SelectorToken::End => break,
                         SelectorToken::Comma => {
@@ -204,38 +205,6 @@ impl fmt::Display for Selector {
         }
         Ok(())
     }
-}
-
-/// Why a label selector is invalid, in upstream's words.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "each variant has its message")]
-pub enum SelectorError {
-    #[error("found '{found}', expected: {expected}")]
-    Unexpected {
-        found: String,
-        expected: &'static str,
-    },
-    #[error("found '{0}' expected: '('")]
-    NoList(String),
-    #[error("key: Invalid value: {0:?}: {1}")]
-    Key(String, String),
-    #[error("values[{index}][{key}]: Invalid value: {value:?}: {why}")]
-    Value {
-        index: usize,
-        key: String,
-        value: String,
-        why: String,
-    },
-    #[error(
-        "values[0]: Invalid value: {0:?}: for 'Gt', 'Lt' operators, the value must be an integer"
-    )]
-    NotAnInteger(String),
-    #[error("{0:?} is not a valid label selector operator")]
-    Operator(String),
-    #[error("a selector may have at most {REQUIREMENTS_MAX} requirements")]
-    TooManyRequirements,
-    #[error("{0}")]
-    Malformed(String),
 }
 
 fn check_count(requirements: usize) -> Result<(), SelectorError> {
@@ -436,24 +405,34 @@ impl SelectorParser<'_> {
     }
 }
 
+/// Why a [`LabelSelector`] cannot be matched with.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SelectorError {
+    /// An expression has this unknown operator.
+    #[error("{0:?} is not a valid label selector operator")]
+    Operator(String),
+    /// There are more than [`REQUIREMENTS_MAX`].
+    #[error("a selector may have at most {REQUIREMENTS_MAX} requirements")]
+    TooManyRequirements,
+    /// The JSON is no selector. The text is the decoder's.
+    #[error("{0}")]
+    Malformed(String),
+}
+
 /// One expression of a [`LabelSelector`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[view(of = meta_v1::LabelSelectorRequirement, PartialEq, Eq, Serialize)]
 pub struct LabelSelectorRequirement {
     /// The label's key.
     pub key: String,
     /// `In`, `NotIn`, `Exists` or `DoesNotExist`.
-    pub operator: String,
+    pub operator: OpenEnum<LabelSelectorOperator>,
     /// The values, for `In` and `NotIn`.
-    #[serde(
-        default,
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "crate::meta::null_is_default"
-    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
 }
 
 /// The selector that objects carry (`metav1.LabelSelector`).
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(of = meta_v1::LabelSelector, PartialEq, Eq, Serialize, omit_empty)]
 pub struct LabelSelector {
     /// Labels that must have these values.
     pub match_labels: BTreeMap<String, String>,
@@ -469,12 +448,12 @@ impl LabelSelector {
     pub fn to_selector(&self) -> Result<Selector, SelectorError> {
         let mut selector = Selector::from_map(&self.match_labels);
         for expression in &self.match_expressions {
-            let operator = match expression.operator.as_str() {
-                "In" => LabelOperator::In,
-                "NotIn" => LabelOperator::NotIn,
-                "Exists" => LabelOperator::Exists,
-                "DoesNotExist" => LabelOperator::DoesNotExist,
-                other => return Err(SelectorError::Operator(other.into())),
+            let operator = match expression.operator.variant() {
+                Some(LabelSelectorOperator::In) => LabelOperator::In,
+                Some(LabelSelectorOperator::NotIn) => LabelOperator::NotIn,
+                Some(LabelSelectorOperator::Exists) => LabelOperator::Exists,
+                Some(LabelSelectorOperator::DoesNotExist) => LabelOperator::DoesNotExist,
+                None => return Err(SelectorError::Operator(expression.operator.to_string())),
             };
             let mut values = expression.values.clone();
             values.sort();

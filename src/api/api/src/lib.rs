@@ -2,7 +2,7 @@
 //! metadata, names, quantities, selectors, field errors, and the `Status` of error responses.
 //!
 //! Entry points: [`catalogue`] for the built-in resources, [`ApiError`] for error responses,
-//! [`field::Path`] for validation.
+//! [`field::Path`] for validation, [`macro@view`] and [`OpenEnum`] for views of objects.
 //!
 //! Invariants: everything here is a pure function over plain data. This crate knows of no server,
 //! no store and no transport, and it never decodes an object into a typed struct that would drop
@@ -11,6 +11,7 @@
 pub mod catalogue;
 pub mod conditions;
 pub mod cron;
+mod enums;
 pub mod field;
 pub mod field_selector;
 pub mod go_duration;
@@ -28,6 +29,7 @@ pub mod object;
 pub mod own_kinds;
 // Translates Go's regular expressions to the syntax of the `regex` crate.
 pub mod pattern;
+pub mod pod;
 pub mod quantity;
 mod reader;
 pub mod reserved_ports;
@@ -36,6 +38,7 @@ pub mod taints;
 pub mod user;
 // Orders API versions by preference.
 pub mod versions;
+pub mod view_of;
 pub mod webhook;
 pub mod well_known;
 
@@ -43,12 +46,14 @@ pub mod well_known;
 extern crate self as kontiki_api;
 
 pub use catalogue::{GroupVersion, Resource};
+pub use enums::*;
 pub use kontiki_view::view;
 pub use meta::{ObjectMeta, OwnerReference};
 pub use quantity::Quantity;
 pub use reader::{ObjectReader, PodReferences};
 pub use status::{ApiError, Cause, Reason, Status};
 pub use user::UserInfo;
+pub use view_of::ViewOf;
 
 /// The release of Kubernetes whose API is served.
 pub const KUBERNETES_VERSION: &str = "v1.36.2";

@@ -47,7 +47,7 @@ pub const SNAPSHOT_DIRECTORY_PREFIX: &str = "snapshot-";
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
 /// A request to create a directory as a copy of another.
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct CopyRequest {
     /// The name of the directory that is copied.
     pub source: String,

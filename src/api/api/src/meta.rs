@@ -6,7 +6,7 @@ use crate::view;
 use serde::{Deserialize, Serialize};
 
 /// A reference from a dependent to its owner.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(of = meta_v1::OwnerReference, PartialEq, Eq, Serialize, omit_empty)]
 pub struct OwnerReference {
     /// `group/version` of the owner.
     pub api_version: String,
@@ -24,7 +24,7 @@ pub struct OwnerReference {
 
 /// A view of an object's metadata for controllers. Other fields are skipped, so a view must not be
 /// written back.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(of = meta_v1::ObjectMeta, PartialEq, Eq, Serialize, omit_empty)]
 #[allow(
     missing_docs,
     reason = "the fields are metav1.ObjectMeta's; times are RFC 3339 text"
@@ -86,7 +86,7 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 #[test]
 fn a_view_takes_null_and_missing_fields_for_empty() {
-    #[crate::view(PartialEq)]
+    #[view(unchecked, PartialEq)]
     struct Example {
         host_name: String,
         by_name: BTreeMap<String, Vec<i32>>,

@@ -4,18 +4,19 @@ use std::cmp::Ordering;
 
 use serde::Serialize;
 
-use crate::ObjectMeta;
+use crate::enums::core_v1::NodeSelectorOperator;
 use crate::view;
+use crate::{ObjectMeta, OpenEnum};
 
 /// A node selector. A node matches if any term matches.
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::NodeSelector, PartialEq, Serialize)]
 pub struct NodeSelector {
     /// The terms.
     pub node_selector_terms: Vec<NodeSelectorTerm>,
 }
 
 /// One term of a node selector. All of its requirements must match; an empty term matches no node.
-#[view(PartialEq, Serialize, omit_empty)]
+#[view(of = core_v1::NodeSelectorTerm, PartialEq, Serialize, omit_empty)]
 pub struct NodeSelectorTerm {
     /// Requirements for labels.
     pub match_expressions: Vec<NodeSelectorRequirement>,
@@ -24,11 +25,11 @@ pub struct NodeSelectorTerm {
 }
 
 /// A requirement for a label or a field.
-#[view(PartialEq, Serialize, omit_empty)]
+#[view(of = core_v1::NodeSelectorRequirement, PartialEq, Serialize, omit_empty)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeSelectorRequirement {
     pub key: String,
-    pub operator: String,
+    pub operator: OpenEnum<NodeSelectorOperator>,
     pub values: Vec<String>,
 }
 
@@ -58,14 +59,14 @@ impl NodeSelectorRequirement {
             let bound = self.values.first()?.parse::<i64>().ok()?;
             Some(value?.parse::<i64>().ok()?.cmp(&bound))
         };
-        match self.operator.as_str() {
-            "In" => is_listed,
-            "NotIn" => !is_listed,
-            "Exists" => value.is_some(),
-            "DoesNotExist" => value.is_none(),
-            "Gt" => compare() == Some(Ordering::Greater),
-            "Lt" => compare() == Some(Ordering::Less),
-            _ => false,
+        match self.operator.variant() {
+            Some(NodeSelectorOperator::In) => is_listed,
+            Some(NodeSelectorOperator::NotIn) => !is_listed,
+            Some(NodeSelectorOperator::Exists) => value.is_some(),
+            Some(NodeSelectorOperator::DoesNotExist) => value.is_none(),
+            Some(NodeSelectorOperator::Gt) => compare() == Some(Ordering::Greater),
+            Some(NodeSelectorOperator::Lt) => compare() == Some(Ordering::Less),
+            None => false,
         }
     }
 }

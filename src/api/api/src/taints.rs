@@ -1,15 +1,9 @@
 //! Taints of nodes, tolerations of pods, and the check whether a toleration matches a taint. No
 //! I/O.
 
-use crate::view;
+use crate::enums::core_v1::{TaintEffect, TolerationOperator};
+use crate::{OpenEnum, view};
 use serde::Serialize;
-
-/// The scheduler places no pods on the node.
-pub const NO_SCHEDULE: &str = "NoSchedule";
-/// The scheduler prefers other nodes.
-pub const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
-/// The scheduler places no pods on the node, and running ones are evicted.
-pub const NO_EXECUTE: &str = "NoExecute";
 
 /// The taint of cordoned nodes.
 pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
@@ -19,29 +13,32 @@ pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// A taint of a node.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(of = [core_v1::Taint, resource_v1::DeviceTaint], PartialEq, Eq, Serialize, omit_empty)]
 pub struct Taint {
     /// Its key.
     pub key: String,
     /// Its value, or empty.
     pub value: String,
     /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`.
-    pub effect: String,
+    pub effect: OpenEnum<TaintEffect>,
     /// When it was added (RFC 3339); set for `NoExecute`.
     pub time_added: Option<String>,
 }
 
 /// A toleration of a pod.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(
+    of = [core_v1::Toleration, resource_v1::DeviceToleration],
+    PartialEq, Eq, Serialize, omit_empty
+)]
 pub struct Toleration {
     /// The key that it tolerates; empty (with `Exists`) for all.
     pub key: String,
     /// `Equal` (or empty), or `Exists`.
-    pub operator: String,
+    pub operator: OpenEnum<TolerationOperator>,
     /// The value, for `Equal`.
     pub value: String,
     /// The effect that it tolerates; empty for all.
-    pub effect: String,
+    pub effect: OpenEnum<TaintEffect>,
     /// For how long a `NoExecute` taint is tolerated; without a limit if `None`.
     pub toleration_seconds: Option<i64>,
 }
@@ -49,15 +46,15 @@ pub struct Toleration {
 impl Toleration {
     /// Whether it tolerates this taint.
     pub fn tolerates(&self, taint: &Taint) -> bool {
-        let exists = self.operator == "Exists";
+        let exists = self.operator == TolerationOperator::Exists;
+        let is_equal = self.operator.is_empty() || self.operator == TolerationOperator::Equal;
         (self.effect.is_empty() || self.effect == taint.effect)
             && if self.key.is_empty() {
                 exists
             } else {
                 self.key == taint.key
             }
-            && (exists
-                || (matches!(self.operator.as_str(), "" | "Equal") && self.value == taint.value))
+            && (exists || (is_equal && self.value == taint.value))
     }
 }
 
@@ -75,7 +72,7 @@ mod tests {
         let taint = Taint {
             key: "k".into(),
             value: "v".into(),
-            effect: NO_EXECUTE.into(),
+            effect: "NoExecute".into(),
             time_added: None,
         };
         let t = |key: &str, operator: &str, value: &str, effect: &str| Toleration {
@@ -87,11 +84,11 @@ mod tests {
         };
         for (toleration, want) in [
             (t("k", "", "v", ""), true),
-            (t("k", "Equal", "v", NO_EXECUTE), true),
+            (t("k", "Equal", "v", "NoExecute"), true),
             (t("k", "Equal", "w", ""), false),
             (t("k", "Exists", "", ""), true),
             (t("", "Exists", "", ""), true),
-            (t("", "Exists", "", NO_SCHEDULE), false),
+            (t("", "Exists", "", "NoSchedule"), false),
             (t("", "", "", ""), false),
             (t("x", "Exists", "", ""), false),
         ] {

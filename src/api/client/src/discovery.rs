@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::view;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_FORMER_CAS, CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE,
@@ -160,9 +161,8 @@ enum VerifyError {
     SignatureMismatch(String),
 }
 
-#[derive(Deserialize)]
+#[view(of = core_v1::ConfigMap)]
 struct ClusterInfoView {
-    #[serde(default)]
     data: BTreeMap<String, String>,
 }
 

@@ -53,7 +53,7 @@ struct NamedContext {
     context: KubeconfigContext,
 }
 
-#[view]
+#[view(unchecked)]
 struct KubeconfigContext {
     #[serde(default)]
     namespace: Option<String>,

@@ -59,7 +59,7 @@ struct ListView<'a> {
     items: Option<Vec<RawJson<'a>>>,
 }
 
-#[view]
+#[view(of = meta_v1::ListMeta)]
 struct ListMetaView {
     resource_version: String,
     r#continue: String,

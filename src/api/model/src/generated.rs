@@ -4,7 +4,6 @@
     missing_docs,
     unused_qualifications,
     clippy::upper_case_acronyms,
-    clippy::enum_variant_names,
     clippy::wrong_self_convention,
     reason = "the code is generated, with upstream's names"
 )]
@@ -41,10 +40,10 @@ macro_rules! structure {
     };
 }
 
+/// The enums are those of `kontiki-api`, where views use them too.
 macro_rules! enumeration {
-    ($name:ident { $($variant:ident $text:literal),* }) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum $name { $($variant),* }
+    ($module:ident $name:ident) => {
+        pub use kontiki_api::$module::$name;
 
         impl FieldType for $name {
             #[inline]
@@ -56,11 +55,11 @@ macro_rules! enumeration {
         impl Text for $name {}
 
         impl Enum for $name {
-            const ALL: &'static [$name] = &[$($name::$variant),*];
+            const ALL: &'static [$name] = <$name as kontiki_api::Constants>::ALL;
 
             #[inline]
             fn as_str(self) -> &'static str {
-                [$($text),*][self as usize]
+                kontiki_api::Constants::text(self)
             }
         }
     };

@@ -24,7 +24,7 @@
 //!
 //! Invariants: the object stays JSON, so a field that the model does not know is kept. Reading
 //! neither allocates nor fails: a field that is missing, null or of another type has Go's zero
-//! value. The types are generated from `facts/`, which `cargo xtask upstream` writes.
+//! value. The types are generated from `../view/facts/`, which `cargo xtask upstream` writes.
 
 // The `DisruptionAllowed` condition of PodDisruptionBudgets.
 pub mod disruption;

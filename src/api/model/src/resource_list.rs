@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_api::pod::InitContainer;
 use kontiki_json::Value;
 
 use crate::field::Field;

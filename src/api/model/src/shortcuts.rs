@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use kontiki_api::labels::{self, Labels, Selector};
+use kontiki_api::labels::{self, Labels, Selector, SelectorError};
+use kontiki_api::pod::InitContainer;
 use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 use kontiki_json::Value;
 use serde::Deserialize;
@@ -64,11 +65,10 @@ impl Field<'_, LabelSelector> {
     ///
     /// # Errors
     /// It has an unknown operator, or too many requirements.
-    pub fn parse(&self) -> Result<Option<Selector>, labels::SelectorError> {
-        let parse = |json: &Value| {
-            labels::LabelSelector::deserialize(json)
-                .map_err(|e| labels::SelectorError::Malformed(e.to_string()))
-        };
+    pub fn parse(&self) -> Result<Option<Selector>, SelectorError> {
+        let malformed = |e: &dyn std::fmt::Display| SelectorError::Malformed(e.to_string());
+        let parse =
+            |json: &Value| labels::LabelSelector::deserialize(json).map_err(|e| malformed(&e));
         self.json().map(|j| parse(j)?.to_selector()).transpose()
     }
 }
@@ -150,10 +150,9 @@ impl<'a> Field<'a, PodStatus> {
     }
 }
 
-impl Field<'_, Container> {
-    /// Whether an init container keeps running beside the regular ones.
-    pub fn is_sidecar(&self) -> bool {
-        self.restart_policy().is(ContainerRestartPolicy::Always)
+impl InitContainer for Field<'_, Container> {
+    fn own_restart_policy(&self) -> Option<ContainerRestartPolicy> {
+        self.restart_policy().variant()
     }
 }
 

@@ -1,8 +1,7 @@
 //! The types of fields that are not generated. `str`, `i64` and `bool` stand for themselves.
 
-use std::marker::PhantomData;
-
 pub use kontiki_api::Quantity;
+pub use kontiki_api::view_of::{Bytes, IntOrString, Json, List, Map, Time};
 use kontiki_json::Value;
 
 /// The type of a field. No value of such a type is built, other than of enums and scalars.
@@ -30,19 +29,6 @@ pub trait Enum: Text + Copy + PartialEq + 'static {
         Self::ALL.iter().copied().find(|v| v.as_str() == text)
     }
 }
-
-/// A JSON array.
-pub struct List<T: ?Sized>(PhantomData<T>);
-/// A JSON object with arbitrary keys.
-pub struct Map<T: ?Sized>(PhantomData<T>);
-/// Bytes in base64.
-pub enum Bytes {}
-/// A time in RFC 3339.
-pub enum Time {}
-/// A number, or text such as a percentage or the name of a port.
-pub enum IntOrString {}
-/// Any JSON value.
-pub enum Json {}
 
 impl FieldType for str {
     fn zero() -> Value {

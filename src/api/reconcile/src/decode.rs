@@ -29,7 +29,7 @@ pub(crate) fn register_metrics(m: &Metrics) {
 }
 
 /// The metadata that identifies an object.
-#[view]
+#[view(of = meta_v1::ObjectMeta)]
 pub(crate) struct ObjectIdentity {
     pub(crate) namespace: String,
     pub(crate) name: String,

@@ -14,7 +14,7 @@ pub use claim::{
     DeviceConstraint, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
     ResourceClaimStatus,
 };
-use kontiki_api::{ObjectMeta, Quantity, view};
+use kontiki_api::{ObjectMeta, Quantity, ViewOf, view};
 use kontiki_json::Value;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use slice::{
@@ -30,6 +30,14 @@ pub const CONSUMERS_MAX: usize = 256;
 /// A quantity that can be serialized and deserialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SerdeQuantity(pub Quantity);
+
+impl ViewOf<Quantity> for SerdeQuantity {}
+
+impl Default for SerdeQuantity {
+    fn default() -> Self {
+        SerdeQuantity(Quantity::ZERO)
+    }
+}
 
 impl<'de> Deserialize<'de> for SerdeQuantity {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<SerdeQuantity, D::Error> {
@@ -50,7 +58,7 @@ impl Serialize for SerdeQuantity {
 }
 
 /// A DeviceClass.
-#[view]
+#[view(of = resource_v1::DeviceClass)]
 pub struct DeviceClass {
     pub metadata: ObjectMeta,
     pub spec: DeviceClassSpec,
@@ -59,7 +67,7 @@ pub struct DeviceClass {
 crate::impl_view!(DeviceClass);
 
 /// The spec of a DeviceClass.
-#[view]
+#[view(of = resource_v1::DeviceClassSpec)]
 pub struct DeviceClassSpec {
     pub extended_resource_name: Option<String>,
     pub selectors: Vec<DeviceSelector>,
@@ -67,19 +75,19 @@ pub struct DeviceClassSpec {
 }
 
 /// Selects devices.
-#[view]
+#[view(of = resource_v1::DeviceSelector)]
 pub struct DeviceSelector {
     pub cel: CelSelector,
 }
 
 /// An expression that is true for the selected devices.
-#[view]
+#[view(of = resource_v1::CELDeviceSelector)]
 pub struct CelSelector {
     pub expression: String,
 }
 
 /// An entry of a pod's `spec.resourceClaims` or `status.resourceClaimStatuses`.
-#[view(PartialEq, Eq)]
+#[view(of = [core_v1::PodResourceClaim, core_v1::PodResourceClaimStatus], PartialEq, Eq)]
 pub struct PodResourceClaim {
     /// The name by which containers refer to the claim.
     pub name: String,
@@ -118,21 +126,27 @@ impl PodResourceClaim {
     /// Checks that the pod may use a claim for this entry.
     ///
     /// # Errors
-    /// Upstream's message if the claim was to be created for the pod, and has another owner.
-    pub fn check_owner(&self, pod: &ObjectMeta, claim: &ObjectMeta) -> Result<(), String> {
+    /// The claim was to be created for the pod, and has another owner.
+    pub fn check_owner(&self, pod: &ObjectMeta, claim: &ObjectMeta) -> Result<(), ClaimNotOwned> {
         if !self.is_from_template() || claim.controller().is_some_and(|o| o.uid == pod.uid) {
             return Ok(());
         }
         let (claim, pod) = (claim.key(), pod.key());
-        Err(format!(
-            "ResourceClaim {claim} was not created for Pod {pod} (Pod is not owner)"
-        ))
+        Err(ClaimNotOwned { claim, pod })
     }
+}
+
+/// A claim that was to be created for a pod has another owner. The message is upstream's.
+#[derive(Debug, thiserror::Error)]
+#[error("ResourceClaim {claim} was not created for Pod {pod} (Pod is not owner)")]
+pub struct ClaimNotOwned {
+    claim: String,
+    pod: String,
 }
 
 /// A pod's `status.extendedResourceClaimStatus`: the claim that the scheduler has created for
 /// extended resources.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = core_v1::PodExtendedResourceClaimStatus, PartialEq, Eq, Serialize)]
 pub struct ExtendedResourceClaimStatus {
     pub resource_claim_name: String,
     pub request_mappings: Vec<RequestMapping>,
@@ -149,7 +163,7 @@ impl ExtendedResourceClaimStatus {
 }
 
 /// Maps an extended resource of a container to a request of the claim for extended resources.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = core_v1::ContainerExtendedResourceRequest, PartialEq, Eq, Serialize)]
 pub struct RequestMapping {
     pub container_name: String,
     pub resource_name: String,

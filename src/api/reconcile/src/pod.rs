@@ -14,10 +14,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Weak};
 
 use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::core_v1::{
+    ConditionStatus, NodeSelectorOperator, PodConditionType, PodPhase, PreemptionPolicy, Protocol,
+};
+use kontiki_api::pod::InitContainer;
 use kontiki_api::taints::Toleration;
-use kontiki_api::well_known::POD_DELETION_COST_ANNOTATION;
+use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, POD_DELETION_COST_ANNOTATION};
+use kontiki_api::{ObjectMeta, OpenEnum};
 use serde::Deserialize;
 
 use self::constraints::{Affinity, TopologySpreadConstraint};
@@ -66,11 +70,13 @@ pub struct Pod {
     /// The named ports of the containers.
     pub ports: Vec<PodPort>,
     /// `status.phase`.
-    pub phase: String,
+    pub phase: OpenEnum<PodPhase>,
     /// The first IP address of each family.
     pub ips: Vec<String>,
     /// Whether the condition `Ready` is true.
     pub ready: bool,
+    /// Whether this is the mirror pod of a static pod.
+    pub is_mirror: bool,
     /// When the pod was assigned to its node.
     pub scheduled_since: Option<Timestamp>,
     /// When the condition `Ready` last changed.
@@ -125,7 +131,7 @@ pub struct PodSpec {
 impl Pod {
     /// Whether the pod's phase is `Succeeded` or `Failed`.
     pub fn is_terminated(&self) -> bool {
-        matches!(self.phase.as_str(), "Succeeded" | "Failed")
+        self.phase.is_terminal()
     }
 
     /// Whether the pod is neither terminated nor being deleted.
@@ -147,7 +153,8 @@ impl Pod {
         let mut fields = required
             .flat_map(|r| &r.node_selector_terms)
             .flat_map(|t| &t.match_fields);
-        let field = fields.find(|f| f.key == "metadata.name" && f.operator == "In");
+        let field =
+            fields.find(|f| f.key == "metadata.name" && f.operator == NodeSelectorOperator::In);
         match field.map(|f| &f.values[..]) {
             Some([name]) if self.node_name.is_empty() => name,
             _ => &self.node_name,
@@ -198,8 +205,8 @@ impl Pod {
 pub struct HostPort {
     /// The address that the container binds to; `0.0.0.0` for all.
     pub ip: String,
-    /// `TCP`, `UDP` or `SCTP`.
-    pub protocol: String,
+    /// The protocol, which is not empty.
+    pub protocol: OpenEnum<Protocol>,
     /// The port.
     pub port: u16,
 }
@@ -250,13 +257,13 @@ impl PodSpec {
             |text: &str, default: &str| if text.is_empty() { default } else { text }.to_owned();
         let host_ports = spec.ports().filter(|p| p.host_port != 0).map(|p| HostPort {
             ip: or(&p.host_ip, "0.0.0.0"),
-            protocol: or(&p.protocol, "TCP"),
+            protocol: p.protocol.or(Protocol::TCP),
             port: p.host_port,
         });
         let (volumes, claims) = (spec.volumes.iter(), &status.resource_claim_statuses);
         PodSpec {
             priority: spec.priority.unwrap_or(0),
-            can_preempt: spec.preemption_policy.as_deref() != Some("Never"),
+            can_preempt: spec.preemption_policy != PreemptionPolicy::Never,
             request: total_request(&spec, status, Resources::from_list).capped_against_overflow(),
             non_zero_milli_cpu: scored.milli_cpu,
             non_zero_memory_bytes: scored.memory_bytes,
@@ -290,10 +297,14 @@ impl From<RawPod> for Pod {
             ips.push(status.pod_ip.clone());
         }
         let since = |c: &Condition| c.last_transition_time.as_deref()?.parse().ok();
-        let [ready, scheduled, disrupted] = ["Ready", "PodScheduled", "DisruptionTarget"]
-            .map(|kind| conditions::find(&status.conditions, kind));
+        let [ready, scheduled, disrupted] = [
+            PodConditionType::Ready,
+            PodConditionType::PodScheduled,
+            PodConditionType::DisruptionTarget,
+        ]
+        .map(|kind| conditions::find(&status.conditions, kind));
         let [scheduled, disrupted] =
-            [scheduled, disrupted].map(|c| c.filter(|c| c.status == "True"));
+            [scheduled, disrupted].map(|c| c.filter(|c| c.status == ConditionStatus::True));
         let (mut image_hashes, mut container_extended_requests) = Default::default();
         let is_bound = !spec.node_name.is_empty();
         if !is_bound {
@@ -320,7 +331,8 @@ impl From<RawPod> for Pod {
             hostname: std::mem::take(&mut spec.hostname),
             subdomain: std::mem::take(&mut spec.subdomain),
             spec: PodSpec::new(&metadata.name, spec, &status).shared(),
-            ready: ready.is_some_and(|c| c.status == "True"),
+            ready: ready.is_some_and(|c| c.status == ConditionStatus::True),
+            is_mirror: annotations.contains_key(MIRROR_POD_ANNOTATION),
             ready_since: ready.and_then(since),
             scheduled_since: scheduled.and_then(since),
             disruption_target_since: disrupted
@@ -349,7 +361,7 @@ impl From<RawPod> for Pod {
 
 fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
     let mut hasher = DefaultHasher::new();
-    matches!(status.phase.as_str(), "Succeeded" | "Failed").hash(&mut hasher);
+    status.phase.is_terminal().hash(&mut hasher);
     spec.active_deadline_seconds.is_some().hash(&mut hasher);
     for container in &status.container_statuses {
         container.resources.hash(&mut hasher);

@@ -8,14 +8,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::core_v1::{
+    ContainerImage, IPFamily, LoadBalancerIPMode, NamespacePhase, NodeAddressType,
+    NodeConditionType, Protocol, ServiceAffinity, ServiceExternalTrafficPolicy,
+    ServiceInternalTrafficPolicy, ServiceType,
+};
+use kontiki_api::discovery_v1::AddressType;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Taint;
-use kontiki_api::view;
+use kontiki_api::view_of::List;
 use kontiki_api::well_known::{EXCLUDE_FROM_LOAD_BALANCERS, SERVICE_NAME_LABEL};
+use kontiki_api::{Constants, ObjectMeta, OpenEnum, ViewOf, view};
 use kontiki_base::{DualStack, IpFamily, Tasks};
 use kontiki_json::Value;
 use serde::{Deserialize, Serialize, Serializer};
@@ -96,7 +102,7 @@ fn without_annotations<S: Serializer>(metadata: &ObjectMeta, to: S) -> Result<S:
     .serialize(to)
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::Service, PartialEq, Serialize)]
 pub struct ServiceView {
     #[serde(serialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
@@ -104,10 +110,10 @@ pub struct ServiceView {
     pub status: ServiceStatus,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::ServiceSpec, PartialEq, Serialize)]
 pub struct ServiceSpec {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: OpenEnum<ServiceType>,
     #[serde(rename = "clusterIP")]
     pub cluster_ip: String,
     #[serde(rename = "clusterIPs")]
@@ -115,16 +121,16 @@ pub struct ServiceSpec {
     #[serde(rename = "externalIPs")]
     pub external_ips: Vec<String>,
     pub external_name: String,
-    pub ip_families: Vec<String>,
+    pub ip_families: Vec<OpenEnum<IPFamily>>,
     pub selector: BTreeMap<String, String>,
     pub ports: Vec<ServicePort>,
     #[serde(deserialize_with = "null_is_default")]
     pub publish_not_ready_addresses: bool,
-    pub session_affinity: String,
+    pub session_affinity: OpenEnum<ServiceAffinity>,
     pub session_affinity_config: Option<SessionAffinityConfig>,
     pub traffic_distribution: Option<String>,
-    pub external_traffic_policy: String,
-    pub internal_traffic_policy: Option<String>,
+    pub external_traffic_policy: OpenEnum<ServiceExternalTrafficPolicy>,
+    pub internal_traffic_policy: OpenEnum<ServiceInternalTrafficPolicy>,
     pub health_check_node_port: u16,
     pub load_balancer_class: Option<String>,
     #[serde(rename = "loadBalancerIP")]
@@ -132,10 +138,10 @@ pub struct ServiceSpec {
     pub load_balancer_source_ranges: Vec<String>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::ServicePort, PartialEq, Serialize)]
 pub struct ServicePort {
     pub name: String,
-    pub protocol: String,
+    pub protocol: OpenEnum<Protocol>,
     pub port: u16,
     #[serde(deserialize_with = "port_or_zero")]
     pub node_port: u16,
@@ -143,32 +149,32 @@ pub struct ServicePort {
     pub app_protocol: Option<String>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::SessionAffinityConfig, PartialEq, Serialize)]
 pub struct SessionAffinityConfig {
     #[serde(rename = "clientIP")]
     pub client_ip: Option<ClientIpConfig>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::ClientIPConfig, PartialEq, Serialize)]
 pub struct ClientIpConfig {
     pub timeout_seconds: Option<u32>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::ServiceStatus, PartialEq, Serialize)]
 pub struct ServiceStatus {
     pub load_balancer: LoadBalancerStatus,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::LoadBalancerStatus, PartialEq, Serialize)]
 pub struct LoadBalancerStatus {
     pub ingress: Vec<LoadBalancerIngress>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::LoadBalancerIngress, PartialEq, Serialize)]
 pub struct LoadBalancerIngress {
     pub ip: String,
     /// `VIP` or missing if packets arrive with this destination address, else `Proxy`.
-    pub ip_mode: Option<String>,
+    pub ip_mode: OpenEnum<LoadBalancerIPMode>,
 }
 
 impl ServiceView {
@@ -182,7 +188,11 @@ impl ServiceView {
     }
 
     pub fn families(&self) -> DualStack<IpFamily> {
-        let all = self.spec.ip_families.iter().filter_map(|f| f.parse().ok());
+        let all = self
+            .spec
+            .ip_families
+            .iter()
+            .filter_map(|f| f.as_str().parse().ok());
         DualStack::first_of_each_family(all).unwrap_or_default()
     }
 
@@ -192,7 +202,7 @@ impl ServiceView {
     }
 
     pub fn is_external_name(&self) -> bool {
-        self.spec.kind == "ExternalName"
+        self.spec.kind == ServiceType::ExternalName
     }
 }
 
@@ -204,25 +214,24 @@ fn port_or_zero<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u16, D::Err
 impl ServicePort {
     /// The protocol, which defaults to TCP, and the port.
     pub fn protocol_and_number(&self) -> (&str, u16) {
-        match &*self.protocol {
-            "" => ("TCP", self.port),
+        match self.protocol.as_str() {
+            "" => (Protocol::TCP.text(), self.port),
             protocol => (protocol, self.port),
         }
     }
 }
 
 /// An EndpointSlice without the references to pods, which only its controllers need.
-#[view(PartialEq, Serialize)]
+#[view(of = discovery_v1::EndpointSlice, PartialEq, Serialize)]
 pub struct EndpointSliceView {
     #[serde(serialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
-    /// `IPv4`, `IPv6` or `FQDN`.
-    pub address_type: String,
+    pub address_type: OpenEnum<AddressType>,
     pub endpoints: Vec<EndpointView>,
     pub ports: Vec<EndpointPortView>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = discovery_v1::Endpoint, PartialEq, Serialize)]
 pub struct EndpointView {
     pub addresses: Vec<String>,
     pub conditions: EndpointConditions,
@@ -234,7 +243,10 @@ pub struct EndpointView {
     pub hints: EndpointHints,
 }
 
-#[view(Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, omit_empty)]
+#[view(
+    of = discovery_v1::EndpointConditions,
+    Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, omit_empty
+)]
 pub struct EndpointConditions {
     pub ready: Option<bool>,
     pub serving: Option<bool>,
@@ -242,21 +254,24 @@ pub struct EndpointConditions {
 }
 
 /// The zones and nodes whose clients an endpoint is for.
-#[view(PartialEq, Eq, PartialOrd, Ord, Serialize, omit_empty)]
+#[view(of = discovery_v1::EndpointHints, PartialEq, Eq, PartialOrd, Ord, Serialize, omit_empty)]
 pub struct EndpointHints {
     pub for_zones: Vec<HintTarget>,
     pub for_nodes: Vec<HintTarget>,
 }
 
-#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[view(
+    of = [discovery_v1::ForNode, discovery_v1::ForZone],
+    PartialEq, Eq, PartialOrd, Ord, Serialize
+)]
 pub struct HintTarget {
     pub name: String,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = discovery_v1::EndpointPort, PartialEq, Serialize)]
 pub struct EndpointPortView {
     pub name: Option<String>,
-    pub protocol: Option<String>,
+    pub protocol: Option<OpenEnum<Protocol>>,
     pub port: Option<u16>,
 }
 
@@ -273,7 +288,7 @@ impl EndpointSliceView {
     }
 }
 
-#[view(PartialEq, Serialize)]
+#[view(of = core_v1::Namespace, PartialEq, Serialize)]
 pub struct NamespaceView {
     #[serde(serialize_with = "without_annotations")]
     pub metadata: ObjectMeta,
@@ -283,32 +298,32 @@ pub struct NamespaceView {
     pub status: NamespaceStatus,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::NamespaceSpec, PartialEq)]
 pub struct NamespaceSpec {
     pub finalizers: Vec<String>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::NamespaceStatus, PartialEq)]
 pub struct NamespaceStatus {
-    pub phase: String,
+    pub phase: OpenEnum<NamespacePhase>,
     pub conditions: Vec<Condition>,
 }
 
 impl NamespaceView {
     /// Whether objects can be created in the namespace.
     pub fn is_active(&self) -> bool {
-        !self.metadata.is_deleting() && self.status.phase != "Terminating"
+        !self.metadata.is_deleting() && self.status.phase != NamespacePhase::Terminating
     }
 }
 
-#[view]
+#[view(of = core_v1::Node)]
 pub struct NodeView {
     pub metadata: ObjectMeta,
     pub spec: NodeSpec,
     pub status: NodeStatus,
 }
 
-#[view]
+#[view(of = core_v1::NodeSpec)]
 pub struct NodeSpec {
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
@@ -320,7 +335,7 @@ pub struct NodeSpec {
     pub taints: Vec<Taint>,
 }
 
-#[view]
+#[view(of = core_v1::NodeStatus)]
 pub struct NodeStatus {
     pub capacity: BTreeMap<String, Value>,
     pub allocatable: ResourceList,
@@ -332,20 +347,20 @@ pub struct NodeStatus {
     pub volumes_attached: Vec<AttachedVolume>,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = core_v1::AttachedVolume, PartialEq, Eq, Serialize)]
 pub struct AttachedVolume {
     pub name: String,
     pub device_path: String,
 }
 
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::NodeAddress, PartialEq, Eq)]
 pub struct NodeAddress {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: OpenEnum<NodeAddressType>,
     pub address: String,
 }
 
-#[view]
+#[view(of = core_v1::NodeSystemInfo)]
 pub struct NodeInfo {
     pub kubelet_version: String,
     pub container_runtime_version: String,
@@ -356,11 +371,13 @@ pub struct NodeInfo {
 #[serde(from = "Vec<RawImage>")]
 pub struct NodeImages(Arc<[(u64, i64)]>);
 
-#[view]
+#[view(of = core_v1::ContainerImage)]
 struct RawImage {
     names: Vec<String>,
     size_bytes: i64,
 }
+
+impl ViewOf<List<ContainerImage>> for NodeImages {}
 
 impl From<Vec<RawImage>> for NodeImages {
     fn from(images: Vec<RawImage>) -> NodeImages {
@@ -385,12 +402,12 @@ impl NodeImages {
 }
 
 impl NodeView {
-    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+    pub fn condition(&self, kind: impl AsRef<str>) -> Option<&Condition> {
         conditions::find(&self.status.conditions, kind)
     }
 
     pub fn is_ready(&self) -> bool {
-        conditions::is_true(&self.status.conditions, "Ready")
+        conditions::is_true(&self.status.conditions, NodeConditionType::Ready)
     }
 
     /// Whether an administrator has declared the node shut down, so that its volumes can be
@@ -407,14 +424,14 @@ impl NodeView {
 }
 
 /// What every node keeps of every other, which is far less than a [`NodeView`].
-#[view(PartialEq)]
+#[view(of = core_v1::Node, PartialEq)]
 pub struct PeerNodeView {
     pub metadata: ObjectMeta,
     pub spec: PeerNodeSpec,
     pub status: PeerNodeStatus,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::NodeSpec, PartialEq)]
 pub struct PeerNodeSpec {
     /// Empty until it is allocated.
     #[serde(rename = "podCIDR")]
@@ -423,7 +440,7 @@ pub struct PeerNodeSpec {
     pub pod_cidrs: Vec<String>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::NodeStatus, PartialEq)]
 pub struct PeerNodeStatus {
     pub addresses: Vec<NodeAddress>,
 }
@@ -449,7 +466,7 @@ impl PeerNodeView {
 }
 
 /// A PodDisruptionBudget, with its status as JSON.
-#[view]
+#[view(of = policy_v1::PodDisruptionBudget)]
 pub struct PodDisruptionBudget {
     pub metadata: ObjectMeta,
     pub spec: PodDisruptionBudgetSpec,
@@ -457,7 +474,7 @@ pub struct PodDisruptionBudget {
 }
 
 /// The spec of a PodDisruptionBudget. Its values are integers or percentages.
-#[view]
+#[view(of = policy_v1::PodDisruptionBudgetSpec)]
 pub struct PodDisruptionBudgetSpec {
     pub min_available: Option<Value>,
     pub max_unavailable: Option<Value>,
@@ -474,43 +491,43 @@ impl PodDisruptionBudget {
     }
 }
 
-#[view]
+#[view(of = storage_v1::VolumeAttachment)]
 pub struct VolumeAttachment {
     pub metadata: ObjectMeta,
     pub spec: VolumeAttachmentSpec,
     pub status: VolumeAttachmentStatus,
 }
 
-#[view]
+#[view(of = storage_v1::VolumeAttachmentSpec)]
 pub struct VolumeAttachmentSpec {
     pub attacher: String,
     pub node_name: String,
     pub source: AttachmentSource,
 }
 
-#[view]
+#[view(of = storage_v1::VolumeAttachmentSource)]
 pub struct AttachmentSource {
     pub persistent_volume_name: Option<String>,
 }
 
-#[view]
+#[view(of = storage_v1::VolumeAttachmentStatus)]
 pub struct VolumeAttachmentStatus {
     pub attached: bool,
     pub attach_error: Option<AttachError>,
 }
 
-#[view(PartialEq, Eq)]
+#[view(of = storage_v1::VolumeError, PartialEq, Eq)]
 pub struct AttachError {
     pub message: String,
 }
 
-#[view]
+#[view(of = storage_v1::CSIDriver)]
 pub struct CsiDriver {
     pub metadata: ObjectMeta,
     pub spec: CsiDriverSpec,
 }
 
-#[view]
+#[view(of = storage_v1::CSIDriverSpec)]
 pub struct CsiDriverSpec {
     pub storage_capacity: Option<bool>,
     pub attach_required: Option<bool>,

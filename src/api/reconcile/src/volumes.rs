@@ -7,12 +7,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_api::core_v1::{
+    ClaimResourceStatus, PersistentVolumeAccessMode, PersistentVolumeClaimPhase,
+    PersistentVolumeMode, PersistentVolumePhase, PersistentVolumeReclaimPolicy,
+};
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::local_volumes::SNAPSHOT_GROUP;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
+use kontiki_api::storage_v1::VolumeBindingMode;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
-use kontiki_api::{ObjectMeta, Quantity, view};
+use kontiki_api::{ObjectMeta, OpenEnum, Quantity, view};
 use kontiki_json::Value;
 
 /// The annotation of a claim with the node that the scheduler has selected for its first pod.
@@ -24,7 +29,7 @@ pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
 /// A PersistentVolume.
-#[view]
+#[view(of = core_v1::PersistentVolume)]
 pub struct PersistentVolume {
     pub metadata: ObjectMeta,
     pub spec: PersistentVolumeSpec,
@@ -32,36 +37,36 @@ pub struct PersistentVolume {
 }
 
 /// The spec of a PersistentVolume.
-#[view]
+#[view(of = core_v1::PersistentVolumeSpec)]
 pub struct PersistentVolumeSpec {
     pub capacity: BTreeMap<String, String>,
-    pub access_modes: Vec<String>,
-    pub volume_mode: Option<String>,
+    pub access_modes: Vec<OpenEnum<PersistentVolumeAccessMode>>,
+    pub volume_mode: OpenEnum<PersistentVolumeMode>,
     pub storage_class_name: String,
     #[serde(deserialize_with = "null_is_default")]
     pub volume_attributes_class_name: String,
-    pub persistent_volume_reclaim_policy: String,
+    pub persistent_volume_reclaim_policy: OpenEnum<PersistentVolumeReclaimPolicy>,
     pub claim_ref: Option<ClaimReference>,
     pub node_affinity: VolumeNodeAffinity,
     pub csi: Option<CsiVolumeSource>,
 }
 
 /// `spec.csi` of a PersistentVolume.
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::CSIPersistentVolumeSource, PartialEq, Eq)]
 pub struct CsiVolumeSource {
     pub driver: String,
     pub volume_handle: String,
 }
 
 /// `spec.nodeAffinity` of a PersistentVolume.
-#[view]
+#[view(of = core_v1::VolumeNodeAffinity)]
 pub struct VolumeNodeAffinity {
     pub required: Option<NodeSelector>,
 }
 
 /// `spec.claimRef` of a PersistentVolume. A volume that is reserved for a claim has no uid until it
 /// is bound.
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::ObjectReference, PartialEq, Eq)]
 pub struct ClaimReference {
     pub namespace: String,
     pub name: String,
@@ -69,31 +74,31 @@ pub struct ClaimReference {
 }
 
 /// The status of a volume.
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::PersistentVolumeStatus, PartialEq, Eq)]
 pub struct VolumeStatus {
-    pub phase: String,
+    pub phase: OpenEnum<PersistentVolumePhase>,
 }
 
 /// `status.modifyVolumeStatus` of a PersistentVolumeClaim.
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::ModifyVolumeStatus, PartialEq, Eq)]
 pub struct ModifyVolumeStatus {
     pub target_volume_attributes_class_name: String,
 }
 
 /// The status of a claim.
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::PersistentVolumeClaimStatus, PartialEq, Eq)]
 pub struct ClaimStatus {
-    pub phase: String,
+    pub phase: OpenEnum<PersistentVolumeClaimPhase>,
     pub capacity: BTreeMap<String, String>,
     pub conditions: Vec<Value>,
-    pub allocated_resource_statuses: BTreeMap<String, String>,
+    pub allocated_resource_statuses: BTreeMap<String, OpenEnum<ClaimResourceStatus>>,
     #[serde(deserialize_with = "null_is_default")]
     pub current_volume_attributes_class_name: String,
     pub modify_volume_status: ModifyVolumeStatus,
 }
 
 /// A PersistentVolumeClaim.
-#[view]
+#[view(of = core_v1::PersistentVolumeClaim)]
 pub struct PersistentVolumeClaim {
     pub metadata: ObjectMeta,
     pub spec: PersistentVolumeClaimSpec,
@@ -101,10 +106,10 @@ pub struct PersistentVolumeClaim {
 }
 
 /// The spec of a PersistentVolumeClaim.
-#[view]
+#[view(of = core_v1::PersistentVolumeClaimSpec)]
 pub struct PersistentVolumeClaimSpec {
-    pub access_modes: Vec<String>,
-    pub volume_mode: Option<String>,
+    pub access_modes: Vec<OpenEnum<PersistentVolumeAccessMode>>,
+    pub volume_mode: OpenEnum<PersistentVolumeMode>,
     pub storage_class_name: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub volume_attributes_class_name: String,
@@ -116,7 +121,7 @@ pub struct PersistentVolumeClaimSpec {
 
 /// `spec.dataSource` of a PersistentVolumeClaim, which the API server keeps equal to
 /// `spec.dataSourceRef`.
-#[view]
+#[view(of = core_v1::TypedLocalObjectReference)]
 pub struct DataSource {
     #[serde(deserialize_with = "null_is_default")]
     pub api_group: String,
@@ -137,30 +142,30 @@ impl DataSource {
 }
 
 /// `spec.resources` of a PersistentVolumeClaim.
-#[view]
+#[view(of = core_v1::VolumeResourceRequirements)]
 pub struct ClaimResources {
     pub requests: BTreeMap<String, String>,
 }
 
 /// A StorageClass.
-#[view]
+#[view(of = storage_v1::StorageClass)]
 pub struct StorageClass {
     pub metadata: ObjectMeta,
     pub provisioner: String,
-    pub reclaim_policy: Option<String>,
-    pub volume_binding_mode: Option<String>,
+    pub reclaim_policy: OpenEnum<PersistentVolumeReclaimPolicy>,
+    pub volume_binding_mode: OpenEnum<VolumeBindingMode>,
     pub mount_options: Vec<String>,
     pub allowed_topologies: Vec<TopologySelectorTerm>,
 }
 
 /// Requirements for the labels of a node.
-#[view]
+#[view(of = core_v1::TopologySelectorTerm)]
 pub struct TopologySelectorTerm {
     pub match_label_expressions: Vec<TopologySelectorRequirement>,
 }
 
 /// A label that must have one of some values.
-#[view]
+#[view(of = core_v1::TopologySelectorLabelRequirement)]
 pub struct TopologySelectorRequirement {
     pub key: String,
     pub values: Vec<String>,
@@ -170,6 +175,12 @@ crate::impl_view!(PersistentVolume, PersistentVolumeClaim, StorageClass);
 
 fn storage(amounts: &BTreeMap<String, String>) -> Option<Quantity> {
     amounts.get("storage")?.parse().ok()
+}
+
+/// Whether several nodes can use a volume in this mode at the same time.
+pub fn is_for_many_nodes(mode: &OpenEnum<PersistentVolumeAccessMode>) -> bool {
+    *mode == PersistentVolumeAccessMode::ReadOnlyMany
+        || *mode == PersistentVolumeAccessMode::ReadWriteMany
 }
 
 impl PersistentVolume {
@@ -188,7 +199,7 @@ impl PersistentVolume {
     /// `IsMultiAttachAllowed`).
     pub fn is_multi_attach_allowed(&self) -> bool {
         let modes = &self.spec.access_modes;
-        modes.is_empty() || modes.iter().any(|m| m.ends_with("Many"))
+        modes.is_empty() || modes.iter().any(is_for_many_nodes)
     }
 
     /// Whether the volume's node affinity allows a node.
@@ -208,15 +219,12 @@ impl PersistentVolume {
     /// Whether the volume's size, VolumeAttributesClass, volume mode and access modes satisfy a
     /// claim.
     pub fn satisfies_claim(&self, claim: &PersistentVolumeClaim) -> bool {
-        const FILESYSTEM: &str = "Filesystem";
-        let is_filesystem = |is_filesystem: &Option<String>| {
-            is_filesystem.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM
-        };
+        let default_mode = PersistentVolumeMode::Filesystem;
         let (have, want) = (&self.spec, &claim.spec);
         let mut access_modes = want.access_modes.iter();
         self.capacity() >= claim.requested_size()
             && have.volume_attributes_class_name == want.volume_attributes_class_name
-            && is_filesystem(&have.volume_mode) == is_filesystem(&want.volume_mode)
+            && have.volume_mode.or(default_mode) == want.volume_mode.or(default_mode)
             && access_modes.all(|m| have.access_modes.contains(m))
     }
 }
@@ -236,7 +244,7 @@ pub fn find_matching_volumes<'a>(
     };
     let is_free = |v: &PersistentVolume| {
         v.spec.claim_ref.is_none()
-            && v.status.phase == "Available"
+            && v.status.phase == PersistentVolumePhase::Available
             && v.class() == class
             && is_selected(v)
     };
@@ -302,7 +310,7 @@ impl PersistentVolumeClaim {
 impl StorageClass {
     /// Whether claims are bound only when a pod that uses them has a node.
     pub fn waits_for_first_consumer(&self) -> bool {
-        self.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+        self.volume_binding_mode == VolumeBindingMode::WaitForFirstConsumer
     }
 
     /// Whether volumes can be provisioned for a node.

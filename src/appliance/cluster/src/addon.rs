@@ -6,7 +6,7 @@ use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
 use serde::Serialize;
 
-#[view]
+#[view(unchecked)]
 pub struct Addon {
     pub metadata: ObjectMeta,
     pub spec: AddonSpec,
@@ -27,20 +27,20 @@ impl Addon {
     }
 }
 
-#[view]
+#[view(unchecked)]
 pub struct AddonSpec {
     pub manifests: Vec<AddonManifest>,
     pub prune: bool,
 }
 
-#[view(PartialEq, Eq)]
+#[view(unchecked, PartialEq, Eq)]
 pub struct AddonManifest {
     pub inline: Option<String>,
     pub url: String,
     pub sha256: String,
 }
 
-#[view]
+#[view(unchecked)]
 pub struct AddonStatus {
     pub observed_generation: i64,
     pub uid: String,
@@ -48,7 +48,7 @@ pub struct AddonStatus {
     pub conditions: Vec<Condition>,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct AddonObject {
     pub api_version: String,
     pub kind: String,

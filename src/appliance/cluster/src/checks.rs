@@ -63,7 +63,7 @@ impl fmt::Display for CheckFailure {
 }
 
 /// The answer of a kubelet at `/diagnostics/health`. A check that does not apply passes.
-#[kontiki_api::view(PartialEq, Eq, Serialize)]
+#[kontiki_api::view(unchecked, PartialEq, Eq, Serialize)]
 pub struct HealthReport {
     /// The checks that have failed.
     pub failures: Vec<CheckFailure>,

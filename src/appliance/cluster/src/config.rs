@@ -34,7 +34,7 @@ pub mod reason {
     pub const MACHINES_BEHIND: &str = "MachinesBehind";
 }
 
-#[view]
+#[view(unchecked)]
 pub struct ClusterConfig {
     pub metadata: ObjectMeta,
     pub spec: ClusterSpec,
@@ -43,7 +43,7 @@ pub struct ClusterConfig {
 
 kontiki_reconcile::impl_view!(ClusterConfig);
 
-#[view]
+#[view(unchecked)]
 pub struct ClusterSpec {
     pub version: Option<String>,
     pub finalized_version: Option<String>,
@@ -105,7 +105,7 @@ impl RolloutSpec {
     }
 }
 
-#[view(PartialEq, Serialize)]
+#[view(unchecked, PartialEq, Serialize)]
 pub struct ClusterStatus {
     pub observed_generation: i64,
     pub observed_retry: Option<String>,
@@ -118,7 +118,7 @@ pub struct ClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(unchecked, PartialEq, Serialize)]
 pub struct CaStatus {
     pub generation: u32,
     pub pin: String,

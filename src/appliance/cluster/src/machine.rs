@@ -20,7 +20,7 @@ pub const REMOVE_ANNOTATION: &str = "kontiki.dev/remove";
 /// With the value `true`, rollouts neither wait for this worker nor fail because of it.
 pub const SKIP_ANNOTATION: &str = "kontiki.dev/skip";
 
-#[view]
+#[view(unchecked)]
 pub struct Machine {
     pub metadata: ObjectMeta,
     pub spec: MachineSpec,
@@ -29,13 +29,13 @@ pub struct Machine {
 
 kontiki_reconcile::impl_view!(Machine);
 
-#[view]
+#[view(unchecked)]
 pub struct MachineSpec {
     pub options: Map,
 }
 
 /// The machine writes `observed`, and the leader all other fields.
-#[view(PartialEq, Serialize)]
+#[view(unchecked, PartialEq, Serialize)]
 pub struct MachineStatus {
     #[serde(skip_serializing, deserialize_with = "report_or_none")]
     pub observed: Option<Observed>,
@@ -54,7 +54,7 @@ fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Ob
 }
 
 /// What a machine should run.
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct Assignment {
     pub profile: String,
     pub version: String,
@@ -72,20 +72,20 @@ impl Assignment {
     }
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct StageRequest {
     pub version: String,
     pub attempt: String,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct RaftStatus {
     pub id: String,
     pub role: String,
     pub lag: u64,
 }
 
-#[view(PartialEq, Serialize)]
+#[view(unchecked, PartialEq, Serialize)]
 pub struct Observed {
     pub role: Option<MachineRole>,
     pub system: String,
@@ -137,27 +137,27 @@ impl Observed {
     }
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct AssignmentFailure {
     pub assignment: Assignment,
     pub message: String,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct StageFailure {
     pub request: StageRequest,
     pub message: String,
     pub is_retried: bool,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct MachineCertificate {
     pub name: String,
     #[serde(flatten)]
     pub certificate: CertificateSummary,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct SeenClient {
     pub address: String,
     pub last_seen: Timestamp,
@@ -176,14 +176,14 @@ impl SeenClient {
     }
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct DiskReport {
     pub path: String,
     pub capacity_bytes: u64,
     pub used_percent: u64,
 }
 
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct BackupReport {
     pub snapshot: Option<String>,
     pub time: Option<Timestamp>,

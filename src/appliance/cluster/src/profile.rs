@@ -18,7 +18,7 @@ pub struct Login {
 }
 
 /// Settings and CAs. It contains secrets, so objects of the API have only its ID.
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub struct Profile {
     /// Changes with the content. It is empty for a profile that a machine has made from its flags.
     pub id: String,

@@ -5,14 +5,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions::Condition;
-use kontiki_api::view;
 use kontiki_json::{Value, json};
+use kontiki_model::certificates_v1::CertificateSigningRequest;
+use kontiki_model::certificates_v1::RequestConditionType::{Denied, Failed};
 use kontiki_pki::rotation::{self, PendingIdentity};
 use kontiki_pki::sign::CertificateUsage;
 use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::{CallError, Client, PatchKind};
-use serde::Deserialize;
 
 use crate::retry;
 
@@ -140,9 +139,9 @@ async fn wait_until_issued(
         let interval = start.elapsed() / POLL_INTERVAL_DIVISOR;
         tokio::time::sleep(interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         let timeout_for = |e: &CallError| timeout.and(retry::call_timeout(e));
-        let get = || client.get::<CsrView>(resource, "", &name);
+        let get = || client.get::<Value>(resource, "", &name);
         let csr = retry::wait_for("the API server", timeout_for, get).await?;
-        if let Some(pem) = csr.certificate()? {
+        if let Some(pem) = certificate(&csr)? {
             return Ok(pending.complete(&pem)?);
         }
         let waited = start.elapsed();
@@ -175,33 +174,22 @@ fn csr_object(purpose: Purpose, pending: &PendingIdentity) -> Value {
     })
 }
 
-#[derive(Deserialize)]
-struct CsrView {
-    #[serde(default)]
-    status: CsrStatus,
-}
-
-#[view]
-struct CsrStatus {
-    certificate: String,
-    conditions: Vec<Condition>,
-}
-
-impl CsrView {
-    /// The certificate as PEM; `None` while the request is pending.
-    fn certificate(&self) -> Result<Option<String>, CertificateError> {
-        let status = &self.status;
-        let is_final = |c: &&Condition| matches!(c.kind.as_str(), "Denied" | "Failed");
-        if let Some(c) = status.conditions.iter().find(is_final) {
-            let reason = c.message.clone();
-            return Err(CertificateError::Denied { reason });
-        }
-        if status.certificate.is_empty() {
-            return Ok(None);
-        }
-        let bytes = STANDARD.decode(&status.certificate).unwrap_or_default();
-        Ok(Some(String::from_utf8(bytes).unwrap_or_default()))
+/// The certificate of a request as PEM; `None` while the request is pending.
+fn certificate(request: &Value) -> Result<Option<String>, CertificateError> {
+    let status = CertificateSigningRequest::of(request).status();
+    let conditions = status.conditions();
+    let refusal = conditions.find(|c| c.type_().is(Denied) || c.type_().is(Failed));
+    if refusal.is_set() {
+        let reason = refusal.message().get().to_owned();
+        return Err(CertificateError::Denied { reason });
     }
+    if status.certificate().is_empty() {
+        return Ok(None);
+    }
+    let bytes = STANDARD.decode(status.certificate().get());
+    Ok(Some(
+        String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default(),
+    ))
 }
 
 #[cfg(test)]

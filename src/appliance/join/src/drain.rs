@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
-use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_LEFT_ANNOTATION};
-use kontiki_api::{ObjectMeta, Reason, view};
+use kontiki_api::well_known::NODE_LEFT_ANNOTATION;
 use kontiki_json::json;
+use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind, if_exists};
 
 /// How often remaining pods are listed, and evictions retried that a disruption budget did not
@@ -50,17 +51,6 @@ pub struct DrainOptions {
     pub force: bool,
 }
 
-#[view]
-struct PodView {
-    metadata: ObjectMeta,
-    status: PodStatus,
-}
-
-#[view]
-struct PodStatus {
-    phase: String,
-}
-
 /// What a drain does with a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DrainFilter {
@@ -72,19 +62,19 @@ enum DrainFilter {
     Unmanaged,
 }
 
-fn filter(pod: &PodView) -> DrainFilter {
+fn filter(pod: &Pod) -> DrainFilter {
     let metadata = &pod.metadata;
     match metadata.controller() {
-        _ if metadata.annotations.contains_key(MIRROR_POD_ANNOTATION) => DrainFilter::Skip,
+        _ if pod.is_mirror => DrainFilter::Skip,
         Some(o) if o.kind == "DaemonSet" => DrainFilter::Skip,
         Some(_) => DrainFilter::Evict,
-        None if matches!(pod.status.phase.as_str(), "Succeeded" | "Failed") => DrainFilter::Evict,
+        None if pod.is_terminated() => DrainFilter::Evict,
         None => DrainFilter::Unmanaged,
     }
 }
 
-fn names<'a>(pods: impl Iterator<Item = &'a PodView>) -> String {
-    let name = |p: &PodView| format!("{}/{}", p.metadata.namespace, p.metadata.name);
+fn names<'a>(pods: impl Iterator<Item = &'a Pod>) -> String {
+    let name = |p: &Pod| format!("{}/{}", p.metadata.namespace, p.metadata.name);
     let all: Vec<String> = pods.map(name).collect();
     all.join(", ")
 }
@@ -157,7 +147,7 @@ pub async fn evict_pods(
     Ok(names(pods.iter()))
 }
 
-async fn pods_of(client: &Client, node: &str) -> Result<Vec<PodView>, CallError> {
+async fn pods_of(client: &Client, node: &str) -> Result<Vec<Pod>, CallError> {
     let params = ListParams {
         field_selector: format!("spec.nodeName={node}"),
         ..ListParams::default()
@@ -165,7 +155,7 @@ async fn pods_of(client: &Client, node: &str) -> Result<Vec<PodView>, CallError>
     client.list(known::pods(), params).await
 }
 
-async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
+async fn evict(client: &Client, pod: &Pod) -> Result<(), CallError> {
     let metadata = &pod.metadata;
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction",
@@ -213,6 +203,7 @@ pub async fn request_deletion(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
     use kontiki_json::Value;
     use kontiki_reconcile::fake::FakeApi;
 

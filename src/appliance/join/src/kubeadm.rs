@@ -214,7 +214,7 @@ struct Networking {
     service_subnet: String,
 }
 
-#[view]
+#[view(unchecked)]
 struct ApiServer {
     /// A list of names and values; before v1beta4, a map.
     extra_args: Value,
@@ -229,11 +229,31 @@ struct KubeletConfigurationText {
     cluster_domain: String,
 }
 
+/// What is missing or invalid in the ConfigMaps.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain them")]
+pub enum ConfigMapError {
+    #[error("{key} of {name} cannot be read: {error}")]
+    Decode {
+        name: &'static str,
+        key: &'static str,
+        error: yaml::YamlError,
+    },
+    #[error("{field} of {KUBEADM_CONFIG} is {list:?}: {reason}")]
+    Range {
+        field: &'static str,
+        list: String,
+        reason: String,
+    },
+    #[error("{KUBELET_CONFIG} names no {0}")]
+    Missing(&'static str),
+}
+
 /// Reads the options of the pod network from the ConfigMap [`KUBEADM_CONFIG`].
 ///
 /// # Errors
-/// A message that names the invalid field.
-pub fn pod_network(cluster: &Value) -> Result<PodNetworkOptions, String> {
+/// [`ConfigMapError`]
+pub fn pod_network(cluster: &Value) -> Result<PodNetworkOptions, ConfigMapError> {
     if !ConfigMap::of(cluster)
         .data()
         .entry(POD_NETWORK_KEY)
@@ -247,14 +267,21 @@ pub fn pod_network(cluster: &Value) -> Result<PodNetworkOptions, String> {
 /// Reads the two ConfigMaps.
 ///
 /// # Errors
-/// A message that names the missing or invalid field.
-pub fn parse_config_maps(cluster: &Value, kubelet: &Value) -> Result<ClusterConfiguration, String> {
+/// [`ConfigMapError`]
+pub fn parse_config_maps(
+    cluster: &Value,
+    kubelet: &Value,
+) -> Result<ClusterConfiguration, ConfigMapError> {
     let pod_network = pod_network(cluster)?;
     let cluster: ClusterConfigurationText = parse(cluster, KUBEADM_CONFIG, CLUSTER_KEY)?;
     let kubelet: KubeletConfigurationText = parse(kubelet, KUBELET_CONFIG, KUBELET_KEY)?;
-    let range = |field: &str, list: &str| -> Result<DualStack<IpNet>, String> {
-        list.parse()
-            .map_err(|e| format!("{field} of {KUBEADM_CONFIG} is {list:?}: {e}"))
+    let range = |field: &'static str, list: &str| {
+        list.parse::<DualStack<IpNet>>()
+            .map_err(|e| ConfigMapError::Range {
+                field,
+                list: list.to_owned(),
+                reason: e.to_string(),
+            })
     };
     let args = &cluster.api_server.extra_args;
     let from_list = args.as_array().and_then(|all| {
@@ -269,18 +296,22 @@ pub fn parse_config_maps(cluster: &Value, kubelet: &Value) -> Result<ClusterConf
         cluster_dns: *kubelet
             .cluster_dns
             .first()
-            .ok_or_else(|| format!("{KUBELET_CONFIG} names no clusterDNS"))?,
+            .ok_or(ConfigMapError::Missing("clusterDNS"))?,
         domain: [kubelet.cluster_domain, cluster.networking.dns_domain]
             .into_iter()
             .find(|d| !d.is_empty())
-            .ok_or_else(|| format!("{KUBELET_CONFIG} names no clusterDomain"))?,
+            .ok_or(ConfigMapError::Missing("clusterDomain"))?,
         pod_network,
     })
 }
 
-fn parse<T: for<'de> Deserialize<'de>>(map: &Value, name: &str, key: &str) -> Result<T, String> {
+fn parse<T: for<'de> Deserialize<'de>>(
+    map: &Value,
+    name: &'static str,
+    key: &'static str,
+) -> Result<T, ConfigMapError> {
     let text = ConfigMap::of(map).data().entry(key).get();
-    yaml::decode_leniently(text).map_err(|e| format!("{key} of {name} cannot be read: {e}"))
+    yaml::decode_leniently(text).map_err(|error| ConfigMapError::Decode { name, key, error })
 }
 
 #[cfg(test)]
@@ -314,8 +345,8 @@ pub(crate) mod tests {
             &found.expect("it is published").object
         };
         assert_eq!(
-            parse_config_maps(object(KUBEADM_CONFIG), object(KUBELET_CONFIG)),
-            Ok(configuration())
+            parse_config_maps(object(KUBEADM_CONFIG), object(KUBELET_CONFIG)).expect("valid"),
+            configuration()
         );
         let text = object(KUBEADM_CONFIG)["data"][CLUSTER_KEY]
             .as_str()
@@ -338,9 +369,9 @@ pub(crate) mod tests {
         assert_eq!(s.domain, "example.test");
         assert_eq!(s.pod_network, PodNetworkOptions::default());
         let e = read("networking: {serviceSubnet: 10.2.0.0/16}", kubelet).expect_err("no pods");
-        assert!(e.contains("podSubnet"), "{e}");
+        assert!(e.to_string().contains("podSubnet"), "{e}");
         let e = read(cluster, "{}").expect_err("no DNS");
-        assert!(e.contains("clusterDNS"), "{e}");
+        assert!(e.to_string().contains("clusterDNS"), "{e}");
         assert!(read("", kubelet).is_err());
     }
 

@@ -42,7 +42,7 @@ pub enum PreflightError {
     #[error("the cluster's configuration lacks what a worker needs: {reason}")]
     Configuration {
         /// The missing or invalid part.
-        reason: String,
+        reason: kubeadm::ConfigMapError,
     },
 }
 

@@ -117,7 +117,7 @@ pub(super) async fn check_cluster(client: &RestClient) -> Result<Checks> {
     let configs = raw::list_cached::<ClusterConfig>(client, cluster_configs()).await;
     let configs = configs.context("cannot read the ClusterConfig")?;
     for condition in configs.into_iter().flat_map(|c| c.status.conditions) {
-        let found = match (&*condition.status, &*condition.kind) {
+        let found = match (condition.status.as_str(), &*condition.kind) {
             ("True", _) => Ok(condition.message),
             ("False", "Healthy") => failure(condition.message),
             _ => warning(condition.message),

@@ -100,7 +100,7 @@ async fn page(access: &ClusterAccess, checks: StatusChecks) -> String {
             .status
             .conditions
             .into_iter()
-            .map(|c| [c.kind, c.status, c.message]);
+            .map(|c| [c.kind, c.status.to_string(), c.message]);
         kontiki_cli::render_table(["CONDITION", "STATUS", "DETAILS"], rows)
     });
     let [members, parts] = [members, parts].map(|text| String::from_utf8_lossy(&text).into_owned());

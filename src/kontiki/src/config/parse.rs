@@ -41,7 +41,7 @@ pub(super) fn taint(text: &str) -> Option<Taint> {
     is_known.then(|| Taint {
         key,
         value,
-        effect: effect.to_owned(),
+        effect: effect.into(),
         time_added: None,
     })
 }

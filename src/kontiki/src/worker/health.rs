@@ -242,7 +242,7 @@ impl NodeChecks {
 fn failures_in_status(node: &NodeView, has_network: bool) -> Vec<CheckFailure> {
     let mut failures = Vec::new();
     for c in &node.status.conditions {
-        let check = match (&*c.kind, &*c.status) {
+        let check = match (&*c.kind, c.status.as_str()) {
             ("Ready", "False") if has_network => HealthCheck::Capacity,
             ("FirewallBlocksPods", "True") if has_network => HealthCheck::PodNetwork,
             (kind, "True") if PRESSURES.contains(&kind) => HealthCheck::Capacity,

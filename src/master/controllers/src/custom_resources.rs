@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 
+use kontiki_api::apiextensions_v1::{CustomResourceDefinitionConditionType, ResourceScope};
 use kontiki_api::conditions;
-use kontiki_api::{ObjectMeta, Resource, interned, versions, view};
+use kontiki_api::{ObjectMeta, OpenEnum, Resource, interned, versions, view};
 use kontiki_reconcile::Informer;
 use parking_lot::Mutex;
 
@@ -13,35 +14,35 @@ use crate::monitored_resources::builtin_resource;
 use crate::views::Condition;
 
 /// The fields of a CustomResourceDefinition that controllers read.
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinition)]
 pub(crate) struct CustomResourceDefinition {
     metadata: ObjectMeta,
     spec: DefinitionSpec,
     status: DefinitionStatus,
 }
 
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinitionSpec)]
 struct DefinitionSpec {
     group: String,
-    scope: String,
+    scope: OpenEnum<ResourceScope>,
     names: CrdNamesView,
     versions: Vec<CrdVersionView>,
 }
 
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinitionNames)]
 struct CrdNamesView {
     plural: String,
     kind: String,
 }
 
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinitionVersion)]
 struct CrdVersionView {
     name: String,
     served: bool,
     storage: bool,
 }
 
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinitionStatus)]
 struct DefinitionStatus {
     /// Null until the names have been accepted.
     conditions: Option<Vec<Condition>>,
@@ -60,7 +61,10 @@ impl CustomResourceDefinition {
     /// preferred version among the others comes second.
     pub(crate) fn served_version_resources(&self) -> Vec<&'static Resource> {
         let conditions = self.status.conditions.as_deref().unwrap_or_default();
-        if !conditions::is_true(conditions, "Established") {
+        if !conditions::is_true(
+            conditions,
+            CustomResourceDefinitionConditionType::Established,
+        ) {
             return Vec::new();
         }
         let served = self.spec.versions.iter().filter(|v| v.served);
@@ -75,7 +79,12 @@ impl CustomResourceDefinition {
     fn resource(&self, version: &str) -> &'static Resource {
         let CrdNamesView { plural, kind } = &self.spec.names;
         let api_version = format!("{}/{version}", self.spec.group);
-        interned::custom_resource(&api_version, plural, kind, self.spec.scope == "Namespaced")
+        interned::custom_resource(
+            &api_version,
+            plural,
+            kind,
+            self.spec.scope == ResourceScope::Namespaced,
+        )
     }
 }
 

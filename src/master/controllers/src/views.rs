@@ -76,7 +76,7 @@ fn without_annotations<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Obje
 }
 
 /// A ConfigMap.
-#[view]
+#[view(of = core_v1::ConfigMap)]
 pub struct ConfigMap {
     /// The object's metadata.
     pub metadata: ObjectMeta,

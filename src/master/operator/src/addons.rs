@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
+use kontiki_api::apiextensions_v1::ResourceScope;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::object::{name, namespace, text};
-use kontiki_api::{Resource, catalogue, interned, view};
+use kontiki_api::{OpenEnum, Resource, catalogue, interned, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
 use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons, some_of};
@@ -61,20 +62,20 @@ struct AddonController {
 }
 
 /// The part of a CustomResourceDefinition that names its resource.
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinition)]
 struct Definition {
     spec: DefinitionSpec,
 }
 
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinitionSpec)]
 struct DefinitionSpec {
     group: String,
-    scope: String,
+    scope: OpenEnum<ResourceScope>,
     names: Value,
     versions: Vec<DefinitionVersion>,
 }
 
-#[view]
+#[view(of = apiextensions_v1::CustomResourceDefinitionVersion)]
 struct DefinitionVersion {
     name: String,
     served: bool,
@@ -101,7 +102,7 @@ impl Kinds {
             &format!("{group}/{}", version.name),
             text(&spec.names, &["plural"]),
             kind,
-            spec.scope == "Namespaced",
+            spec.scope == ResourceScope::Namespaced,
         ))
     }
 }

@@ -31,7 +31,7 @@ const ARCHITECTURES: [&str; 3] = ["amd64", "arm64", std::env::consts::ARCH];
 pub(crate) fn readiness(node: &Node) -> (&str, &str) {
     let ready = node.condition("Ready");
     ready.map_or(("Unknown", "it has no status yet"), |c| {
-        (&c.status, &c.message)
+        (c.status.as_str(), &c.message)
     })
 }
 

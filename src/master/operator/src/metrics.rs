@@ -1,5 +1,6 @@
 //! Exports the status of the ClusterConfig and of the Machines, while this master leads.
 
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_base::Metrics;
 use kontiki_cluster::ClusterStatus;
 use prometheus_client::metrics::family::Family;
@@ -43,7 +44,11 @@ impl ClusterMetrics {
         let set = |gauges: &Gauges, labels, value| _ = gauges.get_or_create(&labels).set(value);
         for c in &status.conditions {
             let labels = vec![("type", c.kind.clone()), ("reason", c.reason.clone())];
-            set(&self.conditions, labels, (c.status == "True").into());
+            set(
+                &self.conditions,
+                labels,
+                (c.status == ConditionStatus::True).into(),
+            );
         }
         let labels = vec![("certificate", "ca".into())];
         set(&self.expirations, labels, status.ca.not_after.as_second());

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::{PodConditionType, PodPhase};
 use kontiki_cluster::health::ProbeResult;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::pod::Pod;
@@ -43,7 +44,7 @@ pub(crate) fn late_pods(pods: &[Arc<Pod>], now: Timestamp) -> BTreeMap<String, T
     let mut late = BTreeMap::new();
     for pod in pods
         .iter()
-        .filter(|p| p.phase == "Pending" && p.is_active())
+        .filter(|p| p.phase == PodPhase::Pending && p.is_active())
     {
         if let Some(since) = waits_since(pod).filter(|since| age(*since, now) >= LATE_TIME) {
             let youngest = late.entry(pod.node_name.clone()).or_insert(since);
@@ -181,7 +182,7 @@ impl PodProber {
                 // It was evicted.
                 return ProbeResult::Skipped;
             };
-            if pod.phase == "Running" {
+            if pod.phase == PodPhase::Running {
                 return ProbeResult::Started;
             }
             if !self.is_ready(node) {
@@ -199,9 +200,9 @@ fn not_created(error: &CallError) -> ProbeResult {
 }
 
 fn why_not_started(pod: &Pod) -> String {
-    match conditions::find(&pod.conditions, "PodScheduled") {
+    match conditions::find(&pod.conditions, PodConditionType::PodScheduled) {
         Some(condition) => format!("a new pod is not scheduled: {}", condition.message),
-        None if pod.phase == "Pending" && pod.node_name == UNSCHEDULED => {
+        None if pod.phase == PodPhase::Pending && pod.node_name == UNSCHEDULED => {
             "no scheduler takes a new pod; spec.scheduler needs a profile default-scheduler".into()
         }
         None => format!(

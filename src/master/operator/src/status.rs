@@ -280,7 +280,9 @@ mod tests {
                 member: None,
             };
             let measured = [health_of(&machine, Some(state), now)];
-            cluster_health(&[machine], &measured, &BTreeSet::new(), None, now).status
+            cluster_health(&[machine], &measured, &BTreeSet::new(), None, now)
+                .status
+                .to_string()
         };
         let failure = CheckFailure {
             check: HealthCheck::Dns,

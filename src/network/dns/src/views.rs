@@ -6,7 +6,7 @@ use kontiki_api::{ObjectMeta, view};
 use serde::Serialize;
 
 /// A ConfigMap.
-#[view(Serialize)]
+#[view(of = core_v1::ConfigMap, Serialize)]
 pub(crate) struct ConfigMapView {
     pub(crate) metadata: ObjectMeta,
     pub(crate) data: BTreeMap<String, String>,

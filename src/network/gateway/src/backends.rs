@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use kontiki_api::core_v1::{Protocol, ServiceType};
+use kontiki_api::discovery_v1::AddressType;
 use kontiki_base::HasIpFamily;
 
 use crate::config::{BackendProtocol, EndpointAffinity, GatewayBackend};
@@ -98,7 +100,7 @@ impl BackendRef {
                 PortRef::Number(number) => p.port == *number,
                 PortRef::Name(name) => p.name == *name,
             };
-            is_wanted && (p.protocol == "UDP") == self.is_udp
+            is_wanted && (p.protocol == Protocol::UDP) == self.is_udp
         })
     }
 
@@ -113,7 +115,7 @@ impl BackendRef {
         let name = &self.service;
         let missing = || Problem::new("ServiceNotFound", format!("Service {name} does not exist"));
         let service = service.ok_or_else(missing)?;
-        if service.spec.kind == "ExternalName" {
+        if service.spec.kind == ServiceType::ExternalName {
             let message =
                 format!("Service {name} has the type ExternalName, which has no endpoints");
             return Err(Problem::new("UnsupportedBackend", message));
@@ -157,7 +159,8 @@ impl BackendRef {
         // A pod is an endpoint in each address family of its Service. Only the primary family is
         // used, so that each pod counts once.
         let primary = service.and_then(|s| s.spec.ip_families.first());
-        let is_primary = |e: &SocketAddr| primary.is_some_and(|f| f == e.ip().family().name());
+        let is_primary =
+            |e: &SocketAddr| primary.is_some_and(|f| f.as_str() == e.ip().family().name());
         if endpoints.iter().any(is_primary) {
             endpoints.retain(is_primary);
         }
@@ -178,11 +181,14 @@ fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec
     let select = |is_wanted: fn(&EndpointView) -> bool| {
         let mut found = BTreeSet::new();
         // In an FQDN slice `127.0.0.1` is a valid name, and would send requests to the node itself.
-        for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
+        for slice in slices
+            .iter()
+            .filter(|slice| slice.address_type != AddressType::FQDN)
+        {
             let mut ports = slice.ports.iter();
             let number = ports.find(|p| {
-                let transport = p.protocol.as_deref().unwrap_or("TCP");
-                p.name.as_deref().unwrap_or_default() == port && (transport == "UDP") == is_udp
+                let has_udp = p.protocol.as_ref().is_some_and(|p| *p == Protocol::UDP);
+                p.name.as_deref().unwrap_or_default() == port && has_udp == is_udp
             });
             let Some(number) = number.and_then(|p| p.port) else {
                 continue;

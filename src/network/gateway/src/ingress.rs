@@ -165,7 +165,8 @@ impl IngressTranslation<'_> {
                 continue;
             }
             for path in rule.http.iter().flat_map(|h| &h.paths) {
-                let condition = paths::path_match(&path.path, &path.path_type, &self.settings);
+                let condition =
+                    paths::path_match(&path.path, path.path_type.variant(), &self.settings);
                 let Some(condition) = condition else {
                     let message = format!(
                         "path {:?} is not a valid regular expression, or is too large",

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use kontiki_api::ObjectMeta;
+use kontiki_api::core_v1::NodeAddressType;
 use kontiki_api::well_known::{GATEWAY_NODE_ROLE_ANNOTATION, NODE_ROLE_LABEL_PREFIX};
 use kontiki_base::IpFamily;
 use kontiki_reconcile::views::NodeView;
@@ -49,10 +50,12 @@ pub(crate) fn addresses_with_served_ports(node: &NodeView) -> Vec<NodeGatewayAdd
         return Vec::new();
     }
     let address = |family: IpFamily| {
-        ["ExternalIP", "InternalIP"].into_iter().find_map(|kind| {
-            let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
-            all.find_map(|a| family.parse_in_family(&a.address))
-        })
+        [NodeAddressType::ExternalIP, NodeAddressType::InternalIP]
+            .into_iter()
+            .find_map(|kind| {
+                let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
+                all.find_map(|a| family.parse_in_family(&a.address))
+            })
     };
     let addresses = IpFamily::ALL.into_iter().filter_map(address);
     addresses

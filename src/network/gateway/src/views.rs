@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION};
-use kontiki_api::meta::null_is_default;
+use kontiki_api::networking_v1::PathType;
 use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 pub use kontiki_reconcile::views::{
     EndpointSliceView, EndpointView, NamespaceView, ServicePort, ServiceView,
 };
@@ -51,7 +51,7 @@ impl std::fmt::Display for ObjectName {
 }
 
 /// An Ingress. Only the annotations that the gateway reads are kept.
-#[view(PartialEq)]
+#[view(of = networking_v1::Ingress, PartialEq)]
 pub struct IngressView {
     /// The object's metadata.
     #[serde(deserialize_with = "ingress_metadata")]
@@ -63,7 +63,7 @@ pub struct IngressView {
 }
 
 /// `IngressSpec`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressSpec, PartialEq)]
 pub struct IngressSpec {
     pub ingress_class_name: Option<String>,
     pub default_backend: Option<IngressBackend>,
@@ -72,70 +72,70 @@ pub struct IngressSpec {
 }
 
 /// `IngressBackend`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressBackend, PartialEq)]
 pub struct IngressBackend {
     pub service: Option<ServiceBackend>,
     pub resource: Option<ResourceBackend>,
 }
 
 /// `IngressServiceBackend`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressServiceBackend, PartialEq)]
 pub struct ServiceBackend {
     pub name: String,
     pub port: ServiceBackendPort,
 }
 
 /// `ServiceBackendPort`.
-#[view(PartialEq)]
+#[view(of = networking_v1::ServiceBackendPort, PartialEq)]
 pub struct ServiceBackendPort {
     pub name: String,
     pub number: u16,
 }
 
 /// `TypedLocalObjectReference`.
-#[view(PartialEq)]
+#[view(of = core_v1::TypedLocalObjectReference, PartialEq)]
 pub struct ResourceBackend {
     pub kind: String,
     pub name: String,
 }
 
 /// `IngressRule`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressRule, PartialEq)]
 pub struct IngressRule {
     pub host: String,
     pub http: Option<IngressHttp>,
 }
 
 /// `HTTPIngressRuleValue`.
-#[view(PartialEq)]
+#[view(of = networking_v1::HTTPIngressRuleValue, PartialEq)]
 pub struct IngressHttp {
     pub paths: Vec<IngressPath>,
 }
 
 /// `HTTPIngressPath`.
-#[view(PartialEq)]
+#[view(of = networking_v1::HTTPIngressPath, PartialEq)]
 pub struct IngressPath {
     pub path: String,
-    pub path_type: String,
+    pub path_type: OpenEnum<PathType>,
     pub backend: IngressBackend,
 }
 
 /// `IngressTLS`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressTLS, PartialEq)]
 pub struct IngressTls {
     pub hosts: Vec<String>,
     pub secret_name: String,
 }
 
 /// `IngressStatus`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressStatus, PartialEq)]
 pub struct IngressStatus {
     /// `status.loadBalancer`, as raw JSON.
     pub load_balancer: kontiki_json::Value,
 }
 
 /// An IngressClass.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressClass, PartialEq)]
 pub struct IngressClassView {
     /// The object's metadata.
     pub metadata: ObjectMeta,
@@ -144,21 +144,19 @@ pub struct IngressClassView {
 }
 
 /// `IngressClassSpec`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IngressClassSpec, PartialEq)]
 pub struct IngressClassSpec {
     /// The controller that serves the class.
     pub controller: String,
 }
 
 /// A Secret or a ConfigMap; the values of Secrets are in Base64.
-#[derive(Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[view(of = [core_v1::ConfigMap, core_v1::Secret], !Debug, PartialEq)]
 pub struct SecretOrConfigMapView {
     /// The object's metadata.
     #[serde(deserialize_with = "metadata_without_annotations")]
     pub metadata: ObjectMeta,
     /// The object's data.
-    #[serde(deserialize_with = "null_is_default")]
     pub data: BTreeMap<String, String>,
     /// The cached result of checking that `tls.key` matches `tls.crt`. The check takes a
     /// millisecond with RSA.

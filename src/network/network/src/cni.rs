@@ -252,7 +252,7 @@ pub fn sandbox_ids(ipam_dir: &Path) -> Vec<String> {
 }
 
 /// What the runtime has cached of a sandbox.
-#[view]
+#[view(unchecked)]
 pub(crate) struct Attachment {
     pub(crate) container_id: String,
     pub(crate) if_name: String,
@@ -263,7 +263,7 @@ pub(crate) struct Attachment {
     pub(crate) whole_result: Value,
 }
 
-#[view]
+#[view(unchecked)]
 pub(crate) struct AttachmentResult {
     pub(crate) cni_version: String,
     /// The bridge, its port, the pod's interface, and those of chained plugins.
@@ -271,14 +271,14 @@ pub(crate) struct AttachmentResult {
     pub(crate) ips: Vec<IpConfig>,
 }
 
-#[view]
+#[view(unchecked)]
 pub(crate) struct Interface {
     pub(crate) name: String,
     pub(crate) mac: String,
     pub(crate) sandbox: Option<String>,
 }
 
-#[view]
+#[view(unchecked)]
 pub(crate) struct IpConfig {
     pub(crate) address: String,
     pub(crate) gateway: String,

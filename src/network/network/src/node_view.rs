@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use kontiki_api::core_v1::NodeAddressType;
 use kontiki_base::IpFamily;
 use kontiki_host::WireGuardPublicKey;
 use kontiki_json::{Value, json};
@@ -58,7 +59,7 @@ fn address(node: &PeerNodeView, family: IpFamily) -> Option<IpAddr> {
         .status
         .addresses
         .iter()
-        .filter(|a| a.kind == "InternalIP");
+        .filter(|a| a.kind == NodeAddressType::InternalIP);
     internal.find_map(|a| family.parse_in_family(&a.address))
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_api::labels::{LabelSelector, Selector};
+use kontiki_api::networking_v1::PolicyType;
 use kontiki_base::{IpFamily, ip};
 use kontiki_host::Protocol;
 
@@ -65,9 +66,9 @@ pub(crate) struct ParsedNetworkPolicy {
 
 impl ParsedNetworkPolicy {
     pub(crate) fn new(family: IpFamily, namespace: &str, spec: &PolicySpec) -> ParsedNetworkPolicy {
-        let has_type = |name: &str, default: bool| match &*spec.policy_types {
+        let has_type = |kind: PolicyType, default: bool| match &*spec.policy_types {
             [] => default,
-            types => types.iter().any(|t| t == name),
+            types => types.iter().any(|t| *t == kind),
         };
         let rules = |views: &[RuleView]| {
             views
@@ -78,8 +79,9 @@ impl ParsedNetworkPolicy {
         ParsedNetworkPolicy {
             // An invalid selector selects all pods, so that the namespace is not left unprotected.
             pod_selector: selector(&spec.pod_selector).unwrap_or_default(),
-            egress: has_type("Egress", !spec.egress.is_empty()).then(|| rules(&spec.egress)),
-            ingress: has_type("Ingress", true).then(|| rules(&spec.ingress)),
+            egress: has_type(PolicyType::Egress, !spec.egress.is_empty())
+                .then(|| rules(&spec.egress)),
+            ingress: has_type(PolicyType::Ingress, true).then(|| rules(&spec.ingress)),
         }
     }
 
@@ -123,8 +125,7 @@ impl Ports {
     fn new(views: &[PortView]) -> Ports {
         let mut ports = Ports::default();
         for view in views {
-            let Some(protocol) = Protocol::parse(view.protocol.as_deref().unwrap_or_default())
-            else {
+            let Some(protocol) = Protocol::parse(view.protocol.as_str()) else {
                 continue;
             };
             let (first, last) = match &view.port {

@@ -2,6 +2,7 @@
 
 use kontiki_api::ObjectReader;
 use kontiki_api::labels::LabelSelector;
+use kontiki_api::networking_v1::PolicyType;
 use kontiki_base::budget::Budget;
 use kontiki_json::Value;
 use serde::Deserialize;
@@ -56,7 +57,7 @@ pub(crate) fn without_rules(policy: &PolicyView) -> PolicyView {
         ..PolicySpec::default()
     };
     if spec.policy_types.is_empty() && !policy.spec.egress.is_empty() {
-        spec.policy_types = vec!["Ingress".into(), "Egress".into()];
+        spec.policy_types = vec![PolicyType::Ingress.into(), PolicyType::Egress.into()];
     }
     PolicyView {
         metadata: policy.metadata.clone(),

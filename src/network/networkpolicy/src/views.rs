@@ -5,14 +5,17 @@
 
 use std::net::IpAddr;
 
+use kontiki_api::core_v1::{self, ContainerRestartPolicy, PodPhase};
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::networking_v1::PolicyType;
+use kontiki_api::pod::InitContainer;
+use kontiki_api::{ObjectMeta, OpenEnum, ViewOf, view};
 use kontiki_host::Protocol;
 pub use kontiki_reconcile::views::{NamespaceView, PeerNodeView};
 use serde::Deserialize;
 
 /// A NetworkPolicy.
-#[view(PartialEq)]
+#[view(of = networking_v1::NetworkPolicy, PartialEq)]
 pub struct PolicyView {
     /// The object's metadata.
     pub metadata: ObjectMeta,
@@ -21,26 +24,29 @@ pub struct PolicyView {
 }
 
 /// `NetworkPolicySpec`.
-#[view(PartialEq)]
+#[view(of = networking_v1::NetworkPolicySpec, PartialEq)]
 pub struct PolicySpec {
     pub pod_selector: LabelSelector,
-    pub policy_types: Vec<String>,
+    pub policy_types: Vec<OpenEnum<PolicyType>>,
     pub ingress: Vec<RuleView>,
     pub egress: Vec<RuleView>,
 }
 
 /// `NetworkPolicyIngressRule` and `NetworkPolicyEgressRule`.
-#[view(PartialEq)]
+#[view(
+    of = [networking_v1::NetworkPolicyEgressRule, networking_v1::NetworkPolicyIngressRule],
+    PartialEq
+)]
 pub struct RuleView {
     /// The peers in `from` or `to`. An empty list allows all peers.
-    #[serde(alias = "from", alias = "to")]
+    #[serde(rename = "from", alias = "to")]
     pub peers: Vec<PeerView>,
     /// The destination ports. An empty list allows all ports.
     pub ports: Vec<PortView>,
 }
 
 /// `NetworkPolicyPeer`.
-#[view(PartialEq)]
+#[view(of = networking_v1::NetworkPolicyPeer, PartialEq)]
 pub struct PeerView {
     pub pod_selector: Option<LabelSelector>,
     pub namespace_selector: Option<LabelSelector>,
@@ -48,16 +54,16 @@ pub struct PeerView {
 }
 
 /// `IPBlock`.
-#[view(PartialEq)]
+#[view(of = networking_v1::IPBlock, PartialEq)]
 pub struct IpBlock {
     pub cidr: String,
     pub except: Vec<String>,
 }
 
 /// `NetworkPolicyPort`.
-#[view(PartialEq)]
+#[view(of = networking_v1::NetworkPolicyPort, PartialEq)]
 pub struct PortView {
-    pub protocol: Option<String>,
+    pub protocol: OpenEnum<core_v1::Protocol>,
     pub port: Option<PortOrName>,
     pub end_port: Option<i64>,
 }
@@ -70,6 +76,8 @@ pub enum PortOrName {
     Number(i64),
     Name(String),
 }
+
+impl ViewOf<kontiki_api::view_of::IntOrString> for PortOrName {}
 
 kontiki_reconcile::impl_view!(PolicyView);
 
@@ -112,14 +120,14 @@ impl PodView {
     }
 }
 
-#[view]
+#[view(of = core_v1::Pod)]
 struct ApiPod {
     metadata: ObjectMeta,
     spec: ApiPodSpec,
     status: ApiPodStatus,
 }
 
-#[view]
+#[view(of = core_v1::PodSpec)]
 struct ApiPodSpec {
     node_name: String,
     host_network: bool,
@@ -127,29 +135,35 @@ struct ApiPodSpec {
     init_containers: Vec<ApiContainer>,
 }
 
-#[view]
+#[view(of = core_v1::Container)]
 struct ApiContainer {
-    restart_policy: Option<String>,
+    restart_policy: OpenEnum<ContainerRestartPolicy>,
     ports: Vec<ApiContainerPort>,
 }
 
-#[view]
+#[view(of = core_v1::ContainerPort)]
 struct ApiContainerPort {
     name: String,
-    protocol: Option<String>,
+    protocol: OpenEnum<core_v1::Protocol>,
     container_port: u16,
 }
 
-#[view]
+#[view(of = core_v1::PodStatus)]
 struct ApiPodStatus {
-    phase: String,
+    phase: OpenEnum<PodPhase>,
     #[serde(rename = "podIPs")]
     pod_ips: Vec<ApiPodIp>,
 }
 
-#[view]
+#[view(of = core_v1::PodIP)]
 struct ApiPodIp {
     ip: String,
+}
+
+impl InitContainer for ApiContainer {
+    fn own_restart_policy(&self) -> Option<ContainerRestartPolicy> {
+        self.restart_policy.variant()
+    }
 }
 
 impl From<ApiPod> for PodView {
@@ -159,15 +173,17 @@ impl From<ApiPod> for PodView {
             spec,
             status,
         } = pod;
-        let has_ended = ["Succeeded", "Failed"].contains(&status.phase.as_str());
+        let has_ended = status.phase.is_terminal();
         // Sidecars are the only init containers that keep running beside the main containers.
-        let is_sidecar = |c: &ApiContainer| c.restart_policy.as_deref() == Some("Always");
-        let sidecars = spec.init_containers.into_iter().filter(is_sidecar);
+        let sidecars = spec
+            .init_containers
+            .into_iter()
+            .filter(ApiContainer::is_sidecar);
         let ports = spec.containers.into_iter().chain(sidecars);
         let ports = ports.flat_map(|c| c.ports).filter(|p| !p.name.is_empty());
         let ports = ports.filter_map(|p| {
             Some(NamedPort {
-                protocol: Protocol::parse(p.protocol.as_deref().unwrap_or_default())?,
+                protocol: Protocol::parse(p.protocol.as_str())?,
                 name: p.name,
                 port: p.container_port,
             })

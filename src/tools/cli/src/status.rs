@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
-use kontiki_api::{Reason, view};
+use kontiki_api::core_v1::{ConditionStatus, NodeConditionType, PodPhase};
 use kontiki_client::RestClient;
-use kontiki_json::json;
+use kontiki_json::{Value, json};
+use kontiki_model::coordination_v1::Lease;
+use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{COMPONENT_FAILED, CallError, Client, ListParams};
 
@@ -23,31 +26,9 @@ const LEADER_COMPONENTS: [(&str, &str); 2] = [
     ("controllers", "kube-controller-manager"),
 ];
 
-#[view]
-struct PodView {
-    status: PodStatus,
-}
-
-#[view]
-struct PodStatus {
-    phase: String,
-}
-
-#[view]
-struct LeaseView {
-    spec: LeaseSpec,
-}
-
-#[view]
-struct LeaseSpec {
-    holder_identity: String,
-    lease_duration_seconds: i64,
-    renew_time: Option<Timestamp>,
-}
-
 fn why_not_ready(node: &NodeView) -> Option<&str> {
-    match node.condition("Ready") {
-        Some(condition) if condition.status == "True" => None,
+    match node.condition(NodeConditionType::Ready) {
+        Some(condition) if condition.status == ConditionStatus::True => None,
         Some(condition) => Some(&condition.message),
         None => Some("no status yet"),
     }
@@ -150,7 +131,7 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
 /// the nodes cannot be said to work.
 async fn read_cluster_config(api: &Client, out: &mut Lines) -> Option<String> {
     let resource = kontiki_cluster::cluster_configs();
-    let config: kontiki_json::Value = api.get(resource, "", "cluster").await.unwrap_or_default();
+    let config: Value = api.get(resource, "", "cluster").await.unwrap_or_default();
     let mut problem = None;
     for condition in kontiki_api::conditions::of(&config) {
         let field = |name| kontiki_api::object::text(condition, &[name]);
@@ -193,8 +174,8 @@ async fn check_nodes(api: &Client, out: &mut Lines) -> Result<()> {
         }
         not_ready.extend(failed_components(node).map(|c| format!("{}: {c}", node.metadata.name)));
     }
-    let pods: Vec<PodView> = api.list(known::pods(), ListParams::default()).await?;
-    let running = pods.iter().filter(|p| p.status.phase == "Running").count();
+    let pods: Vec<Pod> = api.list(known::pods(), ListParams::default()).await?;
+    let running = pods.iter().filter(|p| p.phase == PodPhase::Running).count();
     out.push(("pods", format!("{running} running of {}", pods.len())));
     if nodes.is_empty() {
         bail!("no node has registered yet");
@@ -246,9 +227,9 @@ fn failed_checks(text: &str) -> Vec<&str> {
 ///
 /// # Errors
 /// The Lease has expired.
-fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) -> Result<String> {
-    let spec = match lease {
-        Ok(lease) => lease.spec,
+fn leader_component_status(lease: Result<Value, CallError>, now: Timestamp) -> Result<String> {
+    let lease = match lease {
+        Ok(lease) => lease,
         // Masters can run without scheduler and controllers.
         Err(e) if e.is_not_found() => return Ok("on no master yet".to_owned()),
         Err(CallError::Refused(e)) if e.reason() == Reason::Forbidden => {
@@ -256,14 +237,17 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
         }
         Err(e) => return Err(e.into()),
     };
-    let renewed = spec.renew_time.context("its Lease was never renewed")?;
-    if now.duration_since(renewed) > SignedDuration::from_secs(spec.lease_duration_seconds) {
+    let spec = Lease::of(&lease).spec();
+    let holder = spec.holder_identity().get();
+    let renewed = spec.renew_time().timestamp();
+    let renewed = renewed.context("its Lease was never renewed")?;
+    let duration = SignedDuration::from_secs(spec.lease_duration_seconds().get());
+    if now.duration_since(renewed) > duration {
         bail!(ProblemFound(format!(
-            "not running; last ran on {} until {renewed}",
-            spec.holder_identity
+            "not running; last ran on {holder} until {renewed}"
         )));
     }
-    Ok(format!("on {}", spec.holder_identity))
+    Ok(format!("on {holder}"))
 }
 
 /// Reads the state of the cluster until it is ready, and prints that of the last attempt.
@@ -321,7 +305,7 @@ mod tests {
         let lease = |renewed: &str| {
             let spec =
                 json!({"holderIdentity": "m1_7", "leaseDurationSeconds": 60, "renewTime": renewed});
-            Ok(kontiki_json::from_value(json!({"spec": spec})).expect("a Lease"))
+            Ok(json!({"spec": spec}))
         };
         let now = "2030-01-01T00:01:00Z".parse().expect("a time");
         let status = leader_component_status(lease("2030-01-01T00:00:01.000000Z"), now);

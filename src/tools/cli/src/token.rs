@@ -1,6 +1,5 @@
 //! `kontiki token`: creates, lists and deletes bootstrap tokens.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
@@ -12,10 +11,10 @@ use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
 use kontiki_client::RestClient;
 use kontiki_json::{Value, json};
+use kontiki_model::core_v1::Secret;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, if_exists};
-use serde::Deserialize;
 
 use crate::report::OutputFormat;
 use crate::{api_client, duration};
@@ -179,19 +178,9 @@ pub fn token_secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) ->
     })
 }
 
-#[derive(Deserialize)]
-struct SecretView {
-    #[serde(default)]
-    r#type: String,
-    #[serde(default)]
-    data: BTreeMap<String, String>,
-}
-
-impl SecretView {
-    fn value(&self, key: &str) -> String {
-        let bytes = self.data.get(key).and_then(|v| STANDARD.decode(v).ok());
-        String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
-    }
+fn secret_value(secret: &Value, key: &str) -> String {
+    let bytes = STANDARD.decode(Secret::of(secret).data().entry(key).get());
+    String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
 }
 
 /// Prints all tokens.
@@ -208,7 +197,7 @@ pub async fn list(
         field_selector: format!("type={SECRET_TYPE}"),
         ..ListParams::default()
     };
-    let secrets: Vec<SecretView> = api_client(rest_client)
+    let secrets: Vec<Value> = api_client(rest_client)
         .list(known::secrets(), params)
         .await
         .context("the tokens cannot be listed")?;
@@ -219,19 +208,19 @@ pub async fn list(
     format.print(&Vec::from_iter(data), || token_table(&secrets, now), out)
 }
 
-fn token_table(secrets: &[SecretView], now: Timestamp) -> String {
+fn token_table(secrets: &[Value], now: Timestamp) -> String {
     crate::render_table(
         ["TOKEN", "TTL", "EXPIRES", "ROLE", "DESCRIPTION"],
         token_rows(secrets, now),
     )
 }
 
-fn token_rows(secrets: &[SecretView], now: Timestamp) -> impl Iterator<Item = [String; 5]> {
+fn token_rows(secrets: &[Value], now: Timestamp) -> impl Iterator<Item = [String; 5]> {
     secrets
         .iter()
-        .filter(|s| s.r#type == SECRET_TYPE)
+        .filter(|s| Secret::of(s).type_().get() == SECRET_TYPE)
         .map(move |s| {
-            let expiration = s.value("expiration");
+            let expiration = secret_value(s, "expiration");
             let (ttl, expires) = match kontiki_api::object::parse_time_saturating(&expiration) {
                 _ if expiration.is_empty() => ("forever".to_owned(), "never".to_owned()),
                 Some(t) => (
@@ -240,14 +229,24 @@ fn token_rows(secrets: &[SecretView], now: Timestamp) -> impl Iterator<Item = [S
                 ),
                 None => ("expired".to_owned(), expiration),
             };
-            let groups = s.value("auth-extra-groups");
+            let groups = secret_value(s, "auth-extra-groups");
             let role = if groups.split(',').any(|g| g.trim() == MASTER_JOIN_GROUP) {
                 "server"
             } else {
                 "worker"
             };
-            let token = format!("{}.{}", s.value("token-id"), s.value("token-secret"));
-            [token, ttl, expires, role.to_owned(), s.value("description")]
+            let token = format!(
+                "{}.{}",
+                secret_value(s, "token-id"),
+                secret_value(s, "token-secret")
+            );
+            [
+                token,
+                ttl,
+                expires,
+                role.to_owned(),
+                secret_value(s, "description"),
+            ]
         })
 }
 
@@ -405,12 +404,11 @@ mod tests {
 
     #[test]
     fn the_table_has_role_and_remaining_lifetime() {
-        let view = |data: &[(&str, &str)]| SecretView {
-            r#type: SECRET_TYPE.into(),
-            data: data
+        let view = |data: &[(&str, &str)]| {
+            let data = data
                 .iter()
-                .map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v)))
-                .collect(),
+                .map(|(k, v)| (*k, Value::from(STANDARD.encode(v))));
+            json!({"type": SECRET_TYPE, "data": Value::from_iter(data)})
         };
         let id = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];
         let text = token_table(

@@ -8,6 +8,9 @@ use bytes::Bytes;
 use http::Method;
 use jiff::Timestamp;
 use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
+use kontiki_json::Value;
+use kontiki_model::coordination_v1::Lease;
+use kontiki_reconcile::views::NodeView;
 use serde::Deserialize;
 
 use crate::Error;
@@ -120,20 +123,9 @@ pub(crate) async fn is_node_deleted(client: &RestClient, name: &str) -> bool {
     }
 }
 
-#[derive(Deserialize)]
-struct LeaseView {
-    spec: LeaseSpecView,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct LeaseSpecView {
-    renew_time: String,
-}
-
 fn renew_time(lease: &[u8]) -> Option<Timestamp> {
-    let lease: LeaseView = serde_json::from_slice(lease).ok()?;
-    lease.spec.renew_time.parse().ok()
+    let lease: Value = serde_json::from_slice(lease).ok()?;
+    Lease::of(&lease).spec().renew_time().timestamp()
 }
 
 /// A member of the Raft cluster.
@@ -172,32 +164,6 @@ pub(crate) fn next_learner_to_promote(masters: &[MasterView]) -> Option<&str> {
     }
     let learner = masters.iter().find(|m| !is_voter(m));
     learner.map(|m| m.name.as_str())
-}
-
-#[derive(Deserialize)]
-pub(crate) struct NodeView {
-    #[serde(default)]
-    status: NodeStatusView,
-}
-
-#[derive(Default, Deserialize)]
-struct NodeStatusView {
-    #[serde(default)]
-    conditions: Vec<Condition>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    r#type: String,
-    status: String,
-}
-
-impl NodeView {
-    /// Whether the Node's Ready condition is true.
-    pub(crate) fn is_ready(&self) -> bool {
-        let mut conditions = self.status.conditions.iter();
-        conditions.any(|c| c.r#type == "Ready" && c.status == "True")
-    }
 }
 
 fn has_ready_condition(node: &[u8]) -> bool {

@@ -18,6 +18,7 @@ use kontiki_base::{SystemClock, Tasks};
 use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{Ca, CertificateProfile, Identity};
+use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
     Api, Client, EventRecorder, OwnershipView, Selection, SharedInformerFactory,
 };
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 
 use self::node::{FAKE_NODE_LABEL, FakeNode};
 use crate::Error;
-use crate::cluster::{NodeView, pki_error};
+use crate::cluster::pki_error;
 use crate::lab_dir::{LabConfig, LabDir};
 use crate::programs::current_exe;
 use crate::topology::{FAKE_NODE_HOST_NUMBERS, NodeRole, address_with_prefix};

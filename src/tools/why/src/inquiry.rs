@@ -12,7 +12,7 @@ use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::views::{Event, Pod};
+use crate::objects::{Event, Pod};
 
 /// Warnings of this age are shown if no cause is found.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
@@ -277,16 +277,14 @@ impl Inquiry {
         };
         let mut events: Vec<Event> = self.client.list(known::events(), params).await?;
         // Times have whole seconds.
-        events.sort_by_key(|e| {
-            std::cmp::Reverse((e.time(), e.metadata.resource_version.parse::<u64>().ok()))
-        });
+        events.sort_by_key(|e| std::cmp::Reverse((e.time, e.revision)));
         Ok(events)
     }
 
     /// Notes that the verdict relies on a pod's status, if that is ready.
     pub(crate) fn rely_on(&mut self, pod: &Pod) {
         if pod.is_ready() && self.ready_pods.len() < NODES_MAX {
-            let node = pod.spec.node_name.clone();
+            let node = pod.node_name().to_owned();
             self.ready_pods.entry(node).or_insert_with(|| pod.clone());
         }
     }
@@ -299,8 +297,9 @@ impl Inquiry {
     /// The pods of a lost node look ready for most of a minute, so their nodes are asked. The log
     /// is what a user of one namespace may ask for.
     pub(crate) async fn confirm_ready_pods(&mut self) -> Outcome {
-        for (node, Pod { metadata, spec, .. }) in std::mem::take(&mut self.ready_pods) {
-            let container = spec.containers.first().map_or("", |c| &c.name);
+        for (node, pod) in std::mem::take(&mut self.ready_pods) {
+            let metadata = &pod.metadata;
+            let container = pod.spec().containers().item(0).name().get();
             let key = (&*metadata.namespace, &*metadata.name);
             if let Some(error) =
                 silence(&self.client.api().tail_log(key, container, false, 0).await)
@@ -335,7 +334,7 @@ impl Inquiry {
             let events = events.unwrap_or_default();
             let notes = events
                 .iter()
-                .filter(|e| e.is_warning() && Timestamp::now().duration_since(e.time()) < RECENT)
+                .filter(|e| e.is_warning && Timestamp::now().duration_since(e.time) < RECENT)
                 .filter(|e| !finding.message.contains(&e.message))
                 .map(|e| format!("recent warning {}: {}", e.reason, e.message));
             self.notes.extend(notes.take(NOTES_MAX));

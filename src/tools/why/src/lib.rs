@@ -11,12 +11,12 @@
 mod inquiry;
 mod namespace;
 mod node;
+mod objects;
 mod pod;
 mod route;
 mod scheduling;
 mod service;
 mod storage;
-mod views;
 mod workload;
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use kontiki_api::{ApiError, Resource, catalogue, interned};
 use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_networkpolicy::views::PodView;
-use kontiki_reconcile::Api;
+use kontiki_reconcile::{Api, OwnershipView};
 
 pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
 use inquiry::{Inquiry, Outcome};
@@ -160,19 +160,17 @@ async fn explain(
         "Node" => {
             let node = inquiry::view(object)?;
             let reported = node::explain(inquiry, &node, true);
-            node::confirm(inquiry, &node, reported).await
+            node::confirm(inquiry, &node.metadata.name, node.is_ready(), reported).await
         }
         "Machine" => {
             let machine = inquiry::view(object)?;
             let reported = node::explain_machine(inquiry, &machine);
-            node::confirm(inquiry, &machine, reported).await
+            let is_ready = node::is_machine_ready(&machine);
+            node::confirm(inquiry, &machine.metadata.name, is_ready, reported).await
         }
         "Namespace" => namespace::explain(inquiry, &inquiry::view(object)?).await,
         kind => {
-            let other: views::Object<(), ()> = inquiry::view(&Value::from_iter([(
-                "metadata",
-                object["metadata"].clone(),
-            )]))?;
+            let other: OwnershipView = inquiry::view(object)?;
             inquiry.enter(kind, &other.metadata, "exists")?;
             Err(Finding::unknown(format!(
                 "only the finalizers of a {kind} are checked"
@@ -183,7 +181,86 @@ async fn explain(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::catalogue::known;
+    use kontiki_json::json;
+    use kontiki_reconcile::fake::FakeApi;
+
     use super::*;
+
+    /// The message of the finding about an object in the namespace `default`.
+    async fn why(api: &FakeApi, object: &str) -> String {
+        fn sendable<T: Send>(future: T) -> T {
+            future
+        }
+        let answer = sendable(answer(api.api(), vec![("object".into(), object.into())]));
+        let explanation = answer.await.expect("the object exists");
+        explanation["message"].as_str().expect("text").to_owned()
+    }
+
+    fn metadata(name: &str) -> Value {
+        json!({"name": name, "namespace": "default", "labels": {"app": "web"}})
+    }
+
+    #[tokio::test]
+    async fn the_chain_leads_from_an_ingress_to_a_container() {
+        let api = FakeApi::default();
+        let node = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let node = json!({"metadata": {"name": "n"}, "status": node});
+        api.put(known::nodes(), node);
+        let state = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        let end = json!({"terminated": {"reason": "OOMKilled", "exitCode": 137}});
+        let status = json!({"name": "c", "restartCount": 3, "state": state, "lastState": end});
+        let container = json!({"name": "c", "resources": {"limits": {"memory": "1Mi"}}});
+        let pod = json!({
+            "metadata": metadata("p"), "spec": {"nodeName": "n", "containers": [container]},
+            "status": {"phase": "Running", "containerStatuses": [status]},
+        });
+        api.put(known::pods(), pod);
+        let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
+        let service = json!({"metadata": metadata("s"), "spec": spec});
+        api.put(known::services(), service);
+        let class = json!({"metadata": {"name": "k"}});
+        let resource = |plural| inquiry::resource("networking.k8s.io", plural);
+        api.put(resource("ingressclasses"), class);
+        let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+        let rules = json!([{"http": {"paths": [{"backend": backend}]}}]);
+        let spec = json!({"ingressClassName": "k", "rules": rules});
+        let ingress = json!({"metadata": metadata("i"), "spec": spec});
+        api.put(resource("ingresses"), ingress);
+        assert_eq!(
+            why(&api, "ingress/i").await,
+            "the container c was killed for lack of memory (OOMKilled); its limit is 1Mi"
+        );
+    }
+
+    #[tokio::test]
+    async fn the_settings_of_each_kind_of_workload_are_read() {
+        let api = FakeApi::default();
+        let template = json!({"spec": {"nodeSelector": {"a": "b"}}});
+        let apps = |plural| inquiry::resource("apps", plural);
+        let paused = json!({"paused": true, "replicas": 1});
+        for (resource, spec, want) in [
+            (apps("deployments"), paused, "is paused"),
+            (apps("statefulsets"), json!({"replicas": 0}), "scaled to 0"),
+            (apps("daemonsets"), json!({"template": template}), "(a=b)"),
+            (known::cronjobs(), json!({"suspend": true}), "is suspended"),
+        ] {
+            api.put(resource, json!({"metadata": metadata("w"), "spec": spec}));
+            let message = why(&api, &format!("{}/w", resource.plural)).await;
+            assert!(message.contains(want), "{message}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_class_of_a_claim_may_be_in_its_annotation() {
+        let api = FakeApi::default();
+        let mut claim = json!({"metadata": metadata("c"), "status": {"phase": "Pending"}});
+        claim["metadata"]["annotations"] =
+            json!({kontiki_api::well_known::STORAGE_CLASS_ANNOTATION: "fast"});
+        api.put(known::persistentvolumeclaims(), claim);
+        let message = why(&api, "pvc/c").await;
+        assert!(message.contains(r#"the class "fast""#), "{message}");
+    }
 
     #[test]
     fn objects_are_named_as_in_kubectl() {

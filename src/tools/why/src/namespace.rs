@@ -1,35 +1,30 @@
 //! Why a namespace does not finish terminating.
 
 use kontiki_api::catalogue::{self, known};
+use kontiki_api::core_v1::{ConditionStatus, NamespaceConditionType};
 use kontiki_api::{Resource, conditions, interned};
+use kontiki_model::apiextensions_v1::CustomResourceDefinition;
+use kontiki_reconcile::OwnershipView;
+use kontiki_reconcile::views::NamespaceView;
 
 use crate::inquiry::{Finding, Inquiry, Outcome, resource};
+use crate::objects::{Object, Pod};
 use crate::pod;
-use crate::views::{ConditionsStatus, Metadata, Object, Pod, views};
 
-views! {
-    struct NamespaceSpec { finalizers: Vec<String> }
-    struct DefinitionSpec { names: DefinitionNames, versions: Vec<DefinitionVersion> }
-    struct DefinitionNames { kind: String }
-    struct DefinitionVersion { name: String, served: bool }
-}
-
-pub(crate) async fn explain(
-    inquiry: &mut Inquiry,
-    namespace: &Object<NamespaceSpec, ConditionsStatus>,
-) -> Outcome {
+pub(crate) async fn explain(inquiry: &mut Inquiry, namespace: &NamespaceView) -> Outcome {
     let name = &namespace.metadata.name;
     // The content has to go before the namespace's own finalizers matter.
     let own_finalizer = inquiry.enter("Namespace", &namespace.metadata, "is active");
     if !namespace.metadata.is_deleting() {
         return Ok(());
     }
-    let message = |kind| {
+    let message = |kind: NamespaceConditionType| {
         conditions::find(&namespace.status.conditions, kind)
-            .filter(|c| c.status == "True")
+            .filter(|c| c.status == ConditionStatus::True)
             .map(|c| c.message.as_str())
     };
-    let remaining = message("NamespaceContentRemaining").and_then(|text| text.split_once(": "));
+    let remaining = message(NamespaceConditionType::NamespaceContentRemaining)
+        .and_then(|text| text.split_once(": "));
     for group_resource in remaining
         .into_iter()
         .flat_map(|(_, list)| list.split(", "))
@@ -38,21 +33,21 @@ pub(crate) async fn explain(
         let Some(resource) = find_resource(inquiry, group_resource).await? else {
             continue;
         };
-        for object in inquiry.list::<Metadata>(resource, name, "").await? {
+        for object in inquiry.list::<OwnershipView>(resource, name, "").await? {
             inquiry.enter(resource.kind, &object.metadata, "exists")?;
             inquiry.chain.pop();
         }
     }
     let pods: Vec<Pod> = inquiry.list(known::pods(), name, "").await?;
     pod::explain_any(inquiry, &pods).await?;
-    if let Some(text) = message("NamespaceDeletionDiscoveryFailure") {
+    if let Some(text) = message(NamespaceConditionType::NamespaceDeletionDiscoveryFailure) {
         let remedy = "Repair or delete the APIService that `kubectl get apiservices` shows as not available.";
         return Err(Finding::cause(
             format!("an API that may have objects in the namespace does not answer: {text}"),
             remedy,
         ));
     }
-    if let Some(text) = message("NamespaceDeletionContentFailure") {
+    if let Some(text) = message(NamespaceConditionType::NamespaceDeletionContentFailure) {
         return Err(Finding::cause(
             format!("its content cannot be deleted: {text}"),
             "Correct or remove the webhook or policy that the message names.",
@@ -79,14 +74,14 @@ async fn find_resource(inquiry: &Inquiry, name: &str) -> Outcome<Option<&'static
         return Ok(Some(built_in));
     }
     let definitions = resource("apiextensions.k8s.io", "customresourcedefinitions");
-    let definition: Option<Object<DefinitionSpec, ConditionsStatus>> =
-        inquiry.get(definitions, "", name).await?;
-    Ok(definition.and_then(|Object { spec, .. }| {
-        let version = spec.versions.iter().find(|version| version.served)?;
+    let definition: Option<Object> = inquiry.get(definitions, "", name).await?;
+    Ok(definition.and_then(|definition| {
+        let spec = definition.read::<CustomResourceDefinition>().spec();
+        let version = spec.versions().find(|v| v.served().get()).present()?;
         Some(interned::custom_resource(
-            &format!("{group}/{}", version.name),
+            &format!("{group}/{}", version.name().get()),
             plural,
-            &spec.names.kind,
+            spec.names().kind().get(),
             true,
         ))
     }))

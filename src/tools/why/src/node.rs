@@ -1,32 +1,31 @@
 //! Why a node runs no pods.
 
+use kontiki_api::OpenEnum;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::{ConditionStatus, NodeConditionType, TaintEffect};
 use kontiki_reconcile::COMPONENT_FAILED;
+use kontiki_reconcile::views::NodeView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
-use crate::views::Node;
+use crate::objects::Object;
 
 const ASK_DOCTOR: &str =
     "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.";
 
-pub(crate) fn is_ready(node: &Node) -> bool {
-    conditions::is_true(&node.status.conditions, "Ready")
+pub(crate) fn is_machine_ready(machine: &Object) -> bool {
+    conditions::is_true(&machine.conditions, "Ready")
 }
 
-fn state(node: &Node) -> &'static str {
-    if is_ready(node) {
-        "is ready"
-    } else {
-        "is not ready"
-    }
+fn state(is_ready: bool) -> &'static str {
+    if is_ready { "is ready" } else { "is not ready" }
 }
 
 /// With `is_subject`, also finds what keeps new pods away.
-pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> Outcome {
+pub(crate) fn explain(inquiry: &mut Inquiry, node: &NodeView, is_subject: bool) -> Outcome {
     let name = &node.metadata.name;
-    inquiry.enter("Node", &node.metadata, state(node))?;
-    let ready = conditions::find(&node.status.conditions, "Ready");
-    if ready.is_none_or(|c| c.status == "Unknown") {
+    inquiry.enter("Node", &node.metadata, state(node.is_ready()))?;
+    let ready = node.condition(NodeConditionType::Ready);
+    if ready.is_none_or(|c| c.status == ConditionStatus::Unknown) {
         return Err(Finding::cause(
             format!(
                 "the node {name} does not report: its machine or its service is off, or it cannot reach the masters"
@@ -40,13 +39,13 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
         let is_known = c.kind.ends_with("Pressure")
             || c.kind.ends_with("Unavailable")
             || c.kind == "FirewallBlocksPods";
-        c.status == "True" && (is_known || c.reason == COMPONENT_FAILED)
+        c.status == ConditionStatus::True && (is_known || c.reason == COMPONENT_FAILED)
     };
     let problem = node.status.conditions.iter().find(is_problem);
-    if let Some(condition) = problem.or(ready.filter(|c| c.status != "True")) {
-        let remedy = match &*condition.kind {
-            "DiskPressure" => "Free space on its disk, or enlarge it.",
-            "MemoryPressure" | "PIDPressure" => {
+    if let Some(condition) = problem.or(ready.filter(|c| c.status != ConditionStatus::True)) {
+        let remedy = match OpenEnum::from(&*condition.kind).variant() {
+            Some(NodeConditionType::DiskPressure) => "Free space on its disk, or enlarge it.",
+            Some(NodeConditionType::MemoryPressure | NodeConditionType::PIDPressure) => {
                 "Move pods away, or give those without limits some."
             }
             _ => ASK_DOCTOR,
@@ -69,7 +68,7 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
         .spec
         .taints
         .iter()
-        .filter(|t| is_subject && t.effect != "PreferNoSchedule");
+        .filter(|t| is_subject && t.effect != TaintEffect::PreferNoSchedule);
     let taints = Vec::from_iter(taints.map(|t| format!("{}={}:{}", t.key, t.value, t.effect)));
     match taints.is_empty() {
         true => Ok(()),
@@ -82,11 +81,15 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
 
 /// A lost node looks ready for most of a minute, and keeps its other conditions. If it does not
 /// answer, that is the finding, and the one `reported` by its object becomes a note.
-pub(crate) async fn confirm(inquiry: &mut Inquiry, node: &Node, reported: Outcome) -> Outcome {
-    if reported.is_err() && !is_ready(node) {
+pub(crate) async fn confirm(
+    inquiry: &mut Inquiry,
+    name: &str,
+    is_ready: bool,
+    reported: Outcome,
+) -> Outcome {
+    if reported.is_err() && !is_ready {
         return reported;
     }
-    let name = &node.metadata.name;
     let health = inquiry
         .client
         .api()
@@ -103,11 +106,15 @@ pub(crate) async fn confirm(inquiry: &mut Inquiry, node: &Node, reported: Outcom
 }
 
 /// The leader has written what is wrong into the conditions.
-pub(crate) fn explain_machine(inquiry: &mut Inquiry, machine: &Node) -> Outcome {
+pub(crate) fn explain_machine(inquiry: &mut Inquiry, machine: &Object) -> Outcome {
     const UNDER_WAY: [&str; 5] = ["Staging", "Pending", "Draining", "Changing", "Removing"];
-    let finalizer = inquiry.enter("Machine", &machine.metadata, state(machine));
-    let mut conditions = machine.status.conditions.iter();
-    match conditions.find(|c| c.status != "True") {
+    let finalizer = inquiry.enter(
+        "Machine",
+        &machine.metadata,
+        state(is_machine_ready(machine)),
+    );
+    let mut conditions = machine.conditions.iter();
+    match conditions.find(|c| c.status != ConditionStatus::True) {
         Some(c) if UNDER_WAY.contains(&&*c.reason) => Err(Finding::waiting(&c.message)),
         Some(c) => Err(Finding::cause(&c.message, ASK_DOCTOR)),
         None => finalizer,

@@ -3,9 +3,15 @@
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::pod::InitContainer;
+use kontiki_model::core_v1::{
+    ContainerStateTerminated, ContainerStatus, DNSPolicy, PodConditionType, PodPhase, RestartPolicy,
+};
+use kontiki_model::{Field, Time};
+use kontiki_reconcile::views::NodeView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
-use crate::views::{ContainerStatus, Event, Node, Pod, StateDetails};
+use crate::objects::{Event, Pod};
 use crate::{node, scheduling, storage};
 
 /// The time that the scheduler has to look at a pod.
@@ -16,15 +22,15 @@ const LOG_LINES: usize = 5;
 const CREATE_IT: &str = "Create it in the pod's namespace, or correct the reference.";
 
 pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
-    let (metadata, status) = (&pod.metadata, &pod.status);
-    let state = match &*status.phase {
-        "Running" if pod.is_ready() => "is ready".to_owned(),
-        "Running" => "is not ready".to_owned(),
-        phase => format!("is {phase}"),
+    let (metadata, status) = (&pod.metadata, pod.status());
+    let state = match status.phase().variant() {
+        Some(PodPhase::Running) if pod.is_ready() => "is ready".to_owned(),
+        Some(PodPhase::Running) => "is not ready".to_owned(),
+        _ => format!("is {}", status.phase().get()),
     };
     inquiry.enter("Pod", metadata, state)?;
     inquiry.rely_on(pod);
-    if !pod.has_ended() && !pod.spec.node_name.is_empty() {
+    if !pod.has_ended() && !pod.node_name().is_empty() {
         check_node(inquiry, pod).await?;
     }
     if let Some(end) = &metadata.deletion_timestamp {
@@ -35,46 +41,43 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
             _ => Finding::unknown("its grace period is over, and its node has not removed it"),
         });
     }
-    if status.phase == "Succeeded" {
+    if pod.is_in(PodPhase::Succeeded) {
         return Ok(());
     }
-    if status.phase == "Failed" && !status.reason.is_empty() {
+    if pod.is_in(PodPhase::Failed) && !status.reason().is_empty() {
         let message = format!(
             "its node has ended or refused the pod ({}): {}",
-            status.reason, status.message
+            status.reason().get(),
+            status.message().get()
         );
         return Err(Finding::cause(
             message,
             "Correct what the message names. This pod does not start again; its controller makes another.",
         ));
     }
-    if pod.spec.node_name.is_empty() {
+    if pod.node_name().is_empty() {
         return explain_unscheduled(inquiry, pod).await;
     }
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
     // A later container may have failed while an earlier one is still starting.
     let mut waiting = None;
-    for container in status
-        .init_container_statuses
-        .iter()
-        .chain(&status.container_statuses)
-    {
+    for container in Vec::from_iter(status.lasting_containers()) {
         match explain_container(inquiry, pod, container, &events).await {
             Err(finding) if finding.is_cause() => return Err(finding),
             other => waiting = waiting.or(other.err()),
         }
     }
     waiting.map_or(Ok(()), Err)?;
-    let containers = || status.container_statuses.iter();
-    match conditions::find(&status.conditions, "Ready") {
+    let containers = || status.container_statuses().iter();
+    match conditions::find(&pod.conditions, PodConditionType::Ready) {
         _ if pod.is_ready() => Ok(()),
         Some(c) if c.reason == "ReadinessGatesNotReady" => Err(Finding::cause(
             format!("a readiness gate is closed: {}", c.message),
             "Check the controller that sets this condition, or remove the gate from the template.",
         )),
-        _ if containers().any(|c| c.state.terminated.is_some()) => {
-            let running = containers().filter(|c| c.state.running.is_some());
-            let running = Vec::from_iter(running.map(|c| c.name.as_str()));
+        _ if containers().any(|c| c.state().terminated().is_set()) => {
+            let running = containers().filter(|c| c.state().running().is_set());
+            let running = Vec::from_iter(running.map(|c| c.name().get()));
             Err(Finding::waiting(format!(
                 "a container has completed, and the pod ends only when {} does too",
                 running.join(", ")
@@ -88,20 +91,20 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
 }
 
 async fn check_node(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
-    let name = &pod.spec.node_name;
-    match inquiry.get::<Node>(known::nodes(), "", name).await {
+    let name = pod.node_name();
+    match inquiry.get::<NodeView>(known::nodes(), "", name).await {
         Ok(None) => Err(Finding::cause(
             format!("the pod's node {name} does not exist"),
             "Correct or remove spec.nodeName.",
         )),
-        Ok(Some(node)) if !node::is_ready(&node) => node::explain(inquiry, &node, false),
+        Ok(Some(node)) if !node.is_ready() => node::explain(inquiry, &node, false),
         // The status of a pod on a silent node is outdated.
         Err(_)
-            if conditions::is_true(&pod.status.conditions, "ContainersReady")
+            if conditions::is_true(&pod.conditions, PodConditionType::ContainersReady)
                 && !pod.is_ready()
                 && !pod.metadata.is_deleting() =>
         {
-            let is_gated = conditions::find(&pod.status.conditions, "Ready")
+            let is_gated = conditions::find(&pod.conditions, PodConditionType::Ready)
                 .is_some_and(|c| c.reason == "ReadinessGatesNotReady");
             is_gated.then_some(()).ok_or_else(|| {
                 Finding::unknown(format!(
@@ -114,18 +117,18 @@ async fn check_node(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
 }
 
 async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
-    if let Some(gate) = pod.spec.scheduling_gates.first() {
+    if let Some(gate) = pod.spec().scheduling_gates().item(0).present() {
         let message = format!(
             "the pod is not scheduled while it has the scheduling gate {}",
-            gate.name
+            gate.name().get()
         );
         return Err(Finding::cause(
             message,
             "Check the controller that removes this gate, or remove it yourself.",
         ));
     }
-    let scheduler = &pod.spec.scheduler_name;
-    let Some(condition) = conditions::find(&pod.status.conditions, "PodScheduled") else {
+    let scheduler = pod.spec().scheduler_name().get();
+    let Some(condition) = conditions::find(&pod.conditions, PodConditionType::PodScheduled) else {
         // The scheduler binds a pod only when its volumes are there.
         check_claims(inquiry, pod).await?;
         return Err(match inquiry::age(&pod.metadata) < SCHEDULER_TIME {
@@ -149,8 +152,9 @@ async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
 
 async fn check_claims(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     let claims = known::persistentvolumeclaims();
-    for name in pod.claims() {
-        let Some(claim) = inquiry.get(claims, &pod.metadata.namespace, &name).await? else {
+    let scheduled = pod.for_scheduler();
+    for name in Vec::from_iter(scheduled.pvc_names()) {
+        let Some(claim) = inquiry.get(claims, &pod.metadata.namespace, name).await? else {
             let message = format!("the PersistentVolumeClaim {name} does not exist");
             return Err(Finding::cause(message, CREATE_IT));
         };
@@ -189,7 +193,7 @@ fn explain_set_up(events: &[Event]) -> Finding {
                 "Correct what the message names; `kontiki doctor` checks the nodes.",
             )
         }
-        _ if e.is_warning() => Finding::unknown("the pod has not started"),
+        _ if e.is_warning => Finding::unknown("the pod has not started"),
         _ => Finding::waiting(format!("the pod is starting: {}", e.message)),
     }
 }
@@ -197,39 +201,42 @@ fn explain_set_up(events: &[Event]) -> Finding {
 async fn explain_container(
     inquiry: &mut Inquiry,
     pod: &Pod,
-    status: &ContainerStatus,
+    status: Field<'_, ContainerStatus>,
     events: &[Event],
 ) -> Outcome {
-    let (name, state) = (&status.name, &status.state);
-    let mut init_containers = pod.spec.init_containers.iter();
-    let is_init = init_containers.any(|c| c.name == *name && c.restart_policy != "Always");
+    let (name, state) = (status.name().get(), status.state());
+    let init_container = pod
+        .spec()
+        .init_containers()
+        .find(|c| c.name().get() == name);
+    let is_init = init_container.is_set() && !init_container.is_sidecar();
     let own = || events.iter().filter(|e| e.is_about_container(name));
-    if let Some(end) = &state.terminated {
-        let is_done = end.exit_code == 0 && (is_init || pod.spec.restart_policy != "Always");
+    let last_end = status.last_state().terminated().present();
+    if let Some(end) = state.terminated().present() {
+        let restarts = !is_init && pod.spec().restart_policy().is(RestartPolicy::Always);
+        let is_done = end.exit_code().get() == 0 && !restarts;
         return if is_done {
             Ok(())
         } else {
             Err(explain_end(inquiry, pod, status, end, events).await)
         };
     }
-    if let Some(running) = &state.running {
-        let running_for = Timestamp::now().duration_since(running.started_at);
+    if let Some(running) = state.running().present() {
+        let started_at = time(running.started_at());
+        let running_for = Timestamp::now().duration_since(started_at);
         // It has not outlasted its last run yet. `Unknown` is the end in a reboot, and one clean
         // end may be that for another image or size.
-        let is_repeating = |end: &&StateDetails| {
-            running_for
-                < RECOVERY_TIME
-                    .min(end.finished_at.duration_since(end.started_at) * 2 + SCHEDULER_TIME)
-                && end.reason != "Unknown"
-                && (end.exit_code != 0 || status.restart_count > 1)
-        };
-        if let Some(end) = status.last_state.terminated.as_ref().filter(is_repeating) {
+        let repeated_end = last_end.filter(|end| {
+            let last_run = time(end.finished_at()).duration_since(time(end.started_at()));
+            running_for < RECOVERY_TIME.min(last_run * 2 + SCHEDULER_TIME)
+                && end.reason().get() != "Unknown"
+                && (end.exit_code().get() != 0 || status.restart_count().get() > 1)
+        });
+        if let Some(end) = repeated_end {
             return Err(explain_end(inquiry, pod, status, end, events).await);
         }
         let probe = own().find(|e| {
-            e.reason == "Unhealthy"
-                && !e.message.starts_with("Liveness")
-                && e.time() >= running.started_at
+            e.reason == "Unhealthy" && !e.message.starts_with("Liveness") && e.time >= started_at
         });
         return match probe {
             _ if is_init => Err(Finding::waiting(format!(
@@ -240,15 +247,16 @@ async fn explain_container(
                 "`kubectl logs {} -c {name}` may say what it waits for.",
                 inquiry::arguments(&pod.metadata)
             ))),
-            _ if status.ready => Ok(()),
+            _ if status.ready().get() => Ok(()),
             Some(probe) => Err(failing_probe(name, probe)),
             None => Err(Finding::waiting(format!(
                 "the probes of the container {name} have not succeeded yet"
             ))),
         };
     }
-    let waiting = state.waiting.clone().unwrap_or_default();
-    Err(match (&*waiting.reason, &status.last_state.terminated) {
+    let waiting = state.waiting();
+    let message = waiting.message().get();
+    Err(match (waiting.reason().get(), last_end) {
         ("CrashLoopBackOff", Some(end)) => explain_end(inquiry, pod, status, end, events).await,
         ("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName", _) => {
             let secret = events
@@ -257,40 +265,41 @@ async fn explain_container(
             inquiry.notes.extend(secret.map(|e| e.message.clone()));
             let error = own()
                 .find(|e| e.message.starts_with("Failed to pull"))
-                .map_or(&waiting.message, |e| &e.message);
+                .map_or(message, |e| e.message.as_str());
             Finding::cause(
                 format!(
                     "the node does not get the image {} of the container {name}: {error}",
-                    status.image
+                    status.image().get()
                 ),
                 "Check the name, that the node reaches the registry, and the pod's imagePullSecrets. Without a registry, `kontiki image push FILE` provides it.",
             )
         }
         ("" | "ContainerCreating" | "PodInitializing", _) => {
-            let mut init_containers = pod.status.init_container_statuses.iter();
-            if init_containers.any(|c| c.state.waiting.is_none() || c.restart_count > 0) {
+            let mut init_containers = pod.status().init_container_statuses().iter();
+            if init_containers.any(|c| !c.state().waiting().is_set() || c.restart_count().get() > 0)
+            {
                 Finding::waiting(format!("the container {name} waits for its turn"))
             } else {
                 explain_set_up(events)
             }
         }
         (reason, _) => {
-            let is_missing = waiting.message.contains("not found")
-                || waiting.message.contains("couldn't find key");
+            let is_missing = message.contains("not found") || message.contains("couldn't find key");
             let remedy = if is_missing && reason == "CreateContainerConfigError" {
                 CREATE_IT
             } else {
                 "Correct what the message names in the pod's spec."
             };
             Finding::cause(
-                format!(
-                    "the container {name} cannot start ({reason}): {}",
-                    waiting.message
-                ),
+                format!("the container {name} cannot start ({reason}): {message}"),
                 remedy,
             )
         }
     })
+}
+
+fn time(field: Field<'_, Time>) -> Timestamp {
+    field.timestamp().unwrap_or_default()
 }
 
 fn failing_probe(container: &str, event: &Event) -> Finding {
@@ -306,12 +315,14 @@ fn failing_probe(container: &str, event: &Event) -> Finding {
 async fn explain_end(
     inquiry: &mut Inquiry,
     pod: &Pod,
-    status: &ContainerStatus,
-    end: &StateDetails,
+    status: Field<'_, ContainerStatus>,
+    end: Field<'_, ContainerStateTerminated>,
     events: &[Event],
 ) -> Finding {
-    let name = &status.name;
-    let during = |e: &&Event| e.is_about_container(name) && e.time() >= end.started_at;
+    let name = status.name().get();
+    let (reason, message) = (end.reason().get(), end.message().get());
+    let started_at = time(end.started_at());
+    let during = |e: &&Event| e.is_about_container(name) && e.time >= started_at;
     let is_probe_kill = |e: &&Event| {
         e.is_about_container(name) && e.reason == "Killing" && e.message.contains(" probe")
     };
@@ -319,14 +330,14 @@ async fn explain_end(
     let of_run = || events.iter().filter(during);
     let probe = of_run().find(|e| e.reason == "Unhealthy" && !e.message.starts_with("Readiness"));
     let hook = of_run().find(|e| e.reason == "FailedPostStartHook");
-    let container = pod.containers().find(|c| c.name == *name);
-    if end.reason.ends_with("Unknown") {
+    let container = pod.containers().find(|c| c.name().get() == name);
+    if reason.ends_with("Unknown") {
         return Finding::unknown(format!(
             "the end of the container {name} was not seen, as happens when its node restarts"
         ));
     }
-    if end.reason == "OOMKilled" {
-        let limit = container.and_then(|c| c.resources.limits.get("memory"));
+    if reason == "OOMKilled" {
+        let limit = container.and_then(|c| c.resources().limits().entry("memory").json()?.as_str());
         let limit = limit.map_or("it has no limit".into(), |limit| {
             format!("its limit is {limit}")
         });
@@ -348,22 +359,22 @@ async fn explain_end(
             "Correct or remove the hook.",
         );
     }
-    if end.reason == "StartError" {
+    if reason == "StartError" {
         return Finding::cause(
-            format!("the container {name} cannot start: {}", end.message),
+            format!("the container {name} cannot start: {message}"),
             "Correct its command or its security context, or a mount that hides files of the image.",
         );
     }
     // The kubelet serves the log of a container that waits for its restart as the current one.
-    let is_previous = status.state.running.is_some();
+    let is_previous = status.state().running().is_set();
     let key = (&*pod.metadata.namespace, &*pod.metadata.name);
     let api = inquiry.client.api();
     let log = api.tail_log(key, name, is_previous, LOG_LINES).await;
     for line in log.unwrap_or_default().lines() {
         inquiry.notes.push(format!("log of {name}: {line}"));
     }
-    if !end.message.is_empty() {
-        let note = format!("termination message: {}", end.message.trim());
+    if !message.is_empty() {
+        let note = format!("termination message: {}", message.trim());
         inquiry.notes.push(note);
     }
     let logs = format!(
@@ -373,9 +384,11 @@ async fn explain_end(
     );
     // A program that is stopped chooses its exit code, and often 0.
     let can_be_stopped = container.is_some_and(|c| {
-        c.liveness_probe.is_some() || c.startup_probe.is_some() || c.lifecycle.post_start.is_some()
+        c.liveness_probe().is_set()
+            || c.startup_probe().is_set()
+            || c.lifecycle().post_start().is_set()
     });
-    match end.exit_code {
+    match end.exit_code().get() {
         code if last_kill.is_some() || code == 0 && can_be_stopped => Finding::unknown(format!(
             "the container {name} has ended with the exit code {code}, by itself or because a probe or hook has failed"
         ))
@@ -403,9 +416,9 @@ pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome 
     const PODS_MAX: usize = 8;
     pods.iter().for_each(|pod| inquiry.rely_on(pod));
     let is_suspect = |pod: &&Pod| {
-        let mut containers = pod.status.container_statuses.iter();
-        let has_restarted = containers.any(|c| c.restart_count > 0);
-        pod.status.phase != "Succeeded" && (!pod.is_ready() || has_restarted)
+        let mut containers = pod.status().container_statuses().iter();
+        let has_restarted = containers.any(|c| c.restart_count().get() > 0);
+        !pod.is_in(PodPhase::Succeeded) && (!pod.is_ready() || has_restarted)
     };
     let mut suspects = Vec::from_iter(pods.iter().filter(is_suspect));
     suspects.sort_by_key(|pod| {
@@ -434,15 +447,16 @@ pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome 
 
 /// Checks what a client needs for a connection, after all else has passed.
 pub(crate) async fn explain_client(inquiry: &mut Inquiry, client: &Pod, uses_dns: bool) -> Outcome {
-    let (name, spec) = (&client.metadata.name, &client.spec);
-    if client.status.phase != "Running" {
+    let (name, spec) = (&client.metadata.name, client.spec());
+    if !client.is_in(PodPhase::Running) {
         return explain(inquiry, client).await;
     }
     check_node(inquiry, client).await?;
-    if uses_dns
-        && (spec.dns_policy == "Default" || spec.host_network && spec.dns_policy == "ClusterFirst")
-    {
-        let policy = if spec.host_network {
+    let (dns_policy, has_host_network) = (spec.dns_policy(), spec.host_network().get());
+    let uses_node_dns = dns_policy.is(DNSPolicy::Default)
+        || has_host_network && dns_policy.is(DNSPolicy::ClusterFirst);
+    if uses_dns && uses_node_dns {
+        let policy = if has_host_network {
             "ClusterFirstWithHostNet"
         } else {
             "ClusterFirst"
@@ -454,8 +468,8 @@ pub(crate) async fn explain_client(inquiry: &mut Inquiry, client: &Pod, uses_dns
             format!("Give it dnsPolicy: {policy}."),
         ));
     }
-    let from = &spec.node_name;
-    let others = Vec::from_iter(inquiry.nodes().filter(|n| n != from).map(str::to_owned));
+    let from = client.node_name();
+    let others = Vec::from_iter(inquiry.nodes().filter(|n| *n != from).map(str::to_owned));
     inquiry.rely_on(client);
     inquiry.confirm_ready_pods().await?;
     for to in others {

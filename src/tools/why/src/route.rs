@@ -2,50 +2,98 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME};
-use kontiki_api::{ObjectMeta, interned};
+use kontiki_api::{ObjectMeta, interned, view};
+use kontiki_model::Field;
+use kontiki_model::networking_v1::{Ingress, IngressClass, IngressSpec};
 use kontiki_networkpolicy::verdict::ConnectionSource;
+use kontiki_reconcile::OwnershipView;
+use kontiki_reconcile::views::{ServicePort, ServiceView};
 
 use crate::inquiry::{Finding, Inquiry, Outcome, resource};
-use crate::service::{self, Service, ServicePort};
-use crate::views::{ConditionsStatus, Metadata, Object, views};
+use crate::objects::Object;
+use crate::service;
 
-views! {
-    struct IngressSpec { ingress_class_name: String, default_backend: Option<Backend>, rules: Vec<IngressRule>, tls: Vec<IngressTls> }
-    struct IngressRule { http: HttpPaths }
-    struct HttpPaths { paths: Vec<HttpPath> }
-    struct HttpPath { backend: Backend }
-    struct Backend { service: Option<ServiceBackend> }
-    struct ServiceBackend { name: String, port: BackendPort }
-    struct BackendPort { name: String, number: u16 }
-    struct IngressTls { secret_name: String }
-    struct ClassSpec { controller: String }
-    struct RouteSpec { parent_refs: Vec<Reference>, rules: Vec<RouteRule> }
-    struct RouteRule { backend_refs: Vec<Reference> }
-    struct Reference { kind: String, namespace: Option<String>, name: String, port: u16 }
-    struct RouteStatus { parents: Vec<RouteParent> }
-    struct RouteParent { controller_name: String, conditions: Vec<Condition> }
+#[view(unchecked)]
+pub(crate) struct HttpRoute {
+    metadata: ObjectMeta,
+    spec: RouteSpec,
+    status: RouteStatus,
 }
 
-pub(crate) async fn explain_ingress(
-    inquiry: &mut Inquiry,
-    ingress: &Object<IngressSpec, ConditionsStatus>,
-) -> Outcome {
-    let Object { metadata, spec, .. } = ingress;
+#[view(unchecked)]
+struct RouteSpec {
+    parent_refs: Vec<Reference>,
+    rules: Vec<RouteRule>,
+}
+
+#[view(unchecked)]
+struct RouteRule {
+    backend_refs: Vec<Reference>,
+}
+
+#[view(unchecked)]
+struct Reference {
+    kind: String,
+    namespace: Option<String>,
+    name: String,
+    port: u16,
+}
+
+impl Reference {
+    fn namespace<'a>(&'a self, route: &'a ObjectMeta) -> &'a str {
+        self.namespace.as_ref().unwrap_or(&route.namespace)
+    }
+}
+
+#[view(unchecked)]
+struct RouteStatus {
+    parents: Vec<RouteParent>,
+}
+
+#[view(unchecked)]
+struct RouteParent {
+    controller_name: String,
+    conditions: Vec<Condition>,
+}
+
+/// A port of a Service, by its name or else by its number.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Backend<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    port_name: &'a str,
+    port: i64,
+}
+
+fn ingress_backends<'a>(namespace: &'a str, spec: Field<'a, IngressSpec>) -> Vec<Backend<'a>> {
+    let paths = spec.rules().iter().flat_map(|r| r.http().paths().iter());
+    let backends = paths.map(|p| p.backend()).chain([spec.default_backend()]);
+    let services = backends.filter_map(|backend| backend.service().present());
+    Vec::from_iter(services.map(|service| Backend {
+        namespace,
+        name: service.name().get(),
+        port_name: service.port().name().get(),
+        port: service.port().number().get(),
+    }))
+}
+
+pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> Outcome {
+    let (metadata, spec) = (&ingress.metadata, ingress.read::<Ingress>().spec());
     let class_name = metadata
         .annotations
         .get("kubernetes.io/ingress.class")
-        .unwrap_or(&spec.ingress_class_name);
+        .map_or(spec.ingress_class_name().get(), String::as_str);
     inquiry.enter("Ingress", metadata, format!("has the class {class_name:?}"))?;
     let classes = resource("networking.k8s.io", "ingressclasses");
-    let classes: Outcome<Vec<Object<ClassSpec, ConditionsStatus>>> =
-        inquiry.list(classes, "", "").await;
+    let classes: Outcome<Vec<Object>> = inquiry.list(classes, "", "").await;
     let is_class = |class: &ObjectMeta| match class_name.is_empty() {
         true => class
             .annotations
             .get(DEFAULT_INGRESS_CLASS_ANNOTATION)
             .is_some_and(|v| v == "true"),
-        false => class.name == *class_name,
+        false => class.name == class_name,
     };
     let is_built_in = match classes
         .as_ref()
@@ -60,22 +108,20 @@ pub(crate) async fn explain_ingress(
                 "Set spec.ingressClassName to one of `kubectl get ingressclasses`, and remove an annotation kubernetes.io/ingress.class.",
             ));
         }
-        Ok(Some(class)) => class.spec.controller == GATEWAY_CONTROLLER_NAME,
+        Ok(Some(class)) => {
+            class.read::<IngressClass>().spec().controller().get() == GATEWAY_CONTROLLER_NAME
+        }
         Err(_) => class_name == "kontiki",
     };
-    let paths = spec.rules.iter().flat_map(|rule| &rule.http.paths);
-    let backends = paths
-        .map(|path| &path.backend)
-        .chain(&spec.default_backend)
-        .filter_map(|backend| Some((metadata.namespace.clone(), backend.service.clone()?)))
-        .collect();
+    let backends = ingress_backends(&metadata.namespace, spec);
     let outcome = explain_backends(inquiry, backends, is_built_in).await;
     if outcome.as_ref().is_err_and(Finding::is_cause) {
         return outcome;
     }
-    let secrets = spec.tls.iter().map(|tls| &tls.secret_name);
-    for name in secrets.filter(|name| !name.is_empty()) {
-        let secret = inquiry.get::<Metadata>(known::secrets(), &metadata.namespace, name);
+    let mut secrets = Vec::from_iter(spec.tls().iter().map(|tls| tls.secret_name().get()));
+    secrets.retain(|name| !name.is_empty());
+    for name in secrets {
+        let secret = inquiry.get::<OwnershipView>(known::secrets(), &metadata.namespace, name);
         if matches!(secret.await, Ok(None)) {
             let message = format!(
                 "the Secret {name} with the certificate does not exist, so clients get another certificate"
@@ -91,7 +137,7 @@ pub(crate) async fn explain_ingress(
     }
     outcome?;
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
-    match events.iter().find(|e| e.is_warning()) {
+    match events.iter().find(|e| e.is_warning) {
         Some(e) => Err(Finding::unknown(format!(
             "its backends work, but its controller has warned, perhaps of an earlier state: {}",
             e.message
@@ -103,20 +149,16 @@ pub(crate) async fn explain_ingress(
     }
 }
 
-pub(crate) async fn explain_http_route(
-    inquiry: &mut Inquiry,
-    route: &Object<RouteSpec, RouteStatus>,
-) -> Outcome {
+pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &HttpRoute) -> Outcome {
     let (metadata, spec, status) = (&route.metadata, &route.spec, &route.status);
     let (served, all) = (status.parents.len(), spec.parent_refs.len());
     let state = format!("is served by {served} of {all} parents");
     inquiry.enter("HTTPRoute", metadata, state)?;
-    let namespace = |r: &Reference| r.namespace.as_ref().unwrap_or(&metadata.namespace).clone();
     let gateways =
         interned::custom_resource("gateway.networking.k8s.io/v1", "gateways", "Gateway", true);
     for parent in spec.parent_refs.iter().filter(|p| p.kind == "Gateway") {
-        let (namespace, name) = (namespace(parent), &parent.name);
-        let found = inquiry.get::<Object<ClassSpec, ConditionsStatus>>(gateways, &namespace, name);
+        let (namespace, name) = (parent.namespace(metadata), &parent.name);
+        let found = inquiry.get::<Object>(gateways, namespace, name);
         let gateway = match found.await {
             Ok(Some(gateway)) => gateway,
             Ok(None) => {
@@ -127,8 +169,8 @@ pub(crate) async fn explain_http_route(
             }
             Err(_) => continue,
         };
-        if let Some(c) = conditions::find(&gateway.status.conditions, "Programmed")
-            .filter(|c| c.status == "False")
+        if let Some(c) = conditions::find(&gateway.conditions, "Programmed")
+            .filter(|c| c.status == ConditionStatus::False)
         {
             inquiry.enter("Gateway", &gateway.metadata, "is not programmed")?;
             return Err(Finding::cause(
@@ -138,9 +180,9 @@ pub(crate) async fn explain_http_route(
         }
     }
     let mut all = status.parents.iter().flat_map(|parent| &parent.conditions);
-    if let Some(c) =
-        all.find(|c| matches!(&*c.kind, "Accepted" | "ResolvedRefs") && c.status == "False")
-    {
+    if let Some(c) = all.find(|c| {
+        matches!(&*c.kind, "Accepted" | "ResolvedRefs") && c.status == ConditionStatus::False
+    }) {
         return Err(Finding::cause(
             format!("its gateway reports {}: {}", c.reason, c.message),
             "Correct what the message names in the route or its Gateway.",
@@ -155,25 +197,23 @@ pub(crate) async fn explain_http_route(
         .iter()
         .flat_map(|rule| &rule.backend_refs)
         .filter(|r| r.kind == "Service");
-    let backend = |r: &Reference| {
-        let port = BackendPort {
-            number: r.port,
-            name: String::new(),
-        };
-        let name = r.name.clone();
-        (namespace(r), ServiceBackend { name, port })
-    };
+    let backends = Vec::from_iter(references.map(|r| Backend {
+        namespace: r.namespace(metadata),
+        name: &r.name,
+        port_name: "",
+        port: r.port.into(),
+    }));
     let is_built_in = status
         .parents
         .iter()
         .all(|parent| parent.controller_name == GATEWAY_CONTROLLER_NAME);
-    explain_backends(inquiry, references.map(backend).collect(), is_built_in).await
+    explain_backends(inquiry, backends, is_built_in).await
 }
 
-/// Returns the first cause; without one, the first other finding. Each backend has its namespace.
+/// Returns the first cause; without one, the first other finding.
 async fn explain_backends(
     inquiry: &mut Inquiry,
-    mut backends: Vec<(String, ServiceBackend)>,
+    mut backends: Vec<Backend<'_>>,
     is_built_in: bool,
 ) -> Outcome {
     const BACKENDS_MAX: usize = 16;
@@ -182,21 +222,14 @@ async fn explain_backends(
     } else {
         ConnectionSource::Any
     };
-    let key = |(namespace, b): &(String, ServiceBackend)| {
-        (
-            namespace.clone(),
-            b.name.clone(),
-            b.port.name.clone(),
-            b.port.number,
-        )
-    };
-    backends.sort_by_key(key);
-    backends.dedup_by_key(|backend| key(backend));
+    backends.sort();
+    backends.dedup();
     let too_many = (backends.len() > BACKENDS_MAX)
         .then(|| Finding::unknown(format!("only {BACKENDS_MAX} of its backends were checked")));
     let (length, mut doubt) = (inquiry.chain.len(), None);
-    for (namespace, ServiceBackend { name, port }) in backends.into_iter().take(BACKENDS_MAX) {
-        let service: Option<Service> = inquiry.get(known::services(), &namespace, &name).await?;
+    for backend in backends.into_iter().take(BACKENDS_MAX) {
+        let (namespace, name) = (backend.namespace, backend.name);
+        let service: Option<ServiceView> = inquiry.get(known::services(), namespace, name).await?;
         let service = service.ok_or_else(|| {
             Finding::cause(
                 format!(
@@ -206,15 +239,14 @@ async fn explain_backends(
             )
         })?;
         let ports = &service.spec.ports;
-        let found = ports.iter().find(|p| match &*port.name {
-            "" => p.port == port.number,
+        let found = ports.iter().find(|p| match backend.port_name {
+            "" => i64::from(p.port) == backend.port,
             name => p.name == name,
         });
-        if found.is_none() && service.spec.r#type != "ExternalName" {
-            let wanted = if port.name.is_empty() {
-                port.number.to_string()
-            } else {
-                port.name
+        if found.is_none() && !service.is_external_name() {
+            let wanted = match backend.port_name {
+                "" => backend.port.to_string(),
+                name => name.to_owned(),
             };
             let describe = |p: &ServicePort| format!("{} {}", p.port, p.name).trim().to_owned();
             let all = Vec::from_iter(ports.iter().map(describe)).join(", ");

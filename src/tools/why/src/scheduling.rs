@@ -2,12 +2,14 @@
 //! where their number equals its count.
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::TaintEffect;
 use kontiki_api::labels::Selector;
 use kontiki_api::taints::{Taint, is_tolerated};
+use kontiki_reconcile::pod::PodSpec;
+use kontiki_reconcile::views::NodeView;
 
 use crate::inquiry::{Finding, Inquiry};
-use crate::node;
-use crate::views::{Node, Pod, labels_text};
+use crate::objects::{Pod, labels_text};
 
 const NAMES_MAX: usize = 5;
 /// A part of each reason, and its remedy.
@@ -64,25 +66,21 @@ fn parse(message: &str) -> Option<Vec<(usize, &str)>> {
     summary.split(", ").map(part).collect()
 }
 
-fn untolerated<'a>(pod: &Pod, node: &'a Node) -> Option<&'a Taint> {
+fn untolerated<'a>(spec: &PodSpec, node: &'a NodeView) -> Option<&'a Taint> {
     node.spec
         .taints
         .iter()
-        .find(|t| t.effect != "PreferNoSchedule" && !is_tolerated(&pod.spec.tolerations, t))
+        .find(|t| t.effect != TaintEffect::PreferNoSchedule && !is_tolerated(&spec.tolerations, t))
 }
 
 /// The first of the scheduler's simple filters that rejects a node, as a part of its reason.
-fn simple_filter(pod: &Pod, node: &Node) -> Option<&'static str> {
-    let affinity = &pod
-        .spec
-        .affinity
-        .node_affinity
-        .required_during_scheduling_ignored_during_execution;
-    let is_selected = Selector::from_map(&pod.spec.node_selector).matches(&node.metadata.labels)
+fn simple_filter(spec: &PodSpec, node: &NodeView) -> Option<&'static str> {
+    let affinity = &spec.affinity.node_affinity.required;
+    let is_selected = Selector::from_map(&spec.node_selector).matches(&node.metadata.labels)
         && affinity.as_ref().is_none_or(|a| a.matches(&node.metadata));
     let filters = [
         (node.spec.unschedulable, "were unschedulable"),
-        (untolerated(pod, node).is_some(), "untolerated taint"),
+        (untolerated(spec, node).is_some(), "untolerated taint"),
         (!is_selected, "Pod's node affinity/selector"),
     ];
     filters
@@ -90,15 +88,17 @@ fn simple_filter(pod: &Pod, node: &Node) -> Option<&'static str> {
         .find_map(|(rejects, reason)| rejects.then_some(reason))
 }
 
-fn describe(pod: &Pod, nodes: &[Node], (count, reason): (usize, &str)) -> String {
+fn describe(pod: &Pod, nodes: &[NodeView], (count, reason): (usize, &str)) -> String {
+    let spec = &*pod.for_scheduler().spec;
     let with_filter = |is_wanted: &dyn Fn(Option<&str>) -> bool| {
-        Vec::from_iter(nodes.iter().filter(|n| is_wanted(simple_filter(pod, n))))
+        Vec::from_iter(nodes.iter().filter(|n| is_wanted(simple_filter(spec, n))))
     };
     let mut rejected = with_filter(&|filter| filter.is_some_and(|f| reason.contains(f)));
     if rejected.is_empty() {
         rejected = with_filter(&|filter| filter.is_none());
     }
-    let name = |node: &&Node| match untolerated(pod, node).filter(|_| reason.contains("taint")) {
+    let name = |node: &&NodeView| match untolerated(spec, node).filter(|_| reason.contains("taint"))
+    {
         Some(taint) => format!(
             "{} with {}={}:{}",
             node.metadata.name, taint.key, taint.value, taint.effect
@@ -113,13 +113,13 @@ fn describe(pod: &Pod, nodes: &[Node], (count, reason): (usize, &str)) -> String
     if let Some(resource) = reason.strip_prefix("Insufficient ") {
         let requests = Vec::from_iter(
             pod.containers()
-                .filter_map(|c| c.resources.requests.get(resource).cloned()),
+                .filter_map(|c| c.resources().requests().entry(resource).json()?.as_str()),
         );
         details.push(format!("the pod requests {}", requests.join(" and ")));
-    } else if reason.contains("affinity/selector") && !pod.spec.node_selector.is_empty() {
+    } else if reason.contains("affinity/selector") && !spec.node_selector.is_empty() {
         details.push(format!(
             "the pod selects {}",
-            labels_text(&pod.spec.node_selector)
+            labels_text(&spec.node_selector)
         ));
     }
     match details.is_empty() {
@@ -134,7 +134,7 @@ pub(crate) async fn explain(inquiry: &Inquiry, pod: &Pod, message: &str) -> Find
     conclude(pod, &nodes.unwrap_or_default(), message)
 }
 
-fn conclude(pod: &Pod, nodes: &[Node], message: &str) -> Finding {
+fn conclude(pod: &Pod, nodes: &[NodeView], message: &str) -> Finding {
     let remedy = REMEDIES
         .iter()
         .find(|(part, _)| message.contains(part))
@@ -145,8 +145,8 @@ fn conclude(pod: &Pod, nodes: &[Node], message: &str) -> Finding {
     let parts = Vec::from_iter(reasons.into_iter().map(|r| describe(pod, nodes, r)));
     let message = format!("no node fits: {}", parts.join("; "));
     // The scheduler does not say whether the pod would fit on a node that is down.
-    match nodes.iter().find(|node| !node::is_ready(node)) {
-        Some(Node { metadata, .. }) => Finding::cause(
+    match nodes.iter().find(|node| !node.is_ready()) {
+        Some(NodeView { metadata, .. }) => Finding::cause(
             format!("{message}; the node {} is not ready", metadata.name),
             format!(
                 "First bring that node back: `kontiki why node/{}`. If the pod does not need it: {remedy}",
@@ -167,7 +167,7 @@ mod tests {
     fn nodes_are_named_only_if_their_number_is_the_schedulers() {
         let taint = json!({"key": "gpu", "effect": "NoSchedule"});
         let nodes = json!([{"metadata": {"name": "a"}, "spec": {"taints": [taint]}}, {"metadata": {"name": "b"}}, {"metadata": {"name": "c"}}]);
-        let nodes: Vec<Node> = kontiki_json::from_value(nodes).expect("nodes");
+        let nodes: Vec<NodeView> = kontiki_json::from_value(nodes).expect("nodes");
         let message = "0/3 nodes are available: 1 Too many pods, 1 node(s) had untolerated taint(s), 2 node(s) had no volume. preemption: 0/3.";
         let parts = parse(message)
             .expect("a summary")

@@ -1,45 +1,30 @@
 //! Why connections to a Service or a pod fail.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::labels::Selector;
+use kontiki_api::networking_v1::PolicyType;
 use kontiki_json::Value;
+use kontiki_model::Field;
+use kontiki_model::apps_v1::Deployment;
+use kontiki_model::core_v1::{ContainerPort, PodPhase, ServiceInternalTrafficPolicy, ServiceType};
 use kontiki_networkpolicy::verdict::{ConnectionSource, PodConnection};
-use kontiki_networkpolicy::views::{PodView, PolicyView, PortOrName};
+use kontiki_networkpolicy::views::{PodView, PolicyView};
+use kontiki_reconcile::views::{EndpointSliceView, NamespaceView, ServicePort, ServiceView};
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
-use crate::views::{Metadata, Object, Pod, labels_text, views};
-use crate::workload::Workload;
+use crate::objects::{Object, Pod, labels_text};
 use crate::{pod, workload};
 
 /// So many of a Service's pods are connected to.
 const PODS_MAX: usize = 5;
 const CONNECTIONS_MAX: usize = 30;
 
-pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
-
-views! {
-    struct ServiceSpec {
-        r#type: String,
-        external_name: String,
-        #[serde(rename = "clusterIP")]
-        cluster_ip: String,
-        selector: BTreeMap<String, String>,
-        ports: Vec<ServicePort>,
-        publish_not_ready_addresses: bool,
-        internal_traffic_policy: String,
-    }
-    struct ServicePort { name: String, protocol: String, port: u16, target_port: Option<PortOrName> }
-    struct ServiceStatus { load_balancer: LoadBalancer }
-    struct LoadBalancer { ingress: Vec<Value> }
-    struct EndpointSlice { endpoints: Vec<Value> }
-}
-
 /// `port` limits the checks to one port of the Service.
 pub(crate) async fn explain(
     inquiry: &mut Inquiry,
-    service: &Service,
+    service: &ServiceView,
     port: Option<u16>,
     source: ConnectionSource<'_>,
 ) -> Outcome {
@@ -50,7 +35,7 @@ pub(crate) async fn explain(
         _ => format!("selects {selector}"),
     };
     inquiry.enter("Service", metadata, state)?;
-    if spec.r#type == "ExternalName" {
+    if service.is_external_name() {
         return Err(Finding::unknown(format!(
             "it is only another name for {}, which is not checked",
             spec.external_name
@@ -58,7 +43,7 @@ pub(crate) async fn explain(
     }
     if selector.is_empty() {
         let label = format!("kubernetes.io/service-name={}", metadata.name);
-        let slices: Vec<EndpointSlice> = inquiry
+        let slices: Vec<EndpointSliceView> = inquiry
             .list(known::endpointslices(), namespace, &label)
             .await?;
         let is_empty = slices.iter().all(|slice| slice.endpoints.is_empty());
@@ -79,17 +64,15 @@ pub(crate) async fn explain(
         return Err(explain_missing_pods(inquiry, service, &former).await?);
     }
     let ready = Vec::from_iter(pods.iter().filter(|pod| {
-        pod.is_ready() || spec.publish_not_ready_addresses && pod.status.phase == "Running"
+        pod.is_ready() || spec.publish_not_ready_addresses && pod.is_in(PodPhase::Running)
     }));
     if ready.is_empty() {
         pod::explain_any(inquiry, &pods).await?;
         return Err(Finding::waiting("no pod of the Service is ready yet"));
     }
     if let ConnectionSource::Pod(client) = source
-        && spec.internal_traffic_policy == "Local"
-        && !ready
-            .iter()
-            .any(|pod| pod.spec.node_name == client.node_name)
+        && spec.internal_traffic_policy == ServiceInternalTrafficPolicy::Local
+        && !ready.iter().any(|pod| pod.node_name() == client.node_name)
     {
         let message = format!(
             "the Service has internalTrafficPolicy: Local, and no ready pod on the client's node {}",
@@ -112,7 +95,7 @@ pub(crate) async fn explain(
                 .iter()
                 .filter_map(|pod| Some((*pod, target_port(pod, port)?))),
         );
-        if let (Some(PortOrName::Name(name)), true) = (&port.target_port, targets.is_empty()) {
+        if let (Some(Value::String(name)), true) = (&port.target_port, targets.is_empty()) {
             let message = format!(
                 "the Service's port {} has the targetPort {name}, and no pod has a {} port of that name",
                 port.port, port.protocol
@@ -124,7 +107,7 @@ pub(crate) async fn explain(
         }
         if let Some((_, number)) = targets
             .first()
-            .filter(|(_, number)| spec.cluster_ip == "None" && *number != port.port)
+            .filter(|(_, number)| service.is_headless() && *number != port.port)
         {
             let message = format!(
                 "the Service is headless, so it translates no port: clients have to use {number}, and not {}",
@@ -134,7 +117,7 @@ pub(crate) async fn explain(
         }
         let (length, mut has_good_pod, mut cause) = (inquiry.chain.len(), false, None);
         for (pod, number) in targets.into_iter().take(PODS_MAX) {
-            match check_connection(inquiry, pod, (&port.protocol, number), source).await {
+            match check_connection(inquiry, pod, (port.protocol.as_str(), number), source).await {
                 Ok(()) => has_good_pod = true,
                 Err(finding) if finding.is_cause() => cause = cause.or(Some(finding)),
                 Err(finding) => doubt = doubt.or(Some(finding)),
@@ -150,9 +133,12 @@ pub(crate) async fn explain(
             });
         }
     }
-    if spec.r#type == "LoadBalancer" && status.load_balancer.ingress.is_empty() && port.is_none() {
+    if spec.kind == ServiceType::LoadBalancer
+        && status.load_balancer.ingress.is_empty()
+        && port.is_none()
+    {
         let events = inquiry.events(namespace, &metadata.uid).await?;
-        return Err(match events.iter().find(|e| e.is_warning()) {
+        return Err(match events.iter().find(|e| e.is_warning) {
             Some(e) => Finding::cause(
                 format!("the Service gets no external address: {}", e.message),
                 "Use another port, or set spec.network.loadBalancerPool of the ClusterConfig.",
@@ -168,31 +154,37 @@ pub(crate) async fn explain(
 
 fn target_port(pod: &Pod, port: &ServicePort) -> Option<u16> {
     match &port.target_port {
-        Some(PortOrName::Number(number)) => u16::try_from(*number).ok(),
-        Some(PortOrName::Name(name)) => {
-            let mut all = pod.containers().flat_map(|c| &c.ports);
-            all.find(|p| p.name == *name && p.protocol == port.protocol)
-                .map(|p| p.container_port)
+        Some(Value::String(name)) => {
+            let mut all = pod.ports().into_iter();
+            let named = all.find(|p| {
+                p.name().get() == name.as_str() && p.protocol().get() == port.protocol.as_str()
+            });
+            named.map(container_port)
         }
+        Some(number) => number.as_i64()?.try_into().ok(),
         None => Some(port.port),
     }
+}
+
+fn container_port(port: Field<'_, ContainerPort>) -> u16 {
+    port.container_port().get().try_into().unwrap_or_default()
 }
 
 /// `former` are the selected pods that have ended or are being deleted.
 async fn explain_missing_pods(
     inquiry: &mut Inquiry,
-    service: &Service,
+    service: &ServiceView,
     former: &[Pod],
 ) -> Outcome<Finding> {
     let (namespace, wanted) = (&service.metadata.namespace, &service.spec.selector);
     for resource in
         ["deployments", "statefulsets", "daemonsets"].map(|plural| resource("apps", plural))
     {
-        let all: Vec<Workload> = inquiry.list(resource, namespace, "").await?;
-        if let Some(found) = all
-            .iter()
-            .find(|w| Selector::from_map(wanted).matches(&w.spec.template.metadata.labels))
-        {
+        let all: Vec<Object> = inquiry.list(resource, namespace, "").await?;
+        if let Some(found) = all.iter().find(|w| {
+            let template = w.read::<Deployment>().spec().template();
+            Selector::from_map(wanted).matches(&template.metadata().labels())
+        }) {
             workload::explain(inquiry, resource.kind, found).await?;
             return Ok(Finding::waiting("its pods are starting"));
         }
@@ -204,8 +196,8 @@ async fn explain_missing_pods(
             "Run them with a Deployment, and a command that keeps running.",
         ));
     }
-    let pods: Vec<Metadata> = inquiry.list(known::pods(), namespace, "").await?;
-    let likeness = |pod: &&Metadata| {
+    let pods: Vec<kontiki_reconcile::pod::Pod> = inquiry.list(known::pods(), namespace, "").await?;
+    let likeness = |pod: &&kontiki_reconcile::pod::Pod| {
         let common = |(key, value): (&String, &String)| match pod.metadata.labels.get(key) {
             None => 0,
             Some(own) if own == value => 1000,
@@ -246,9 +238,10 @@ pub(crate) async fn explain_connections_to(
     if matches!(source, ConnectionSource::Any) {
         return Ok(());
     }
-    let ports = Vec::from_iter(pod.containers().flat_map(|c| &c.ports));
+    let ports = pod.ports();
     for port in &ports {
-        check_connection(inquiry, pod, (&port.protocol, port.container_port), source).await?;
+        let port = (port.protocol().get(), container_port(*port));
+        check_connection(inquiry, pod, port, source).await?;
     }
     match ports.is_empty() {
         true => Err(Finding::unknown(
@@ -273,9 +266,9 @@ async fn check_connection(
     }
     let policies = check_policies(inquiry, pod, (protocol, port), source).await;
     let declared = Vec::from_iter(
-        pod.containers()
-            .flat_map(|c| &c.ports)
-            .map(|p| format!("{}/{}", p.container_port, p.protocol)),
+        pod.ports()
+            .into_iter()
+            .map(|p| format!("{}/{}", container_port(p), p.protocol().get())),
     );
     let is_declared = declared.contains(&format!("{port}/{protocol}"));
     let hint = if is_declared || declared.is_empty() {
@@ -332,7 +325,7 @@ async fn check_policies(
     }
     let mut labels = HashMap::new();
     for namespace in namespaces {
-        let found: Option<Metadata> = inquiry.get(known::namespaces(), "", namespace).await?;
+        let found: Option<NamespaceView> = inquiry.get(known::namespaces(), "", namespace).await?;
         labels.insert(namespace.clone(), found.unwrap_or_default().metadata.labels);
     }
     let destination: Option<PodView> = inquiry
@@ -389,7 +382,7 @@ async fn check_policies(
         source: ConnectionSource::Pod(&stranger),
         ..connection
     };
-    let is_egress = |p: &PolicyView| p.spec.policy_types.iter().any(|t| t == "Egress");
+    let is_egress = |p: &PolicyView| p.spec.policy_types.iter().any(|t| *t == PolicyType::Egress);
     let mut restricting = of_stranger.dropped_at_ingress(&policies);
     restricting.extend(policies.iter().filter(|p| is_egress(p)));
     restricting.dedup_by_key(|p| &p.metadata.uid);

@@ -1,14 +1,14 @@
 //! Why a PersistentVolumeClaim has no volume, or does not go away.
 
-use std::collections::BTreeMap;
-
 use jiff::SignedDuration;
-use kontiki_api::Quantity;
+use kontiki_api::OpenEnum;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::{PersistentVolumeClaimPhase, PersistentVolumePhase};
 use kontiki_api::labels::LabelSelector;
+use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
-use crate::views::{Object, Pod, Resources, views};
+use crate::objects::Pod;
 
 /// The time that a provisioner has to react.
 const PROVISIONER_TIME: SignedDuration = SignedDuration::from_secs(15);
@@ -16,39 +16,32 @@ const PROVISIONER_TIME: SignedDuration = SignedDuration::from_secs(15);
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 const VOLUMES_MAX: usize = 5;
 
-pub(crate) type Claim = Object<ClaimSpec, ClaimStatus>;
-pub(crate) type Volume = Object<VolumeSpec, ClaimStatus>;
-
-views! {
-    struct ClaimSpec { storage_class_name: String, volume_name: String, volume_mode: String, access_modes: Vec<String>, resources: Resources, selector: LabelSelector }
-    struct VolumeSpec { storage_class_name: String, volume_mode: String, access_modes: Vec<String>, capacity: BTreeMap<String, String>, claim_ref: Option<ClaimReference> }
-    struct ClaimReference { namespace: String, name: String }
-    struct ClaimStatus { phase: String }
-    struct StorageClass { provisioner: String, volume_binding_mode: String }
+async fn first_user(inquiry: &Inquiry, claim: &PersistentVolumeClaim) -> Outcome<Option<Pod>> {
+    let namespace = &claim.metadata.namespace;
+    let pods: Vec<kontiki_reconcile::pod::Pod> = inquiry.list(known::pods(), namespace, "").await?;
+    let Some(user) = pods.iter().find(|pod| pod.uses_pvc(&claim.metadata)) else {
+        return Ok(None);
+    };
+    inquiry
+        .get(known::pods(), namespace, &user.metadata.name)
+        .await
 }
 
-async fn first_user(inquiry: &Inquiry, claim: &Claim) -> Outcome<Option<Pod>> {
-    let pods: Vec<Pod> = inquiry
-        .list(known::pods(), &claim.metadata.namespace, "")
-        .await?;
-    Ok(pods
-        .into_iter()
-        .find(|pod| pod.claims().any(|name| name == claim.metadata.name)))
-}
-
-pub(crate) fn explain_volume(inquiry: &mut Inquiry, volume: &Volume) -> Outcome {
-    let (name, phase) = (&volume.metadata.name, &*volume.status.phase);
+pub(crate) fn explain_volume(inquiry: &mut Inquiry, volume: &PersistentVolume) -> Outcome {
+    let (name, phase) = (&volume.metadata.name, &volume.status.phase);
     inquiry.enter("PersistentVolume", &volume.metadata, format!("is {phase}"))?;
-    match (&volume.spec.claim_ref, phase) {
-        (Some(claim), "Bound") if volume.metadata.is_deleting() => Err(Finding::cause(
-            format!(
-                "the volume {name} was deleted, and stays while the claim {} has it",
-                claim.name
-            ),
-            format!("`kubectl delete pvc -n {} {}`", claim.namespace, claim.name),
-        )),
-        (_, "Bound" | "Available") => Ok(()),
-        (_, "Released") => Err(Finding::cause(
+    match (&volume.spec.claim_ref, phase.variant()) {
+        (Some(claim), Some(PersistentVolumePhase::Bound)) if volume.metadata.is_deleting() => {
+            Err(Finding::cause(
+                format!(
+                    "the volume {name} was deleted, and stays while the claim {} has it",
+                    claim.name
+                ),
+                format!("`kubectl delete pvc -n {} {}`", claim.namespace, claim.name),
+            ))
+        }
+        (_, Some(PersistentVolumePhase::Bound | PersistentVolumePhase::Available)) => Ok(()),
+        (_, Some(PersistentVolumePhase::Released)) => Err(Finding::cause(
             format!("the volume {name} {RELEASED}"),
             release_remedy(name),
         )),
@@ -65,33 +58,34 @@ fn release_remedy(volume: &str) -> String {
 }
 
 /// Why a volume is not bound to a claim; `None` if it may be.
-fn misfit(volume: &Volume, claim: &Claim) -> Option<String> {
+fn misfit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let (has, wants) = (&volume.spec, &claim.spec);
-    let size = |sizes: &BTreeMap<String, String>| sizes.get("storage")?.parse::<Quantity>().ok();
     let own = (&claim.metadata.namespace, &claim.metadata.name);
     let other = has
         .claim_ref
         .as_ref()
         .filter(|c| (&c.namespace, &c.name) != own);
-    let selector = wants.selector.to_selector();
-    let is_selected = selector.is_ok_and(|s| s.matches(&volume.metadata.labels));
-    Some(if volume.status.phase == "Released" {
+    let selector = wants.selector.as_ref().map(LabelSelector::to_selector);
+    let is_selected = selector.is_none_or(|s| s.is_ok_and(|s| s.matches(&volume.metadata.labels)));
+    Some(if volume.status.phase == PersistentVolumePhase::Released {
         RELEASED.into()
     } else if let Some(other) = other {
         format!("belongs to the claim {}/{}", other.namespace, other.name)
-    } else if has.storage_class_name != wants.storage_class_name {
+    } else if volume.class() != claim.class() {
         format!(
             "has the class {:?}, and the claim {:?}",
-            has.storage_class_name, wants.storage_class_name
+            volume.class(),
+            claim.class()
         )
-    } else if size(&has.capacity) < size(&wants.resources.requests) {
-        format!("has only {}", size(&has.capacity)?)
+    } else if volume.capacity() < claim.requested_size() {
+        format!("has only {}", volume.capacity()?)
     } else if wants
         .access_modes
         .iter()
         .any(|mode| !has.access_modes.contains(mode))
     {
-        format!("has only the access modes {}", has.access_modes.join(", "))
+        let modes = Vec::from_iter(has.access_modes.iter().map(OpenEnum::as_str));
+        format!("has only the access modes {}", modes.join(", "))
     } else if has.volume_mode != wants.volume_mode {
         format!("has the volumeMode {}", has.volume_mode)
     } else if wants.volume_name.is_empty() && !is_selected {
@@ -102,17 +96,17 @@ fn misfit(volume: &Volume, claim: &Claim) -> Option<String> {
 }
 
 /// For a claim that gets no new volume: checks the one that it names, or those of its class.
-async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome {
+async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &PersistentVolumeClaim) -> Outcome {
     let name = &claim.metadata.name;
-    let (class, volume_name) = (&claim.spec.storage_class_name, &claim.spec.volume_name);
-    let all: Vec<Volume> = inquiry.list(known::persistentvolumes(), "", "").await?;
+    let (class, volume_name) = (claim.class(), &claim.spec.volume_name);
+    let all: Vec<PersistentVolume> = inquiry.list(known::persistentvolumes(), "", "").await?;
     let (mut candidates, others): (Vec<_>, Vec<_>) =
         all.iter().partition(|volume| match &**volume_name {
-            "" => volume.spec.storage_class_name == *class,
+            "" => volume.class() == class,
             wanted => volume.metadata.name == wanted,
         });
-    candidates.sort_by_key(|volume| volume.status.phase == "Bound");
-    let describe = |volume: &&Volume| {
+    candidates.sort_by_key(|volume| volume.status.phase == PersistentVolumePhase::Bound);
+    let describe = |volume: &&PersistentVolume| {
         let why = misfit(volume, claim)?;
         Some(format!("{} {why}", volume.metadata.name))
     };
@@ -122,7 +116,7 @@ async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome
     misfits.truncate(VOLUMES_MAX);
     let available = others
         .into_iter()
-        .filter(|volume| volume.status.phase == "Available");
+        .filter(|volume| volume.status.phase == PersistentVolumePhase::Available);
     let notes = available
         .filter_map(|volume| describe(&volume))
         .take(VOLUMES_MAX);
@@ -135,7 +129,7 @@ async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome
                 "no PersistentVolume fits the claim {name}: {}",
                 misfits.join("; ")
             ),
-            match first.status.phase == "Released" {
+            match first.status.phase == PersistentVolumePhase::Released {
                 true => release_remedy(&first.metadata.name),
                 false => {
                     "Create a volume that fits, or make the claim anew so that it fits one.".into()
@@ -156,7 +150,10 @@ async fn check_existing_volumes(inquiry: &mut Inquiry, claim: &Claim) -> Outcome
 }
 
 /// Returns the pod whose scheduling the claim waits for, if that is all.
-pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Option<Pod>> {
+pub(crate) async fn explain(
+    inquiry: &mut Inquiry,
+    claim: &PersistentVolumeClaim,
+) -> Outcome<Option<Pod>> {
     let (metadata, name) = (&claim.metadata, &claim.metadata.name);
     let state = format!("is {}", claim.status.phase);
     inquiry.enter("PersistentVolumeClaim", metadata, state)?;
@@ -172,15 +169,15 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Opt
             None => Finding::waiting("no pod uses the claim, so it is about to go"),
         });
     }
-    let (class_name, volume) = (&claim.spec.storage_class_name, &claim.spec.volume_name);
-    if claim.status.phase == "Bound" {
+    let (class_name, volume) = (claim.class(), &claim.spec.volume_name);
+    if claim.status.phase == PersistentVolumeClaimPhase::Bound {
         return Ok(None);
     }
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
     let warning = events
         .iter()
-        .find(|e| e.is_warning() || e.reason == "FailedBinding");
-    let class: Outcome<Option<StorageClass>> = match &**class_name {
+        .find(|e| e.is_warning || e.reason == "FailedBinding");
+    let class: Outcome<Option<StorageClass>> = match class_name {
         "" => Ok(None),
         name => inquiry.get(known::storageclasses(), "", name).await,
     };
@@ -210,11 +207,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, claim: &Claim) -> Outcome<Opt
         ));
     }
     let class = class.unwrap_or_default();
-    if class.volume_binding_mode == "WaitForFirstConsumer"
-        && !metadata
-            .annotations
-            .contains_key("volume.kubernetes.io/selected-node")
-    {
+    if class.waits_for_first_consumer() && claim.selected_node().is_none() {
         return match first_user(inquiry, claim).await? {
             None => Err(Finding::cause(
                 format!(

@@ -1,27 +1,18 @@
 //! Why a Deployment, ReplicaSet, StatefulSet, DaemonSet, Job or CronJob lacks its pods.
+//!
+//! Fields that several of these kinds have are read as those of one of them.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions::{self, Condition};
-use kontiki_api::labels::LabelSelector;
+use kontiki_api::conditions;
+use kontiki_api::core_v1::ConditionStatus;
+use kontiki_model::apps_v1::{DaemonSet, Deployment, DeploymentConditionType, StatefulSet};
+use kontiki_model::batch_v1::{CronJob, Job, JobConditionType};
+use kontiki_reconcile::OwnershipView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
+use crate::objects::{Object, Pod};
 use crate::pod;
-use crate::views::{Metadata, Object, Pod, labels_text, views};
-
-pub(crate) type Workload = Object<WorkloadSpec, WorkloadStatus>;
-
-views! {
-    struct WorkloadSpec { replicas: Option<usize>, selector: LabelSelector, template: Pod, paused: bool, suspend: bool, schedule: String, service_name: String }
-    struct WorkloadStatus {
-        updated_replicas: usize,
-        update_revision: String,
-        #[serde(alias = "numberReady")]
-        ready_replicas: usize,
-        desired_number_scheduled: usize,
-        conditions: Vec<Condition>,
-    }
-}
 
 /// A part of the refusal of a pod, and its remedy.
 const REMEDIES: [(&str, &str); 6] = [
@@ -48,50 +39,76 @@ const REMEDIES: [(&str, &str); 6] = [
     ("webhook", "Check the webhook's Service and its rules."),
 ];
 
-fn is_owned_by(metadata: &ObjectMeta, owner: &Workload) -> bool {
+fn is_owned_by(metadata: &ObjectMeta, owner: &Object) -> bool {
     metadata
         .controller()
         .is_some_and(|o| o.uid == owner.metadata.uid)
 }
 
-fn selector(workload: &Workload) -> String {
-    let selector = workload.spec.selector.to_selector();
+fn selector(workload: &Object) -> String {
+    let selector = workload.read::<Deployment>().spec().selector().parse();
+    let selector = selector.ok().flatten();
     selector.map(|s| s.to_string()).unwrap_or_default()
 }
 
-fn has_outdated_replicas(workload: &Workload) -> bool {
-    workload.status.updated_replicas < workload.spec.replicas.unwrap_or(0)
+/// `None` for the kinds without this field.
+fn replicas(workload: &Object) -> Option<i64> {
+    workload.read::<Deployment>().spec().replicas().opt()
+}
+
+fn desired_pods(workload: &Object) -> usize {
+    let status = workload.read::<DaemonSet>().status();
+    let desired = replicas(workload).unwrap_or(status.desired_number_scheduled().get());
+    desired.try_into().unwrap_or_default()
+}
+
+fn is_complete(job: &Object) -> bool {
+    conditions::is_true(&job.conditions, JobConditionType::Complete)
+}
+
+fn has_outdated_replicas(workload: &Object) -> bool {
+    let updated = workload.read::<Deployment>().status().updated_replicas();
+    updated.get() < replicas(workload).unwrap_or(0)
 }
 
 /// Adds a workload to the chain, and finds the settings that keep it from running.
-fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
-    let (metadata, spec, status) = (&workload.metadata, &workload.spec, &workload.status);
+fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Object) -> Outcome {
+    let (metadata, deployment) = (&workload.metadata, workload.read::<Deployment>());
     let state = match kind {
-        "CronJob" => format!("has the schedule {}", spec.schedule),
-        "Job" if conditions::is_true(&status.conditions, "Complete") => "is complete".into(),
+        "CronJob" => {
+            let schedule = workload.read::<CronJob>().spec().schedule();
+            format!("has the schedule {}", schedule.get())
+        }
+        "Job" if is_complete(workload) => "is complete".into(),
         "Job" => "is not complete".into(),
-        _ => format!(
-            "has {} of {} pods ready",
-            status.ready_replicas,
-            spec.replicas.unwrap_or(status.desired_number_scheduled)
-        ),
+        _ => {
+            let ready = match kind {
+                "DaemonSet" => workload.read::<DaemonSet>().status().number_ready(),
+                _ => deployment.status().ready_replicas(),
+            };
+            format!(
+                "has {} of {} pods ready",
+                ready.get(),
+                desired_pods(workload)
+            )
+        }
     };
     inquiry.enter(kind, metadata, state)?;
     let subject = format!("the {kind} {}", metadata.name);
     let object = format!("{} {}", kind.to_lowercase(), inquiry::arguments(metadata));
-    if spec.suspend {
+    if workload.read::<Job>().spec().suspend().get() {
         return Err(Finding::cause(
             format!("{subject} is suspended"),
             format!(r#"`kubectl patch {object} -p '{{"spec":{{"suspend":false}}}}'`"#),
         ));
     }
-    if spec.paused && has_outdated_replicas(workload) {
+    if deployment.spec().paused().get() && has_outdated_replicas(workload) {
         return Err(Finding::cause(
             format!("the rollout of {subject} is paused"),
             format!("`kubectl rollout resume {object}`"),
         ));
     }
-    if spec.replicas == Some(0) {
+    if replicas(workload) == Some(0) {
         return Err(Finding::cause(
             format!("{subject} is scaled to 0 replicas"),
             format!("`kubectl scale {object} --replicas 1`"),
@@ -100,14 +117,14 @@ fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
     Ok(())
 }
 
-pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
+pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Object) -> Outcome {
     enter(inquiry, kind, workload)?;
     let (child_kind, resource) = match kind {
         "Deployment" => ("ReplicaSet", known::replicasets()),
         "CronJob" => ("Job", known::jobs()),
         _ => return explain_pods(inquiry, kind, workload).await,
     };
-    let mut children: Vec<Workload> = inquiry
+    let mut children: Vec<Object> = inquiry
         .list(resource, &workload.metadata.namespace, &selector(workload))
         .await?;
     children.retain(|child| is_owned_by(&child.metadata, workload));
@@ -122,14 +139,14 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Worklo
             .await?
             .unwrap_or_else(|| Finding::waiting(format!("it has no {child_kind} yet"))));
     };
-    if newest.spec.replicas == Some(0) {
+    if replicas(&newest) == Some(0) {
         return Err(Finding::waiting(
             "the pods of the earlier ReplicaSet have to go first",
         ));
     }
     enter(inquiry, child_kind, &newest)?;
     explain_pods(inquiry, child_kind, &newest).await?;
-    if kind == "CronJob" && !conditions::is_true(&newest.status.conditions, "Complete") {
+    if kind == "CronJob" && !is_complete(&newest) {
         let events = inquiry
             .events(&workload.metadata.namespace, &workload.metadata.uid)
             .await?;
@@ -153,7 +170,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Worklo
 }
 
 /// Why the controller's last try to create something has failed, if it has.
-async fn refusal(inquiry: &Inquiry, workload: &Workload) -> Outcome<Option<Finding>> {
+async fn refusal(inquiry: &Inquiry, workload: &Object) -> Outcome<Option<Finding>> {
     let events = inquiry
         .events(&workload.metadata.namespace, &workload.metadata.uid)
         .await?;
@@ -163,10 +180,13 @@ async fn refusal(inquiry: &Inquiry, workload: &Workload) -> Outcome<Option<Findi
             "FailedCreate" | "SuccessfulCreate" | "ReplicaSetCreateError"
         )
     });
-    let condition = conditions::find(&workload.status.conditions, "ReplicaFailure")
-        .filter(|c| c.status == "True");
+    let condition = conditions::find(
+        &workload.conditions,
+        DeploymentConditionType::ReplicaFailure,
+    )
+    .filter(|c| c.status == ConditionStatus::True);
     let message = last
-        .filter(|e| e.is_warning())
+        .filter(|e| e.is_warning)
         .map(|e| &e.message)
         .or(condition.map(|c| &c.message));
     Ok(message.map(|message| {
@@ -181,15 +201,16 @@ async fn refusal(inquiry: &Inquiry, workload: &Workload) -> Outcome<Option<Findi
     }))
 }
 
-async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Workload) -> Outcome {
-    let (metadata, spec, status) = (&workload.metadata, &workload.spec, &workload.status);
-    if conditions::is_true(&status.conditions, "Complete") {
+async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Object) -> Outcome {
+    let (metadata, stateful_set) = (&workload.metadata, workload.read::<StatefulSet>());
+    let service_name = stateful_set.spec().service_name().get();
+    if is_complete(workload) {
         return Ok(());
     }
-    let failure = status
-        .conditions
-        .iter()
-        .find(|c| matches!(&*c.kind, "Failed" | "FailureTarget") && c.status == "True");
+    let failure = workload.conditions.iter().find(|c| {
+        (c.is(JobConditionType::Failed) || c.is(JobConditionType::FailureTarget))
+            && c.status == ConditionStatus::True
+    });
     if let Some(c) = failure.filter(|c| c.reason == "DeadlineExceeded") {
         let message = format!(
             "the Job was ended at its deadline, with the pods that would show what has held it up: {}",
@@ -204,7 +225,7 @@ async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Workload) ->
     let wanted = if kind == "Job" {
         1
     } else {
-        spec.replicas.unwrap_or(status.desired_number_scheduled)
+        desired_pods(workload)
     };
     let active = pods
         .iter()
@@ -220,7 +241,8 @@ async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Workload) ->
         pods.retain(Pod::is_ready);
     }
     let is_outdated = |pod: &&Pod| {
-        pod.metadata.labels.get("controller-revision-hash") != Some(&status.update_revision)
+        let revision = pod.metadata.labels.get("controller-revision-hash");
+        revision.is_none_or(|r| r != stateful_set.status().update_revision().get())
     };
     let mut unready = pods
         .iter()
@@ -250,7 +272,10 @@ async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Workload) ->
             c.message
         ))),
         None if kind == "DaemonSet" && wanted == 0 => {
-            let selector = labels_text(&spec.template.spec.node_selector);
+            let template = workload.read::<DaemonSet>().spec().template();
+            let labels = template.spec().node_selector().iter();
+            let labels = labels.map(|(key, value)| format!("{key}={}", value.get()));
+            let selector = Vec::from_iter(labels).join(",");
             Err(Finding::cause(
                 format!(
                     "no node fits the DaemonSet: its nodeSelector ({selector}), its node affinity, or taints exclude them all"
@@ -261,13 +286,12 @@ async fn explain_pods(inquiry: &mut Inquiry, kind: &str, workload: &Workload) ->
         None if active < wanted => Err(Finding::waiting(
             "its controller has not created all pods yet",
         )),
-        None if !spec.service_name.is_empty() => match inquiry
-            .get::<Metadata>(known::services(), &metadata.namespace, &spec.service_name)
+        None if !service_name.is_empty() => match inquiry
+            .get::<OwnershipView>(known::services(), &metadata.namespace, service_name)
             .await
         {
             Ok(None) => Err(Finding::unknown(format!(
-                "its pods run, but have no names in the DNS: its Service {} does not exist",
-                spec.service_name
+                "its pods run, but have no names in the DNS: its Service {service_name} does not exist"
             ))),
             _ => Ok(()),
         },

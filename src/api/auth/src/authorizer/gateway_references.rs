@@ -21,7 +21,7 @@ const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 const AUTH_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 
 /// The references in a Gateway, a GatewayClass, a BackendTLSPolicy or a ReferenceGrant.
-#[view]
+#[view(unchecked)]
 struct Spec {
     controller_name: String,
     gateway_class_name: String,
@@ -31,18 +31,18 @@ struct Spec {
     to: Vec<Reference>,
 }
 
-#[view]
+#[view(unchecked)]
 struct Listener {
     tls: Certificates,
 }
 
-#[view]
+#[view(unchecked)]
 struct Certificates {
     certificate_refs: Vec<Reference>,
     ca_certificate_refs: Vec<Reference>,
 }
 
-#[view]
+#[view(unchecked)]
 struct Reference {
     group: String,
     kind: String,

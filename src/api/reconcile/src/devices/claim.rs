@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use kontiki_api::conditions::Condition;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
+use kontiki_api::resource_v1::{AllocationConfigSource, DeviceAllocationMode};
 use kontiki_api::taints::Toleration;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 use serde::Serialize;
 
 use super::{CLAIM_FINALIZER, CONSUMERS_MAX, DeviceSelector, SerdeQuantity};
 
 /// A ResourceClaim.
-#[view]
+#[view(of = resource_v1::ResourceClaim)]
 pub struct ResourceClaim {
     pub metadata: ObjectMeta,
     pub spec: ResourceClaimSpec,
@@ -66,13 +67,13 @@ impl ResourceClaim {
 }
 
 /// The spec of a ResourceClaim.
-#[view]
+#[view(of = resource_v1::ResourceClaimSpec)]
 pub struct ResourceClaimSpec {
     pub devices: DeviceClaim,
 }
 
 /// The devices that a claim requests.
-#[view]
+#[view(of = resource_v1::DeviceClaim)]
 pub struct DeviceClaim {
     pub requests: Vec<DeviceRequest>,
     pub constraints: Vec<DeviceConstraint>,
@@ -80,7 +81,7 @@ pub struct DeviceClaim {
 }
 
 /// A request of a claim.
-#[view]
+#[view(of = resource_v1::DeviceRequest)]
 pub struct DeviceRequest {
     pub name: String,
     pub exactly: Option<ExactDeviceRequest>,
@@ -98,12 +99,12 @@ impl DeviceRequest {
 }
 
 /// The field `exactly` of a request, or a named subrequest.
-#[view]
+#[view(of = [resource_v1::DeviceSubRequest, resource_v1::ExactDeviceRequest])]
 pub struct ExactDeviceRequest {
     pub name: String,
     pub device_class_name: String,
     pub selectors: Vec<DeviceSelector>,
-    pub allocation_mode: String,
+    pub allocation_mode: OpenEnum<DeviceAllocationMode>,
     #[serde(deserialize_with = "null_is_default")]
     pub count: i64,
     #[serde(deserialize_with = "null_is_default")]
@@ -113,13 +114,13 @@ pub struct ExactDeviceRequest {
 }
 
 /// The capacity that a request needs of each device.
-#[view]
+#[view(of = resource_v1::CapacityRequirements)]
 pub struct CapacityRequirements {
     pub requests: BTreeMap<String, SerdeQuantity>,
 }
 
 /// A condition on the devices of several requests.
-#[view]
+#[view(of = resource_v1::DeviceConstraint)]
 pub struct DeviceConstraint {
     pub requests: Vec<String>,
     pub match_attribute: Option<String>,
@@ -127,14 +128,14 @@ pub struct DeviceConstraint {
 }
 
 /// Parameters for a driver in a claim or, without requests, in a class.
-#[view]
+#[view(of = [resource_v1::DeviceClaimConfiguration, resource_v1::DeviceClassConfiguration])]
 pub struct ClaimConfiguration {
     pub requests: Vec<String>,
     pub opaque: Value,
 }
 
 /// The status of a ResourceClaim.
-#[view]
+#[view(of = resource_v1::ResourceClaimStatus)]
 pub struct ResourceClaimStatus {
     pub allocation: Option<AllocationResult>,
     pub reserved_for: Vec<ClaimConsumer>,
@@ -142,7 +143,7 @@ pub struct ResourceClaimStatus {
 }
 
 /// An object that may use a claim.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(of = resource_v1::ResourceClaimConsumerReference, PartialEq, Eq, Serialize, omit_empty)]
 pub struct ClaimConsumer {
     pub api_group: String,
     pub resource: String,
@@ -158,7 +159,7 @@ impl ClaimConsumer {
 }
 
 /// The allocation of a claim.
-#[view(PartialEq, Serialize)]
+#[view(of = resource_v1::AllocationResult, PartialEq, Serialize)]
 pub struct AllocationResult {
     pub devices: AllocatedDevices,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -175,14 +176,14 @@ impl AllocationResult {
 }
 
 /// The devices of an allocation, with their configuration.
-#[view(PartialEq, Serialize, omit_empty)]
+#[view(of = resource_v1::DeviceAllocationResult, PartialEq, Serialize, omit_empty)]
 pub struct AllocatedDevices {
     pub results: Vec<AllocatedDevice>,
     pub config: Vec<AllocationConfiguration>,
 }
 
 /// A device that was allocated for a request.
-#[view(PartialEq, Serialize, omit_empty)]
+#[view(of = resource_v1::DeviceRequestAllocationResult, PartialEq, Serialize, omit_empty)]
 pub struct AllocatedDevice {
     pub request: String,
     pub driver: String,
@@ -211,16 +212,16 @@ impl AllocatedDevice {
 }
 
 /// Parameters for a driver in an allocation.
-#[view(PartialEq, Serialize)]
+#[view(of = resource_v1::DeviceAllocationConfiguration, PartialEq, Serialize)]
 pub struct AllocationConfiguration {
-    pub source: String,
+    pub source: OpenEnum<AllocationConfigSource>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<String>,
     pub opaque: Value,
 }
 
 /// The status that a driver reports for an allocated device.
-#[view]
+#[view(of = resource_v1::AllocatedDeviceStatus)]
 pub struct AllocatedDeviceStatus {
     pub driver: String,
     pub pool: String,

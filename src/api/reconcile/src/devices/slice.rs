@@ -8,12 +8,12 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Taint;
 use kontiki_api::{ObjectMeta, view};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::SerdeQuantity;
 
 /// A ResourceSlice.
-#[view]
+#[view(of = resource_v1::ResourceSlice)]
 pub struct ResourceSlice {
     pub metadata: ObjectMeta,
     pub spec: ResourceSliceSpec,
@@ -33,7 +33,7 @@ impl ResourceSlice {
 }
 
 /// The spec of a ResourceSlice.
-#[view]
+#[view(of = resource_v1::ResourceSliceSpec)]
 pub struct ResourceSliceSpec {
     pub driver: String,
     pub pool: ResourcePool,
@@ -46,7 +46,7 @@ pub struct ResourceSliceSpec {
 }
 
 /// The nodes that can access a device. At most one field is set.
-#[view]
+#[view(of = [resource_v1::Device, resource_v1::ResourceSliceSpec])]
 pub struct NodeSelection {
     pub node_name: Option<String>,
     pub node_selector: Option<NodeSelector>,
@@ -64,7 +64,7 @@ impl NodeSelection {
 }
 
 /// The pool that a slice belongs to.
-#[view]
+#[view(of = resource_v1::ResourcePool)]
 pub struct ResourcePool {
     pub name: String,
     pub generation: i64,
@@ -72,7 +72,7 @@ pub struct ResourcePool {
 }
 
 /// A device.
-#[view]
+#[view(of = resource_v1::Device)]
 pub struct Device {
     pub name: String,
     pub attributes: BTreeMap<String, DeviceAttribute>,
@@ -102,7 +102,7 @@ impl Device {
 }
 
 /// The value of an attribute. Exactly one field is set.
-#[view(PartialEq, Eq, Serialize, omit_empty)]
+#[view(of = resource_v1::DeviceAttribute, PartialEq, Eq, Serialize, omit_empty)]
 pub struct DeviceAttribute {
     pub bool: Option<bool>,
     pub int: Option<i64>,
@@ -111,16 +111,14 @@ pub struct DeviceAttribute {
 }
 
 /// A capacity of a device, such as its memory.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[view(of = resource_v1::DeviceCapacity)]
 pub struct DeviceCapacity {
     pub value: SerdeQuantity,
-    #[serde(default, deserialize_with = "null_is_default")]
     pub request_policy: RequestPolicy,
 }
 
 /// The amounts of a capacity that a request may consume.
-#[view]
+#[view(of = resource_v1::CapacityRequestPolicy)]
 pub struct RequestPolicy {
     pub default: Option<SerdeQuantity>,
     pub valid_values: Vec<SerdeQuantity>,
@@ -128,7 +126,7 @@ pub struct RequestPolicy {
 }
 
 /// A range of valid amounts.
-#[view]
+#[view(of = resource_v1::CapacityRequestPolicyRange)]
 pub struct CapacityRange {
     pub min: Option<SerdeQuantity>,
     pub max: Option<SerdeQuantity>,
@@ -136,21 +134,21 @@ pub struct CapacityRange {
 }
 
 /// Counters that the devices of a pool share, as the partitions of one card share its memory.
-#[view]
+#[view(of = resource_v1::CounterSet)]
 pub struct CounterSet {
     pub name: String,
     pub counters: BTreeMap<String, Counter>,
 }
 
 /// The counters of a [`CounterSet`] that an allocated device consumes.
-#[view]
+#[view(of = resource_v1::DeviceCounterConsumption)]
 pub struct CounterConsumption {
     pub counter_set: String,
     pub counters: BTreeMap<String, Counter>,
 }
 
 /// The value of a counter.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[view(of = resource_v1::Counter, Copy)]
 pub struct Counter {
     pub value: SerdeQuantity,
 }

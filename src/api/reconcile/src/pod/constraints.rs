@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_api::core_v1::{NodeInclusionPolicy, UnsatisfiableConstraintAction};
 use kontiki_api::labels::{LabelOperator, LabelSelector, Requirement, Selector};
 use kontiki_api::node_selector::{NodeSelector, NodeSelectorTerm};
-use kontiki_api::view;
+use kontiki_api::{OpenEnum, ViewOf, view};
 use serde::Deserialize;
 
 /// `spec.affinity`.
-#[view(PartialEq)]
+#[view(of = core_v1::Affinity, PartialEq)]
 pub struct Affinity {
     pub node_affinity: NodeAffinity,
     pub pod_affinity: PodAffinity,
@@ -19,7 +20,7 @@ pub struct Affinity {
 }
 
 /// `spec.affinity.nodeAffinity`.
-#[view(PartialEq)]
+#[view(of = core_v1::NodeAffinity, PartialEq)]
 pub struct NodeAffinity {
     /// The node must match one of these terms.
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
@@ -30,14 +31,14 @@ pub struct NodeAffinity {
 }
 
 /// A preferred node selector term.
-#[view(PartialEq)]
+#[view(of = core_v1::PreferredSchedulingTerm, PartialEq)]
 pub struct PreferredSchedulingTerm {
     pub weight: i64,
     pub preference: NodeSelectorTerm,
 }
 
 /// `spec.affinity.podAffinity` or `podAntiAffinity`.
-#[view(PartialEq)]
+#[view(of = [core_v1::PodAffinity, core_v1::PodAntiAffinity], PartialEq)]
 pub struct PodAffinity {
     /// All of these terms have to be met.
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
@@ -48,7 +49,7 @@ pub struct PodAffinity {
 }
 
 /// Selects pods in the same topology domain.
-#[view(PartialEq)]
+#[view(of = core_v1::PodAffinityTerm, PartialEq)]
 pub struct PodAffinityTerm {
     pub label_selector: SelectorOrNothing,
     pub namespaces: Vec<String>,
@@ -71,22 +72,22 @@ impl PodAffinityTerm {
 }
 
 /// A preferred pod affinity term.
-#[view(PartialEq)]
+#[view(of = core_v1::WeightedPodAffinityTerm, PartialEq)]
 pub struct WeightedPodAffinityTerm {
     pub weight: i64,
     pub pod_affinity_term: PodAffinityTerm,
 }
 
 /// `spec.topologySpreadConstraints[]`.
-#[view(PartialEq)]
+#[view(of = core_v1::TopologySpreadConstraint, PartialEq)]
 pub struct TopologySpreadConstraint {
     pub max_skew: i64,
     pub topology_key: String,
-    pub when_unsatisfiable: String,
+    pub when_unsatisfiable: OpenEnum<UnsatisfiableConstraintAction>,
     pub label_selector: SelectorOrNothing,
     pub min_domains: Option<i64>,
-    pub node_affinity_policy: Option<String>,
-    pub node_taints_policy: Option<String>,
+    pub node_affinity_policy: OpenEnum<NodeInclusionPolicy>,
+    pub node_taints_policy: OpenEnum<NodeInclusionPolicy>,
     pub match_label_keys: Vec<String>,
 }
 
@@ -126,6 +127,8 @@ fn with_label_keys(
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(from = "LabelSelector")]
 pub struct SelectorOrNothing(pub Selector);
+
+impl ViewOf<kontiki_api::meta_v1::LabelSelector> for SelectorOrNothing {}
 
 impl Default for SelectorOrNothing {
     fn default() -> Self {

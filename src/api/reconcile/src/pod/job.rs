@@ -1,7 +1,9 @@
 //! [`JobPodFields`]: what the Job controller reads of a pod.
 
 use jiff::Timestamp;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::core_v1::{ConditionStatus, PodConditionType, RestartPolicy};
+use kontiki_api::pod::InitContainer;
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 
 use super::raw::{RawContainerStatus, RawSpec, RawStatus};
 
@@ -15,12 +17,15 @@ pub const INDEX_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-cou
 pub const INDEX_IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// The type and the status of a condition.
-#[view(PartialEq, Eq)]
+#[view(
+    of = [batch_v1::PodFailurePolicyOnPodConditionsPattern, core_v1::PodCondition],
+    PartialEq, Eq
+)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodConditionStatus {
     #[serde(rename = "type")]
     pub kind: String,
-    pub status: String,
+    pub status: OpenEnum<ConditionStatus>,
 }
 
 /// The fields of a pod that the Job controller reads. Only the pods of Jobs have them.
@@ -74,7 +79,7 @@ pub(super) fn job_fields(
         index_failures: number(INDEX_FAILURE_COUNT).unwrap_or(0),
         index_ignored_failures: number(INDEX_IGNORED_FAILURE_COUNT).unwrap_or(0),
         exit_codes: exit_codes.collect(),
-        restarts_on_failure: if spec.restart_policy == "OnFailure" {
+        restarts_on_failure: if spec.restart_policy == RestartPolicy::OnFailure {
             i32::try_from(restarts).unwrap_or(i32::MAX)
         } else {
             0
@@ -101,7 +106,8 @@ fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<
         .and_then(|times| times.into_iter().max())
         .or_else(|| {
             let mut conditions = status.conditions.iter();
-            let ready = conditions.find(|c| c.kind == "Ready" && c.status == "False")?;
+            let ready = conditions
+                .find(|c| c.is(PodConditionType::Ready) && c.status == ConditionStatus::False)?;
             time(&ready.last_transition_time)
         })
         .or_else(|| {

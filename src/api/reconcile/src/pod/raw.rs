@@ -3,30 +3,34 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::core_v1::{
+    ContainerRestartPolicy, PodConditionType, PodPhase, PreemptionPolicy, Protocol, RestartPolicy,
+};
+use kontiki_api::pod::InitContainer;
 use kontiki_api::taints::Toleration;
-use kontiki_api::{ObjectMeta, Quantity, view};
+use kontiki_api::{ObjectMeta, OpenEnum, Quantity, view};
 
 use super::constraints::{Affinity, TopologySpreadConstraint};
 use super::resources::{ContainerRequest, ResourceList, Resources, pod_request};
 use super::volumes::RawVolume;
 use crate::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 
-#[view]
+#[view(of = core_v1::Pod)]
 pub(super) struct RawPod {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: RawSpec,
     pub(super) status: RawStatus,
 }
 
-#[view]
+#[view(of = core_v1::PodSpec)]
 pub(super) struct RawSpec {
     pub(super) node_name: String,
     pub(super) scheduler_name: String,
     pub(super) hostname: String,
     pub(super) subdomain: String,
     pub(super) priority: Option<i32>,
-    pub(super) preemption_policy: Option<String>,
-    pub(super) restart_policy: String,
+    pub(super) preemption_policy: OpenEnum<PreemptionPolicy>,
+    pub(super) restart_policy: OpenEnum<RestartPolicy>,
     pub(super) active_deadline_seconds: Option<i64>,
     pub(super) scheduling_gates: Vec<RawSchedulingGate>,
     pub(super) containers: Vec<RawContainer>,
@@ -41,29 +45,29 @@ pub(super) struct RawSpec {
     pub(super) resource_claims: Vec<PodResourceClaim>,
 }
 
-#[view]
+#[view(of = core_v1::PodSchedulingGate)]
 pub(super) struct RawSchedulingGate {
     pub(super) name: String,
 }
 
-#[view]
+#[view(of = core_v1::Container)]
 pub(super) struct RawContainer {
     pub(super) name: String,
     pub(super) image: String,
     pub(super) resources: RawResources,
     pub(super) ports: Vec<PodPort>,
-    pub(super) restart_policy: Option<String>,
+    pub(super) restart_policy: OpenEnum<ContainerRestartPolicy>,
 }
 
-#[view(Hash)]
+#[view(of = core_v1::ResourceRequirements, Hash)]
 pub(super) struct RawResources {
     pub(super) requests: ResourceList,
     pub(super) limits: ResourceList,
 }
 
-#[view]
+#[view(of = core_v1::PodStatus)]
 pub(super) struct RawStatus {
-    pub(super) phase: String,
+    pub(super) phase: OpenEnum<PodPhase>,
     #[serde(rename = "podIP")]
     pub(super) pod_ip: String,
     #[serde(rename = "podIPs")]
@@ -79,12 +83,12 @@ pub(super) struct RawStatus {
     pub(super) allocated_resources: ResourceList,
 }
 
-#[view]
+#[view(of = core_v1::PodIP)]
 pub(super) struct RawIp {
     pub(super) ip: String,
 }
 
-#[view]
+#[view(of = core_v1::ContainerStatus)]
 pub(super) struct RawContainerStatus {
     pub(super) name: String,
     pub(super) restart_count: i64,
@@ -94,19 +98,19 @@ pub(super) struct RawContainerStatus {
     pub(super) allocated_resources: ResourceList,
 }
 
-#[view]
+#[view(of = core_v1::ContainerState)]
 pub(super) struct RawContainerState {
     pub(super) terminated: Option<RawTerminated>,
 }
 
-#[view]
+#[view(of = core_v1::ContainerStateTerminated)]
 pub(super) struct RawTerminated {
     pub(super) exit_code: i32,
     pub(super) finished_at: Option<String>,
 }
 
 /// A port of a container.
-#[view(PartialEq, Eq)]
+#[view(of = core_v1::ContainerPort, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodPort {
     pub name: String,
@@ -114,13 +118,12 @@ pub struct PodPort {
     pub host_port: u16,
     #[serde(rename = "hostIP")]
     pub host_ip: String,
-    pub protocol: String,
+    pub protocol: OpenEnum<Protocol>,
 }
 
-impl RawContainer {
-    /// Whether this init container keeps running alongside the regular containers.
-    pub(super) fn is_sidecar(&self) -> bool {
-        self.restart_policy.as_deref() == Some("Always")
+impl InitContainer for RawContainer {
+    fn own_restart_policy(&self) -> Option<ContainerRestartPolicy> {
+        self.restart_policy.variant()
     }
 }
 
@@ -138,7 +141,7 @@ impl RawSpec {
 impl RawStatus {
     /// Whether the node can never satisfy the requested resize.
     fn is_resize_infeasible(&self) -> bool {
-        conditions::find(&self.conditions, "PodResizePending")
+        conditions::find(&self.conditions, PodConditionType::PodResizePending)
             .is_some_and(|c| c.reason == "Infeasible")
     }
 

@@ -38,7 +38,7 @@ impl Disk {
     }
 }
 
-#[view]
+#[view(of = core_v1::Volume)]
 pub(crate) struct RawVolume {
     name: String,
     persistent_volume_claim: Option<ClaimSource>,
@@ -50,35 +50,35 @@ pub(crate) struct RawVolume {
     rbd: Option<RbdSource>,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeClaimVolumeSource)]
 struct ClaimSource {
     claim_name: String,
 }
 
-#[view]
+#[view(of = core_v1::ImageVolumeSource)]
 struct ImageSource {
     reference: String,
 }
 
-#[view]
+#[view(of = core_v1::GCEPersistentDiskVolumeSource)]
 struct GceSource {
     pd_name: String,
     read_only: bool,
 }
 
-#[view]
+#[view(of = core_v1::AWSElasticBlockStoreVolumeSource)]
 struct EbsSource {
     #[serde(rename = "volumeID")]
     volume_id: String,
 }
 
-#[view]
+#[view(of = core_v1::ISCSIVolumeSource)]
 struct IscsiSource {
     iqn: String,
     read_only: bool,
 }
 
-#[view]
+#[view(of = core_v1::RBDVolumeSource)]
 struct RbdSource {
     monitors: Vec<String>,
     pool: String,

@@ -2,6 +2,7 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::names::dns1123_label_errors;
+use kontiki_api::pod::InitContainer;
 use kontiki_model::core_v1::{
     Container, ContainerPort, PodSpec, ResourceResizeRestartPolicy, RestartPolicy,
     TerminationMessagePolicy,

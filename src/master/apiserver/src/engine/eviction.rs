@@ -4,6 +4,7 @@
 use kontiki_api::{ApiError, Cause, UserInfo, object};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Pod, PodConditionType, PodPhase};
+use kontiki_model::meta_v1::ConditionStatus;
 use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 use kontiki_model::policy_v1::{Eviction, PodDisruptionBudget, UnhealthyPodEvictionPolicyType};
 use kontiki_model::{disruption, metadata};
@@ -289,7 +290,7 @@ fn explain_budget(budget: &Value) -> String {
         .find(|c| c.type_().get() == disruption::DISRUPTION_ALLOWED);
     let (reason, message) = (condition.reason().get(), condition.message().get());
     let start = format!("The disruption budget {name} does not allow evicting pods currently");
-    let has_message = condition.status().get() == "False" && !message.is_empty();
+    let has_message = condition.status().is(ConditionStatus::False) && !message.is_empty();
     if has_message && reason == disruption::SYNC_FAILED {
         format!("{start} because it failed sync: {message}")
     } else if have <= need {

@@ -14,7 +14,7 @@ use crate::storage::{keys, records};
 const TRIES_MAX: usize = 8;
 
 /// The value of the fence.
-#[view(Serialize)]
+#[view(unchecked, Serialize)]
 pub struct Leader {
     /// The id of the store's cluster. A restored snapshot contains the fence of another cluster,
     /// whose terms do not compare.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::view;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{CancellationToken, Tasks, error_chain};
 use kontiki_json::{Value, json};
@@ -26,7 +27,6 @@ use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER
 use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, Informer, PatchKind, Selection, SharedInformerFactory,
 };
-use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -59,26 +59,23 @@ pub trait Members: Send + Sync + 'static {
 }
 
 /// An identity Lease.
-#[derive(Debug, Deserialize)]
+#[view(of = coordination_v1::Lease)]
 struct IdentityLease {
     metadata: ObjectMeta,
 }
 
 /// An EndpointSlice.
-#[derive(Debug, Deserialize)]
+#[view(of = discovery_v1::EndpointSlice)]
 struct Slice {
     metadata: ObjectMeta,
-    #[serde(default)]
     endpoints: Vec<Value>,
-    #[serde(default)]
     ports: Vec<Value>,
 }
 
 /// An Endpoints object.
-#[derive(Debug, Deserialize)]
+#[view(of = core_v1::Endpoints)]
 struct Endpoints {
     metadata: ObjectMeta,
-    #[serde(default)]
     subsets: Vec<Value>,
 }
 

@@ -18,14 +18,14 @@ const WORKERS: usize = 1;
 const DEFINITIONS_MAX: usize = 100;
 
 /// The fields of a ValidatingAdmissionPolicy that the controller reads.
-#[view]
+#[view(of = admissionregistration_v1::ValidatingAdmissionPolicy)]
 struct ValidatingPolicyView {
     metadata: ObjectMeta,
     spec: Value,
     status: PolicyStatus,
 }
 
-#[view]
+#[view(of = admissionregistration_v1::ValidatingAdmissionPolicyStatus)]
 struct PolicyStatus {
     observed_generation: i64,
 }

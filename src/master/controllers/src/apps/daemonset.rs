@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PodPhase;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, InformerEvent, Reconciler};
 use parking_lot::Mutex;
@@ -187,13 +188,13 @@ impl DaemonSetController {
         // `target_node` is the pod's node or, before the pod is bound, the only node that its
         // affinity allows.
         let (m, node) = (&pod.metadata, pod.target_node());
-        if pod.phase == "Succeeded" {
+        if pod.phase == PodPhase::Succeeded {
             let text = format!(
                 "Found succeeded daemon pod {} on node {node}, will try to delete it",
                 m.key()
             );
             self.recorder.normal(object_ref, "SucceededDaemonPod", text);
-        } else if pod.phase == "Failed" {
+        } else if pod.phase == PodPhase::Failed {
             let text = format!(
                 "Found failed daemon pod {} on node {node}, will try to kill it",
                 m.key()

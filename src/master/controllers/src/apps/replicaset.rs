@@ -11,8 +11,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::Resource;
+use kontiki_api::apps_v1::ReplicaSetConditionType;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_reconcile::{Action, CallError, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -186,10 +188,19 @@ impl ReplicaSetController {
                 } else {
                     "FailedCreate"
                 };
-                let failed = Condition::new("ReplicaFailure", "True", reason, e.to_string(), now);
+                let failed = Condition::new(
+                    ReplicaSetConditionType::ReplicaFailure,
+                    ConditionStatus::True,
+                    reason,
+                    e.to_string(),
+                    now,
+                );
                 workload_conditions::set(&mut status.conditions, failed);
             }
-            None => conditions::remove(&mut status.conditions, "ReplicaFailure"),
+            None => conditions::remove(
+                &mut status.conditions,
+                ReplicaSetConditionType::ReplicaFailure,
+            ),
         }
         if status == set.status {
             return Ok(());

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use kontiki_api::batch_v1::JobConditionType;
 use kontiki_api::catalogue::known;
 use kontiki_api::names::GENERATE_NAME_BYTES_MAX;
 use kontiki_json::{Value, json};
@@ -224,7 +225,7 @@ impl JobController {
             }
         }
         match job.finished_condition() {
-            Some(c) if c.kind == "Complete" => {
+            Some(c) if c.is(JobConditionType::Complete) => {
                 let succeeded = job.status.succeeded;
                 if job
                     .spec

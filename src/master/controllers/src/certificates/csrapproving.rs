@@ -13,6 +13,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
+use kontiki_api::certificates_v1::RequestConditionType;
+use kontiki_api::core_v1::{ConditionStatus, NodeConditionType};
 use kontiki_base::Clock;
 use kontiki_json::json;
 use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
@@ -158,8 +160,8 @@ fn refusal_of_instance(user: &str, node: &str) -> Option<String> {
 fn is_recreated(user: &str, node: &NodeView) -> bool {
     let instance = user.strip_prefix(kontiki_pki::bootstrap::INSTANCE_USER_PREFIX);
     let is_silent = node
-        .condition("Ready")
-        .is_some_and(|c| c.status == "Unknown");
+        .condition(NodeConditionType::Ready)
+        .is_some_and(|c| c.status == ConditionStatus::Unknown);
     is_silent && instance.is_some_and(|name| node.spec.provider_id.ends_with(&format!("/{name}")))
 }
 
@@ -178,7 +180,7 @@ impl CsrApprovingController {
             let name = node_name(&request.common_name);
             if let Some(why) = refusal_of_instance(&csr.spec.username, name) {
                 return self
-                    .write_condition(csr, "Denied", "OtherInstance", &why)
+                    .write_condition(csr, RequestConditionType::Denied, "OtherInstance", &why)
                     .await;
             }
             let existing = self.nodes.get("", name);
@@ -189,11 +191,16 @@ impl CsrApprovingController {
                     "node {name} already exists: choose another --node-name. If this machine replaces it, an administrator runs `kubectl delete node {name}` first"
                 );
                 return self
-                    .write_condition(csr, "Denied", "NodeExists", &why)
+                    .write_condition(csr, RequestConditionType::Denied, "NodeExists", &why)
                     .await;
             }
             return self
-                .write_condition(csr, "Approved", "AutoApproved", permission.message())
+                .write_condition(
+                    csr,
+                    RequestConditionType::Approved,
+                    "AutoApproved",
+                    permission.message(),
+                )
                 .await;
         }
         Ok(Action::AwaitChange)
@@ -224,7 +231,7 @@ impl CsrApprovingController {
         match decision {
             ServingDecision::Approve => {
                 let why = "Auto approving kubelet serving certificate for the node's own names and addresses.";
-                self.write_condition(csr, "Approved", "AutoApproved", why)
+                self.write_condition(csr, RequestConditionType::Approved, "AutoApproved", why)
                     .await
             }
             ServingDecision::AwaitAddresses => Ok(Action::AwaitChange),
@@ -265,7 +272,7 @@ impl CsrApprovingController {
     async fn write_condition(
         &self,
         csr: &CertificateSigningRequest,
-        kind: &str,
+        kind: RequestConditionType,
         reason: &str,
         message: &str,
     ) -> Result<Action, CallError> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::certificates_v1::RequestConditionType;
 use kontiki_base::Clock;
 use kontiki_pki::rotation::Validity;
 use kontiki_reconcile::{Action, CallError, Reconciler};
@@ -47,7 +48,7 @@ pub fn start(context: &ControllerContext) {
 /// runs.
 fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let time = |text: Option<&str>| text.and_then(|t| t.parse::<Timestamp>().ok());
-    let after_condition = |kind: &str, ttl: Duration| {
+    let after_condition = |kind: RequestConditionType, ttl: Duration| {
         let c = csr.condition(kind)?;
         time(c.last_update_time.as_deref())?.checked_add(ttl).ok()
     };
@@ -55,19 +56,22 @@ fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
         CsrState::Pending => time(csr.metadata.creation_timestamp.as_deref())?
             .checked_add(PENDING_TTL)
             .ok(),
-        CsrState::Denied => after_condition("Denied", DECIDED_TTL),
-        CsrState::Failed => after_condition("Failed", DECIDED_TTL),
+        CsrState::Denied => after_condition(RequestConditionType::Denied, DECIDED_TTL),
+        CsrState::Failed => after_condition(RequestConditionType::Failed, DECIDED_TTL),
         CsrState::Approved if csr.status.certificate.is_empty() => {
-            after_condition("Approved", PENDING_TTL)
+            after_condition(RequestConditionType::Approved, PENDING_TTL)
         }
         CsrState::Approved => {
             let not_after = Validity::from_pem(&csr.certificate_pem())
                 .ok()
                 .map(|v| v.not_after);
-            [after_condition("Approved", DECIDED_TTL), not_after]
-                .into_iter()
-                .flatten()
-                .min()
+            [
+                after_condition(RequestConditionType::Approved, DECIDED_TTL),
+                not_after,
+            ]
+            .into_iter()
+            .flatten()
+            .min()
         }
     }
 }

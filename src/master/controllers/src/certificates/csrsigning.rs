@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
+use kontiki_api::certificates_v1::RequestConditionType;
 use kontiki_base::{Clock, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
@@ -88,7 +89,7 @@ fn plan(
             .spec
             .usages
             .iter()
-            .filter_map(|u| CertificateUsage::parse(u))
+            .filter_map(|u| CertificateUsage::parse(u.as_str()))
             .collect(),
         not_before,
         not_after,
@@ -106,7 +107,12 @@ fn requested_duration(requested_seconds: Option<i64>, longest: Duration) -> Dura
 }
 
 fn failed_status(csr: &CertificateSigningRequest, why: &str, now: Timestamp) -> Value {
-    csr.status_with_condition("Failed", "SignerValidationFailure", why, now)
+    csr.status_with_condition(
+        RequestConditionType::Failed,
+        "SignerValidationFailure",
+        why,
+        now,
+    )
 }
 
 fn validity(lifetime: Duration, now: Timestamp) -> (Timestamp, Timestamp) {

@@ -4,6 +4,8 @@
 //! Follows upstream's page "Certificates and Certificate Signing Requests", with upstream's error
 //! texts.
 
+use kontiki_api::OpenEnum;
+use kontiki_api::certificates_v1::KeyUsage;
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
@@ -102,18 +104,18 @@ fn check_usages(csr: &CertificateSigningRequest, purpose: CertificateUsage) -> R
     Err(format!("usages did not match [{a} key encipherment {b}]"))
 }
 
-fn check_client_usages(usages: &[String]) -> Result<(), String> {
+fn check_client_usages(usages: &[OpenEnum<KeyUsage>]) -> Result<(), String> {
     let optional = [
         CertificateUsage::DigitalSignature,
         CertificateUsage::KeyEncipherment,
     ]
     .map(CertificateUsage::as_str);
     let client = CertificateUsage::ClientAuth.as_str();
-    let is_invalid = |u: &&String| *u != client && !optional.contains(&u.as_str());
-    if let Some(u) = usages.iter().find(is_invalid) {
+    let is_invalid = |u: &&str| *u != client && !optional.contains(u);
+    if let Some(u) = usages.iter().map(OpenEnum::as_str).find(is_invalid) {
         return Err(format!("invalid usage for client certificate: {u}"));
     }
-    if !usages.iter().any(|u| u == client) {
+    if !usages.iter().any(|u| *u == KeyUsage::ClientAuth) {
         return Err(format!(
             "missing required usage for client certificate: {client}"
         ));

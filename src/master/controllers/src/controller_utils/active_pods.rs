@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
+use kontiki_api::core_v1::PodPhase;
+
 use crate::views::Pod;
 
 /// Sorts active pods in the order of deletion.
@@ -22,9 +24,9 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now
         *pods_on_node.entry(pod.node_name.clone()).or_default() += 1;
     }
     let rank = |p: &Pod| pods_on_node.get(&p.node_name).copied().unwrap_or(0);
-    let phase = |p: &Pod| match p.phase.as_str() {
-        "Pending" | "" => 0,
-        "Unknown" => 1,
+    let phase = |p: &Pod| match p.phase.or(PodPhase::Pending).variant() {
+        Some(PodPhase::Pending) => 0,
+        Some(PodPhase::Unknown) => 1,
         _ => 2,
     };
     // Times are compared by their order of magnitude. Otherwise a scale-down after a zone-by-zone

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::{ConditionStatus, NodeConditionType};
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -44,8 +45,8 @@ pub fn start(context: &ControllerContext, is_deleted: Option<IsInstanceDeleted>)
 
 fn is_silent_instance(node: &NodeView) -> bool {
     let is_silent = node
-        .condition("Ready")
-        .is_some_and(|c| c.status == "Unknown");
+        .condition(NodeConditionType::Ready)
+        .is_some_and(|c| c.status == ConditionStatus::Unknown);
     is_silent && !node.spec.provider_id.is_empty()
 }
 

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::{ConditionStatus, NamespaceConditionType};
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::Backoff;
 use kontiki_json::{Value, json};
@@ -131,7 +132,7 @@ pub fn deletion_conditions(
     // and without the problem.
     let rows = [
         (
-            "NamespaceDeletionDiscoveryFailure",
+            NamespaceConditionType::NamespaceDeletionDiscoveryFailure,
             !remaining_content.undiscovered_group_versions.is_empty(),
             "ResourcesDiscovered",
             "DiscoveryFailed",
@@ -139,7 +140,7 @@ pub fn deletion_conditions(
             "All resources successfully discovered",
         ),
         (
-            "NamespaceDeletionGroupVersionParsingFailure",
+            NamespaceConditionType::NamespaceDeletionGroupVersionParsingFailure,
             false,
             "ParsedGroupVersions",
             "",
@@ -147,7 +148,7 @@ pub fn deletion_conditions(
             "All legacy kube types successfully parsed",
         ),
         (
-            "NamespaceDeletionContentFailure",
+            NamespaceConditionType::NamespaceDeletionContentFailure,
             failed,
             "ContentDeleted",
             "ContentDeletionFailed",
@@ -159,7 +160,7 @@ pub fn deletion_conditions(
             "All content successfully deleted, may be waiting on finalization",
         ),
         (
-            "NamespaceContentRemaining",
+            NamespaceConditionType::NamespaceContentRemaining,
             !remaining_content.objects_by_resource.is_empty(),
             "ContentRemoved",
             "SomeResourcesRemain",
@@ -167,7 +168,7 @@ pub fn deletion_conditions(
             "All content successfully removed",
         ),
         (
-            "NamespaceFinalizersRemaining",
+            NamespaceConditionType::NamespaceFinalizersRemaining,
             !remaining_content.objects_by_finalizer.is_empty(),
             "ContentHasNoFinalizers",
             "SomeFinalizersRemain",
@@ -178,9 +179,9 @@ pub fn deletion_conditions(
     let mut conditions = old.to_vec();
     for (kind, is_problem, good_reason, bad_reason, bad_text, good_text) in rows {
         let (status, reason, message) = if is_problem {
-            ("True", bad_reason, bad_text)
+            (ConditionStatus::True, bad_reason, bad_text)
         } else {
-            ("False", good_reason, good_text.into())
+            (ConditionStatus::False, good_reason, good_text.into())
         };
         conditions::set(
             &mut conditions,

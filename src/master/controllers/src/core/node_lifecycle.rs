@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::{self, ConditionStatus, PodConditionType};
+use kontiki_model::core_v1::{self, ConditionStatus, NodeConditionType, PodConditionType};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, InformerEvent, ObjectRef, Reconciler, Selection, WorkQueue,
     if_exists,
@@ -54,7 +54,11 @@ impl NodeHealth {
             InformerEvent::Deleted(old) => (Some(&**old), None),
         };
         self.zones.update(old, new);
-        let heartbeat = |n: &NodeView| n.condition("Ready")?.last_heartbeat_time.clone();
+        let heartbeat = |n: &NodeView| {
+            n.condition(NodeConditionType::Ready)?
+                .last_heartbeat_time
+                .clone()
+        };
         let name = &event.object().metadata.name;
         match (old, new) {
             (_, None) => self.heartbeats.remove(name),
@@ -78,7 +82,7 @@ impl NodeHealth {
 
     /// Whether a node gets or keeps the taint that evicts its pods.
     fn may_evict(&mut self, node: &NodeView) -> bool {
-        let has_failed = node.condition("Ready").is_some() && !node.is_ready();
+        let has_failed = node.condition(NodeConditionType::Ready).is_some() && !node.is_ready();
         has_failed
             && !self.zones.are_all_nodes_unready()
             && (node.spec.taints.iter().any(is_eviction_taint)

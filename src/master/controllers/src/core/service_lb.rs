@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::{NodeAddressType, ServiceType};
 use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
 use kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION;
 use kontiki_base::{DualStack, IpFamily};
@@ -129,10 +130,12 @@ fn ingress_node(node: &NodeView) -> Option<IngressNode> {
         return None;
     }
     let address = |family: IpFamily| {
-        ["ExternalIP", "InternalIP"].into_iter().find_map(|kind| {
-            let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
-            all.find_map(|a| family.parse_in_family(&a.address))
-        })
+        [NodeAddressType::ExternalIP, NodeAddressType::InternalIP]
+            .into_iter()
+            .find_map(|kind| {
+                let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
+                all.find_map(|a| family.parse_in_family(&a.address))
+            })
     };
     Some(IngressNode {
         name: node.metadata.name.clone(),
@@ -167,7 +170,7 @@ impl Reconciler<ControllerKey> for ServiceLbController {
                 used_ports: nodes.iter().flat_map(|n| used_ports(n)).collect(),
             };
             plan::plan(&service, &self.nodes_with_endpoints(key), &cluster)
-        } else if service.spec.kind == "LoadBalancer" {
+        } else if service.spec.kind == ServiceType::LoadBalancer {
             // The `loadBalancerClass` belongs to another controller.
             return Ok(Action::AwaitChange);
         } else {

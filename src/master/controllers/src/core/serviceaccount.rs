@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::NamespacePhase;
 use kontiki_json::json;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler, Selection};
 
@@ -42,7 +43,8 @@ pub fn start(context: &ControllerContext) {
 /// Whether the account has to be created in a namespace.
 pub fn needs_account(namespace: Option<&Namespace>, has_account: bool) -> bool {
     !has_account
-        && namespace.is_some_and(|n| n.status.phase == "Active" && !n.metadata.is_deleting())
+        && namespace
+            .is_some_and(|n| n.status.phase == NamespacePhase::Active && !n.metadata.is_deleting())
 }
 
 #[async_trait]

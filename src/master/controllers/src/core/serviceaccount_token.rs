@@ -37,13 +37,13 @@ pub struct TokenRequest<'a> {
 /// Signs a token that is valid until its Secret is deleted.
 pub type TokenSigner = Arc<dyn Fn(TokenRequest<'_>) -> Result<String, ApiError> + Send + Sync>;
 
-#[view]
+#[view(of = core_v1::Secret)]
 pub(crate) struct TokenSecret {
     pub(crate) metadata: ObjectMeta,
     data: BTreeMap<String, String>,
 }
 
-#[view]
+#[view(of = core_v1::ServiceAccount)]
 pub(crate) struct Account {
     metadata: ObjectMeta,
     secrets: Vec<Value>,

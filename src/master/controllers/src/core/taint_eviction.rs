@@ -9,7 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::taints::{NO_EXECUTE, Taint};
+use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::taints::Taint;
 use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
@@ -68,8 +69,12 @@ pub fn start(context: &ControllerContext) {
             InformerEvent::Added(_) | InformerEvent::Deleted(_) => true,
         };
         // If the node is tainted later, its event handler enqueues the pod.
-        let is_tainted =
-            |node: Arc<NodeView>| node.spec.taints.iter().any(|t| t.effect == NO_EXECUTE);
+        let is_tainted = |node: Arc<NodeView>| {
+            node.spec
+                .taints
+                .iter()
+                .any(|t| t.effect == TaintEffect::NoExecute)
+        };
         if is_affected && n.get("", &pod.node_name).is_some_and(is_tainted) {
             q.add(key_of(&pod.metadata));
         }
@@ -106,7 +111,7 @@ pub fn plan(
     now: Timestamp,
 ) -> Eviction {
     let mut seconds_left: Option<i64> = None;
-    for taint in taints.iter().filter(|t| t.effect == NO_EXECUTE) {
+    for taint in taints.iter().filter(|t| t.effect == TaintEffect::NoExecute) {
         // The first toleration of a taint decides, as in upstream's `GetMatchingTolerations`.
         let Some(toleration) = pod.spec.tolerations.iter().find(|t| t.tolerates(taint)) else {
             return Eviction::Now;
@@ -144,7 +149,7 @@ impl TaintEvictionController {
     ) -> ObservedTaints {
         let mut by_pod = self.tainted_since.lock();
         let old = by_pod.remove(pod).unwrap_or_default();
-        let current = taints.iter().filter(|t| t.effect == NO_EXECUTE);
+        let current = taints.iter().filter(|t| t.effect == TaintEffect::NoExecute);
         let observed: ObservedTaints = current
             .map(taint_key)
             .map(|key| {
@@ -232,7 +237,7 @@ mod tests {
     fn pods_stay_as_long_as_they_tolerate_the_taints() {
         let taint = |key: &str, added: i64| Taint {
             key: key.into(),
-            effect: NO_EXECUTE.into(),
+            effect: "NoExecute".into(),
             value: String::new(),
             time_added: Some(time_text(at(added))),
         };

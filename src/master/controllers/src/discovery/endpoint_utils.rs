@@ -1,6 +1,7 @@
 //! Shared code of the Endpoints and EndpointSlice controllers (upstream's
 //! `pkg/controller/util/endpoint`).
 
+use kontiki_api::core_v1::ServiceType;
 use kontiki_reconcile::{Informer, InformerEvent, WorkQueue};
 
 use crate::context::{ControllerKey, key_of};
@@ -56,7 +57,7 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
 /// `ExternalName` and is not being deleted.
 pub(crate) fn has_managed_endpoints(service: &Service) -> bool {
     !service.spec.selector.is_empty()
-        && service.spec.kind != "ExternalName"
+        && service.spec.kind != ServiceType::ExternalName
         && !service.metadata.is_deleting()
 }
 

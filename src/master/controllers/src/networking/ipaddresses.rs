@@ -25,20 +25,20 @@ const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
 const BY_ADDRESS: &str = "clusterIP";
 
 /// An IPAddress.
-#[view]
+#[view(of = networking_v1::IPAddress)]
 pub struct IpAddress {
     pub metadata: ObjectMeta,
     pub spec: IpAddressSpec,
 }
 
 /// The spec of an IPAddress.
-#[view]
+#[view(of = networking_v1::IPAddressSpec)]
 pub struct IpAddressSpec {
     pub parent_ref: ParentReference,
 }
 
 /// The object that an IPAddress belongs to.
-#[view]
+#[view(of = networking_v1::ParentReference)]
 pub struct ParentReference {
     pub group: String,
     pub resource: String,

@@ -12,6 +12,7 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::{ObjectMeta, view};
 use kontiki_base::Clock;
 use kontiki_json::json;
@@ -29,7 +30,7 @@ const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A ServiceCIDR.
-#[view]
+#[view(of = networking_v1::ServiceCIDR)]
 pub struct ServiceCidr {
     pub metadata: ObjectMeta,
     pub spec: ServiceCidrSpec,
@@ -37,13 +38,13 @@ pub struct ServiceCidr {
 }
 
 /// The spec of a ServiceCIDR.
-#[view]
+#[view(of = networking_v1::ServiceCIDRSpec)]
 pub struct ServiceCidrSpec {
     pub cidrs: Vec<IpNet>,
 }
 
 /// The status of a ServiceCIDR.
-#[view]
+#[view(of = networking_v1::ServiceCIDRStatus)]
 pub struct ServiceCidrStatus {
     pub conditions: Vec<Condition>,
 }
@@ -120,9 +121,9 @@ pub fn plan(
 ) -> Option<ServiceCidrCommand> {
     let m = &cidr.metadata;
     let is_protected = m.finalizers.iter().any(|f| f == FINALIZER);
-    let report = |status: &str, reason: &str, message: &str| {
+    let report = |status: ConditionStatus, reason: &str, message: &str| {
         let is_same =
-            |c: &Condition| (&*c.status, &*c.reason, &*c.message) == (status, reason, message);
+            |c: &Condition| c.status == status && c.reason == reason && c.message == message;
         let current = conditions::find(&cidr.status.conditions, "Ready");
         let condition = Condition::new("Ready", status, reason, message, now);
         (!current.is_some_and(is_same)).then_some(ServiceCidrCommand::SetCondition(condition))
@@ -131,7 +132,11 @@ pub fn plan(
         if !is_protected {
             return Some(ServiceCidrCommand::AddFinalizer);
         }
-        return report("True", "", "Kubernetes Service CIDR is ready");
+        return report(
+            ConditionStatus::True,
+            "",
+            "Kubernetes Service CIDR is ready",
+        );
     };
     if !is_protected {
         return None;
@@ -140,7 +145,7 @@ pub fn plan(
     let is_needed = |ip: IpAddr| cidr.contains(ip) && !others().any(|other| other.contains(ip));
     if addresses.into_iter().any(is_needed) {
         return report(
-            "False",
+            ConditionStatus::False,
             "Terminating",
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR",
         );
@@ -218,7 +223,7 @@ mod tests {
             panic!("it is in use");
         };
         assert_eq!(
-            (&*condition.status, &*condition.reason),
+            (condition.status.as_str(), &*condition.reason),
             ("False", "Terminating")
         );
         assert_eq!(

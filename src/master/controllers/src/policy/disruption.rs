@@ -15,7 +15,6 @@ use kontiki_api::{ObjectMeta, OwnerReference, view};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, if_exists,
 };
-use serde::Deserialize;
 
 use crate::autoscaling::horizontalpodautoscaler::scale_target::{self, Scale};
 use crate::cached_client::CachedClient;
@@ -39,14 +38,13 @@ struct DisruptionController {
 }
 
 /// An object with the subresource `scale`.
-#[derive(Deserialize)]
+#[view(of = autoscaling_v1::Scale)]
 struct ScalableObject {
     metadata: ObjectMeta,
-    #[serde(default)]
     spec: ScaleSpec,
 }
 
-#[view]
+#[view(of = autoscaling_v1::ScaleSpec)]
 struct ScaleSpec {
     replicas: Option<i32>,
 }

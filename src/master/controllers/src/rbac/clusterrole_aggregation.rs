@@ -16,7 +16,7 @@ use crate::monitored_resources::builtin_resource;
 const WORKERS: usize = 1;
 
 /// The fields of a ClusterRole that aggregation depends on.
-#[view]
+#[view(of = rbac_v1::ClusterRole)]
 pub struct ClusterRole {
     /// The object's metadata.
     pub metadata: ObjectMeta,
@@ -27,7 +27,7 @@ pub struct ClusterRole {
 }
 
 /// `aggregationRule` of a ClusterRole.
-#[view]
+#[view(of = rbac_v1::AggregationRule)]
 pub struct AggregationRule {
     /// A ClusterRole is aggregated if one of these selectors matches.
     pub cluster_role_selectors: Vec<LabelSelector>,

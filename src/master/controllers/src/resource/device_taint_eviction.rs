@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::TaintEffect;
 use kontiki_api::object::time_text;
-use kontiki_api::taints::NO_EXECUTE;
 use kontiki_json::json;
 use kontiki_reconcile::devices::{AllocatedDevice, ResourceClaim, ResourceSlice};
 use kontiki_reconcile::{
@@ -66,7 +66,7 @@ pub fn start(context: &ControllerContext) {
     slices.add_event_handler(move |e| {
         let spec = &e.object().spec;
         let mut taints = spec.devices.iter().flat_map(|d| &d.taints);
-        if taints.any(|t| t.effect == NO_EXECUTE) {
+        if taints.any(|t| t.effect == TaintEffect::NoExecute) {
             for claim in c.by_index(BY_POOL, &pool_key(&spec.driver, &spec.pool.name)) {
                 enqueue_consumers(&q, &claim);
             }
@@ -194,7 +194,7 @@ mod tests {
             let now = Timestamp::from_second(70).expect("in range");
             plan(&from_value(device).expect("a device"), slices, now)
         };
-        let tainted = [slice(1, NO_EXECUTE)];
+        let tainted = [slice(1, "NoExecute")];
         assert_eq!(decide(json!([]), &tainted), Eviction::Now);
         let briefly = json!([{"key": "hot", "operator": "Exists", "tolerationSeconds": 30}]);
         assert_eq!(
@@ -204,7 +204,7 @@ mod tests {
         let also_unlimited =
             json!([{"operator": "Exists", "tolerationSeconds": 1}, {"operator": "Exists"}]);
         assert_eq!(decide(also_unlimited, &tainted), Eviction::Never);
-        let replaced = [slice(1, NO_EXECUTE), slice(2, "NoSchedule")];
+        let replaced = [slice(1, "NoExecute"), slice(2, "NoSchedule")];
         assert_eq!(decide(json!([]), &replaced), Eviction::Never);
     }
 }

@@ -28,7 +28,7 @@ const BY_CLAIM: &str = "resourceClaim";
 const BY_TEMPLATE: &str = "resourceClaimTemplate";
 
 /// A ResourceClaimTemplate.
-#[view]
+#[view(of = resource_v1::ResourceClaimTemplate)]
 struct Template {
     metadata: ObjectMeta,
     spec: Value,

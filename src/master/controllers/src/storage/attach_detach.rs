@@ -14,6 +14,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PodPhase;
 use kontiki_base::Clock;
 use kontiki_json::json;
 use kontiki_reconcile::{
@@ -234,7 +235,7 @@ impl AttachDetachController {
                 // If the driver no longer requires attachment, an existing one stays until the pod
                 // has started: the kubelet may be waiting for it.
                 let is_awaited = |v: &PersistentVolume| {
-                    pod.phase == "Pending"
+                    pod.phase == PodPhase::Pending
                         && self
                             .attachments
                             .get("", &attachment_name(v, node))

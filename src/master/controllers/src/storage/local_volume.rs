@@ -6,6 +6,7 @@
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PersistentVolumeReclaimPolicy;
 use kontiki_api::local_volumes::{COPY_SOURCE_ANNOTATION, CopyResult, VOLUME_NAME_PREFIX};
 use kontiki_json::json;
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
@@ -72,7 +73,8 @@ fn plan<'reported>(
         if m.finalizers.len() > 1 {
             return None;
         }
-        let is_retained = volume.spec.persistent_volume_reclaim_policy == "Retain";
+        let is_retained =
+            volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Retain;
         let is_done = is_retained
             || results.is_none_or(|reported| reported.removed_directories.contains(&m.name));
         return Some(if is_done {

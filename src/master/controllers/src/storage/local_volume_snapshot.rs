@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes::{
     BUILT_IN_CLASS_NAME, PROVISIONER, SNAPSHOT_DIRECTORY_PREFIX, SNAPSHOT_GROUP,
 };
@@ -217,7 +218,8 @@ impl SnapshotController {
         let content = self.contents.get("", &snapshot.content_name());
         let restores_from_snapshot = |c: &Arc<PersistentVolumeClaim>| {
             let source = c.source_to_copy().filter(|s| s.is_snapshot());
-            c.status.phase == "Pending" && source.is_some_and(|s| s.name == m.name)
+            c.status.phase == PersistentVolumeClaimPhase::Pending
+                && source.is_some_and(|s| s.name == m.name)
         };
         let input = SnapshotInput {
             snapshot,

@@ -17,7 +17,10 @@ use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_json::json;
-use kontiki_model::core_v1::PersistentVolumeClaimStatus;
+use kontiki_model::core_v1::{
+    PersistentVolumeClaimPhase, PersistentVolumeClaimStatus, PersistentVolumePhase,
+    PersistentVolumeReclaimPolicy,
+};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
@@ -180,7 +183,7 @@ impl VolumeBinder {
         if let Some(volume) = volume {
             return self.bind(claim, &volume).await;
         }
-        if claim.status.phase != "Pending" {
+        if claim.status.phase != PersistentVolumeClaimPhase::Pending {
             // The watch event of this write triggers the next step.
             let status = json!({"phase": "Pending"});
             return self.claims.patch_status(claim, &status).await;
@@ -246,7 +249,7 @@ impl VolumeBinder {
                 "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
             ),
         };
-        if claim.status.phase != "Lost" {
+        if claim.status.phase != PersistentVolumeClaimPhase::Lost {
             let status = json!({"phase": "Lost"});
             self.claims.patch_status(claim, &status).await?;
             self.record_claim_event(claim, EventType::Warning, reason, text);
@@ -290,7 +293,8 @@ impl VolumeBinder {
             }
         }
         if let Some(volume) = self.volumes.get("", &volume.metadata.name) {
-            self.set_volume_phase(&volume, "Bound").await?;
+            self.set_volume_phase(&volume, PersistentVolumePhase::Bound)
+                .await?;
         }
         let is_complete = m.annotations.contains_key(BIND_COMPLETED);
         if !is_complete || claim.spec.volume_name.is_empty() {
@@ -306,14 +310,16 @@ impl VolumeBinder {
             self.claims.patch(claim, patch).await?;
         }
         let current = self.claims.get(&m.namespace, &m.name);
-        if let Some(claim) =
-            current.filter(|c| c.metadata.uid == m.uid && c.status.phase != "Bound")
-        {
+        if let Some(claim) = current.filter(|c| {
+            c.metadata.uid == m.uid && c.status.phase != PersistentVolumeClaimPhase::Bound
+        }) {
             let (capacity, modes) = (&volume.spec.capacity, &volume.spec.access_modes);
             let mut status = json!({"phase": "Bound", "accessModes": modes, "capacity": capacity});
             let attributes_class = &volume.spec.volume_attributes_class_name;
             // After the first binding, the resizer of the CSI driver writes this field.
-            if claim.status.phase != "Lost" && !attributes_class.is_empty() {
+            if claim.status.phase != PersistentVolumeClaimPhase::Lost
+                && !attributes_class.is_empty()
+            {
                 PersistentVolumeClaimStatus::of_mut(&mut status)
                     .current_volume_attributes_class_name()
                     .set(attributes_class);
@@ -325,19 +331,24 @@ impl VolumeBinder {
 
     async fn sync_volume(&self, volume: &PersistentVolume) -> Result<(), CallError> {
         let Some(reference) = volume.spec.claim_ref.as_ref().filter(|r| !r.uid.is_empty()) else {
-            return self.set_volume_phase(volume, "Available").await;
+            return self
+                .set_volume_phase(volume, PersistentVolumePhase::Available)
+                .await;
         };
         let (namespace, name) = (&reference.namespace, &reference.name);
         let claim = self.claims.get(namespace, name);
         if let Some(claim) = claim.filter(|c| c.metadata.uid == reference.uid) {
             let bound_name = &claim.spec.volume_name;
             if *bound_name == volume.metadata.name {
-                return self.set_volume_phase(volume, "Bound").await;
+                return self
+                    .set_volume_phase(volume, PersistentVolumePhase::Bound)
+                    .await;
             }
             let is_provisioned = volume.metadata.annotations.contains_key(PROVISIONED_BY);
             if !bound_name.is_empty()
                 && is_provisioned
-                && volume.spec.persistent_volume_reclaim_policy == "Delete"
+                && volume.spec.persistent_volume_reclaim_policy
+                    == PersistentVolumeReclaimPolicy::Delete
             {
                 // The volume was provisioned for a claim that has been bound to another volume in
                 // the meantime.
@@ -372,7 +383,7 @@ impl VolumeBinder {
     async fn set_volume_phase(
         &self,
         volume: &PersistentVolume,
-        phase: &str,
+        phase: PersistentVolumePhase,
     ) -> Result<(), CallError> {
         if volume.status.phase != phase {
             let status = json!({"phase": phase, "message": null});

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes;
 use kontiki_api::object::time_text;
 use kontiki_base::Clock;
@@ -28,7 +29,8 @@ struct VolumeExpander {
 
 /// Whether a claim requests more than its volume has.
 fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
-    claim.status.phase == "Bound" && claim.requested_size() > claim.capacity()
+    claim.status.phase == PersistentVolumeClaimPhase::Bound
+        && claim.requested_size() > claim.capacity()
 }
 
 /// Starts the controller.

@@ -5,6 +5,7 @@
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PersistentVolumePhase;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler, View, WorkQueue};
 
 use crate::cached_client::CachedClient;
@@ -64,7 +65,7 @@ pub fn start_for_volumes(context: &ControllerContext) {
             "pv-protection-controller",
         ),
         pods: context.informer::<Pod>(known::pods()),
-        is_used: |volume, _| volume.status.phase == "Bound",
+        is_used: |volume, _| volume.status.phase == PersistentVolumePhase::Bound,
     };
     controller.start(context, &WorkQueue::default());
 }

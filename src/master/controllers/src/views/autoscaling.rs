@@ -3,11 +3,12 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::autoscaling_v2::{HPAScalingPolicyType, ScalingPolicySelect};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 
 /// A HorizontalPodAutoscaler, with its status as JSON.
-#[view]
+#[view(of = autoscaling_v2::HorizontalPodAutoscaler)]
 pub struct HorizontalPodAutoscaler {
     pub metadata: ObjectMeta,
     pub spec: HorizontalPodAutoscalerSpec,
@@ -16,7 +17,7 @@ pub struct HorizontalPodAutoscaler {
 
 /// The spec of a HorizontalPodAutoscaler. Its metrics stay JSON, as the status repeats parts of
 /// them.
-#[view]
+#[view(of = autoscaling_v2::HorizontalPodAutoscalerSpec)]
 pub struct HorizontalPodAutoscalerSpec {
     pub scale_target_ref: ScaleTargetRef,
     pub min_replicas: Option<i32>,
@@ -26,7 +27,7 @@ pub struct HorizontalPodAutoscalerSpec {
 }
 
 /// The object that is scaled.
-#[view]
+#[view(of = autoscaling_v2::CrossVersionObjectReference)]
 pub struct ScaleTargetRef {
     pub api_version: String,
     pub kind: String,
@@ -34,27 +35,27 @@ pub struct ScaleTargetRef {
 }
 
 /// How fast the target is scaled in both directions.
-#[view]
+#[view(of = autoscaling_v2::HorizontalPodAutoscalerBehavior)]
 pub struct ScalingBehavior {
     pub scale_up: ScalingRules,
     pub scale_down: ScalingRules,
 }
 
 /// How fast the target is scaled in one direction.
-#[view]
+#[view(of = autoscaling_v2::HPAScalingRules)]
 pub struct ScalingRules {
     pub stabilization_window_seconds: Option<i64>,
-    pub select_policy: String,
+    pub select_policy: OpenEnum<ScalingPolicySelect>,
     pub policies: Vec<ScalingPolicy>,
     /// A quantity.
     pub tolerance: Value,
 }
 
 /// The largest change within a period.
-#[view]
+#[view(of = autoscaling_v2::HPAScalingPolicy)]
 pub struct ScalingPolicy {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: OpenEnum<HPAScalingPolicyType>,
     pub value: i32,
     pub period_seconds: i64,
 }

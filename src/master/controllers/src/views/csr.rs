@@ -6,8 +6,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use kontiki_api::certificates_v1::{KeyUsage, RequestConditionType};
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::object::time_text;
-use kontiki_api::{ObjectMeta, conditions, view};
+use kontiki_api::{ObjectMeta, OpenEnum, conditions, view};
 use kontiki_json::{Value, json};
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
@@ -15,7 +17,7 @@ use kontiki_pki::sign::CertificateUsage;
 use super::Condition;
 
 /// A CertificateSigningRequest.
-#[view]
+#[view(of = certificates_v1::CertificateSigningRequest)]
 pub struct CertificateSigningRequest {
     pub metadata: ObjectMeta,
     pub spec: CertificateSigningRequestSpec,
@@ -23,12 +25,12 @@ pub struct CertificateSigningRequest {
 }
 
 /// The spec. The API server sets the fields about the requester.
-#[view]
+#[view(of = certificates_v1::CertificateSigningRequestSpec)]
 pub struct CertificateSigningRequestSpec {
     pub request: String,
     pub signer_name: String,
     pub expiration_seconds: Option<i64>,
-    pub usages: Vec<String>,
+    pub usages: Vec<OpenEnum<KeyUsage>>,
     pub username: String,
     pub uid: String,
     pub groups: Vec<String>,
@@ -36,7 +38,7 @@ pub struct CertificateSigningRequestSpec {
 }
 
 /// The status.
-#[view]
+#[view(of = certificates_v1::CertificateSigningRequestStatus)]
 pub struct CertificateSigningRequestStatus {
     pub conditions: Vec<Condition>,
     pub certificate: String,
@@ -58,24 +60,27 @@ pub enum CsrState {
 impl CertificateSigningRequest {
     /// The state of the request.
     pub fn state(&self) -> CsrState {
-        let has_condition = |kind| self.condition(kind).is_some_and(|c| c.status != "False");
+        let has_condition = |kind| {
+            self.condition(kind)
+                .is_some_and(|c| c.status != ConditionStatus::False)
+        };
         match () {
-            () if has_condition("Failed") => CsrState::Failed,
-            () if has_condition("Denied") => CsrState::Denied,
-            () if has_condition("Approved") => CsrState::Approved,
+            () if has_condition(RequestConditionType::Failed) => CsrState::Failed,
+            () if has_condition(RequestConditionType::Denied) => CsrState::Denied,
+            () if has_condition(RequestConditionType::Approved) => CsrState::Approved,
             () => CsrState::Pending,
         }
     }
 
     /// The condition of this type.
-    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+    pub fn condition(&self, kind: RequestConditionType) -> Option<&Condition> {
         conditions::find(&self.status.conditions, kind)
     }
 
     /// The merge patch of the status that appends a true condition.
     pub(crate) fn status_with_condition(
         &self,
-        kind: &str,
+        kind: RequestConditionType,
         reason: &str,
         message: &str,
         now: Timestamp,
@@ -83,7 +88,7 @@ impl CertificateSigningRequest {
         let mut conditions = self.status.conditions.clone();
         conditions.push(Condition {
             last_update_time: Some(time_text(now)),
-            ..Condition::new(kind, "True", reason, message, now)
+            ..Condition::new(kind, ConditionStatus::True, reason, message, now)
         });
         json!({"conditions": conditions})
     }
@@ -109,7 +114,10 @@ impl CertificateSigningRequest {
     /// keys need, may be added.
     pub fn has_usages(&self, usages: [CertificateUsage; 2]) -> bool {
         let encipherment = CertificateUsage::KeyEncipherment.as_str();
-        let others = || self.spec.usages.iter().filter(|u| *u != encipherment);
+        let others = || {
+            let all = self.spec.usages.iter().map(OpenEnum::as_str);
+            all.filter(|u| *u != encipherment)
+        };
         usages.iter().all(|u| others().any(|a| a == u.as_str()))
             && others().all(|a| usages.iter().any(|u| a == u.as_str()))
     }
@@ -150,7 +158,7 @@ pub(crate) mod tests {
         ];
         let has_client_usages = |usages: &[&str]| {
             let mut r = CertificateSigningRequest::default();
-            r.spec.usages = usages.iter().map(|u| (*u).to_owned()).collect();
+            r.spec.usages = usages.iter().map(|u| (*u).into()).collect();
             r.has_usages(client)
         };
         assert!(has_client_usages(&["client auth", "digital signature"]));

@@ -2,16 +2,17 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
+use kontiki_api::apps_v1::DaemonSetUpdateStrategyType;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::workload::{DeploymentStrategy, selector, template};
+use super::workload::{RollingUpdate, selector, template};
 
 /// A DaemonSet.
-#[view]
+#[view(of = apps_v1::DaemonSet)]
 pub struct DaemonSet {
     pub metadata: ObjectMeta,
     pub spec: DaemonSetSpec,
@@ -19,17 +20,25 @@ pub struct DaemonSet {
 }
 
 /// The spec of a DaemonSet. The template is only parsed when it is needed.
-#[view]
+#[view(of = apps_v1::DaemonSetSpec)]
 pub struct DaemonSetSpec {
     pub min_ready_seconds: i32,
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
-    pub update_strategy: DeploymentStrategy,
+    pub update_strategy: DaemonSetUpdateStrategy,
     pub template: Option<Box<RawValue>>,
 }
 
+/// How a DaemonSet replaces its pods.
+#[view(of = apps_v1::DaemonSetUpdateStrategy)]
+pub struct DaemonSetUpdateStrategy {
+    #[serde(rename = "type")]
+    pub kind: OpenEnum<DaemonSetUpdateStrategyType>,
+    pub rolling_update: Option<RollingUpdate>,
+}
+
 /// The status of a DaemonSet, without its conditions.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = apps_v1::DaemonSetStatus, PartialEq, Eq, Serialize)]
 pub struct DaemonSetStatus {
     pub observed_generation: i64,
     pub desired_number_scheduled: i32,

@@ -3,10 +3,15 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
+use kontiki_api::batch_v1::{
+    CompletionMode, ConcurrencyPolicy, JobConditionType, PodFailurePolicyAction,
+    PodFailurePolicyOnExitCodesOperator, PodReplacementPolicy,
+};
 use kontiki_api::conditions::Condition;
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 pub(crate) use kontiki_reconcile::pod::job::{
     COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, TRACKING_FINALIZER,
@@ -18,7 +23,7 @@ use serde_json::value::RawValue;
 use super::workload::{selector, template};
 
 /// A Job.
-#[view]
+#[view(of = batch_v1::Job)]
 pub struct Job {
     pub metadata: ObjectMeta,
     pub spec: JobSpec,
@@ -26,18 +31,18 @@ pub struct Job {
 }
 
 /// The spec of a Job. The template is only parsed when it is needed.
-#[view]
+#[view(of = batch_v1::JobSpec)]
 pub struct JobSpec {
     pub parallelism: Option<i32>,
     pub completions: Option<i32>,
-    pub completion_mode: String,
+    pub completion_mode: OpenEnum<CompletionMode>,
     pub active_deadline_seconds: Option<i64>,
     pub backoff_limit: Option<i32>,
     pub backoff_limit_per_index: Option<i32>,
     pub max_failed_indexes: Option<i32>,
     pub pod_failure_policy: Option<PodFailurePolicy>,
     pub success_policy: Option<SuccessPolicy>,
-    pub pod_replacement_policy: String,
+    pub pod_replacement_policy: OpenEnum<PodReplacementPolicy>,
     #[serde(deserialize_with = "null_is_default")]
     pub suspend: bool,
     pub managed_by: Option<String>,
@@ -47,42 +52,42 @@ pub struct JobSpec {
 }
 
 /// `spec.podFailurePolicy`.
-#[view]
+#[view(of = batch_v1::PodFailurePolicy)]
 pub struct PodFailurePolicy {
     pub rules: Vec<PodFailurePolicyRule>,
 }
 
 /// One of `spec.podFailurePolicy.rules`.
-#[view]
+#[view(of = batch_v1::PodFailurePolicyRule)]
 pub struct PodFailurePolicyRule {
-    pub action: String,
+    pub action: OpenEnum<PodFailurePolicyAction>,
     pub on_exit_codes: Option<OnExitCodes>,
     pub on_pod_conditions: Vec<PodConditionStatus>,
 }
 
 /// The exit codes that a rule applies to.
-#[view]
+#[view(of = batch_v1::PodFailurePolicyOnExitCodesRequirement)]
 pub struct OnExitCodes {
     pub container_name: Option<String>,
-    pub operator: String,
+    pub operator: OpenEnum<PodFailurePolicyOnExitCodesOperator>,
     pub values: Vec<i32>,
 }
 
 /// `spec.successPolicy`.
-#[view]
+#[view(of = batch_v1::SuccessPolicy)]
 pub struct SuccessPolicy {
     pub rules: Vec<SuccessPolicyRule>,
 }
 
 /// One of `spec.successPolicy.rules`.
-#[view]
+#[view(of = batch_v1::SuccessPolicyRule)]
 pub struct SuccessPolicyRule {
     pub succeeded_indexes: Option<String>,
     pub succeeded_count: Option<i32>,
 }
 
 /// The status of a Job.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = batch_v1::JobStatus, PartialEq, Eq, Serialize)]
 pub struct JobStatus {
     pub start_time: Option<String>,
     pub completion_time: Option<String>,
@@ -115,7 +120,7 @@ pub struct JobStatus {
 
 /// `status.uncountedTerminatedPods`: uids of pods that have terminated, and are not in the counters
 /// yet.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = batch_v1::UncountedTerminatedPods, PartialEq, Eq, Serialize)]
 pub struct UncountedTerminatedPods {
     #[serde(serialize_with = "default_is_null")]
     pub succeeded: Vec<String>,
@@ -149,19 +154,19 @@ impl Job {
 
     /// Whether each pod of the Job has a completion index.
     pub fn is_indexed(&self) -> bool {
-        self.spec.completion_mode == "Indexed"
+        self.spec.completion_mode == CompletionMode::Indexed
     }
 
     /// The condition of this type, if it is true.
-    pub fn true_condition(&self, kind: &str) -> Option<&Condition> {
+    pub fn true_condition(&self, kind: JobConditionType) -> Option<&Condition> {
         let mut conditions = self.status.conditions.iter();
-        conditions.find(|c| c.kind == kind && c.status == "True")
+        conditions.find(|c| c.is(kind) && c.status == ConditionStatus::True)
     }
 
     /// The final condition of a finished Job: `Complete` or `Failed`.
     pub fn finished_condition(&self) -> Option<&Condition> {
-        self.true_condition("Complete")
-            .or_else(|| self.true_condition("Failed"))
+        self.true_condition(JobConditionType::Complete)
+            .or_else(|| self.true_condition(JobConditionType::Failed))
     }
 
     /// Whether another controller manages the Job (`spec.managedBy`).
@@ -172,7 +177,7 @@ impl Job {
 }
 
 /// A CronJob. The template of its Jobs is only parsed when it is needed.
-#[view]
+#[view(of = batch_v1::CronJob)]
 pub struct CronJob {
     pub metadata: ObjectMeta,
     pub spec: CronJobSpec,
@@ -180,12 +185,12 @@ pub struct CronJob {
 }
 
 /// The spec of a CronJob.
-#[view]
+#[view(of = batch_v1::CronJobSpec)]
 pub struct CronJobSpec {
     pub schedule: String,
     pub time_zone: Option<String>,
     pub starting_deadline_seconds: Option<i64>,
-    pub concurrency_policy: String,
+    pub concurrency_policy: OpenEnum<ConcurrencyPolicy>,
     #[serde(deserialize_with = "null_is_default")]
     pub suspend: bool,
     pub job_template: Option<Box<RawValue>>,
@@ -194,7 +199,7 @@ pub struct CronJobSpec {
 }
 
 /// The status of a CronJob.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = batch_v1::CronJobStatus, PartialEq, Eq, Serialize)]
 pub struct CronJobStatus {
     #[serde(serialize_with = "default_is_null")]
     pub active: Vec<ActiveJob>,
@@ -203,7 +208,7 @@ pub struct CronJobStatus {
 }
 
 /// A reference to a running Job.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = core_v1::ObjectReference, PartialEq, Eq, Serialize)]
 pub struct ActiveJob {
     pub api_version: String,
     pub kind: String,

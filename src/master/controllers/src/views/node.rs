@@ -5,14 +5,14 @@
 use kontiki_api::{ObjectMeta, view};
 
 /// A Lease, which kubelets renew as a heartbeat.
-#[view]
+#[view(of = coordination_v1::Lease)]
 pub struct Lease {
     pub metadata: ObjectMeta,
     pub spec: LeaseSpec,
 }
 
 /// The spec of a Lease.
-#[view]
+#[view(of = coordination_v1::LeaseSpec)]
 pub struct LeaseSpec {
     pub renew_time: Option<String>,
 }

@@ -7,7 +7,7 @@ use kontiki_api::{ObjectMeta, view};
 use kontiki_json::Value;
 
 /// A ResourceQuota, with spec and status as JSON.
-#[view(PartialEq)]
+#[view(of = core_v1::ResourceQuota, PartialEq)]
 pub struct ResourceQuota {
     pub metadata: ObjectMeta,
     pub spec: Value,

@@ -4,7 +4,7 @@ use kontiki_api::{ObjectMeta, view};
 use kontiki_json::Value;
 
 /// A ControllerRevision.
-#[view]
+#[view(of = apps_v1::ControllerRevision)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ControllerRevision {
     pub metadata: ObjectMeta,

@@ -3,22 +3,24 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::core_v1::Protocol;
+use kontiki_api::discovery_v1::AddressType;
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 use kontiki_reconcile::views::{EndpointConditions, EndpointHints};
 use serde::Serialize;
 
 /// An EndpointSlice.
-#[view]
+#[view(of = discovery_v1::EndpointSlice)]
 pub struct EndpointSlice {
     pub metadata: ObjectMeta,
-    pub address_type: String,
+    pub address_type: OpenEnum<AddressType>,
     pub endpoints: Vec<Endpoint>,
     pub ports: Vec<EndpointPort>,
 }
 
 /// An endpoint of a slice.
-#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[view(of = discovery_v1::Endpoint, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Endpoint {
     pub addresses: Vec<String>,
     pub conditions: EndpointConditions,
@@ -35,7 +37,7 @@ pub struct Endpoint {
 }
 
 /// The pod that an endpoint refers to.
-#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[view(of = core_v1::ObjectReference, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct TargetRef {
     pub kind: String,
     pub namespace: String,
@@ -44,17 +46,17 @@ pub struct TargetRef {
 }
 
 /// A port of a slice.
-#[view(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[view(of = discovery_v1::EndpointPort, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EndpointPort {
     pub name: Option<String>,
-    pub protocol: Option<String>,
+    pub protocol: Option<OpenEnum<Protocol>>,
     pub port: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app_protocol: Option<String>,
 }
 
 /// An Endpoints object, with its subsets as JSON.
-#[view]
+#[view(of = core_v1::Endpoints)]
 pub struct Endpoints {
     pub metadata: ObjectMeta,
     pub subsets: Vec<Value>,

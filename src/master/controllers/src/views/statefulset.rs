@@ -2,8 +2,12 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
+use kontiki_api::apps_v1::{
+    PersistentVolumeClaimRetentionPolicyType, PodManagementPolicyType,
+    StatefulSetUpdateStrategyType,
+};
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -11,7 +15,7 @@ use serde_json::value::RawValue;
 use super::workload::{selector, template};
 
 /// A StatefulSet.
-#[view]
+#[view(of = apps_v1::StatefulSet)]
 pub struct StatefulSet {
     pub metadata: ObjectMeta,
     pub spec: StatefulSetSpec,
@@ -19,12 +23,12 @@ pub struct StatefulSet {
 }
 
 /// The spec of a StatefulSet. The template is only parsed when it is needed.
-#[view]
+#[view(of = apps_v1::StatefulSetSpec)]
 pub struct StatefulSetSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
     pub service_name: String,
-    pub pod_management_policy: String,
+    pub pod_management_policy: OpenEnum<PodManagementPolicyType>,
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
     pub ordinals: StatefulSetOrdinals,
@@ -35,35 +39,35 @@ pub struct StatefulSetSpec {
 }
 
 /// `spec.ordinals`.
-#[view(Copy)]
+#[view(of = apps_v1::StatefulSetOrdinals, Copy)]
 pub struct StatefulSetOrdinals {
     pub start: i32,
 }
 
 /// `spec.updateStrategy`.
-#[view]
+#[view(of = apps_v1::StatefulSetUpdateStrategy)]
 pub struct StatefulSetUpdateStrategy {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: OpenEnum<StatefulSetUpdateStrategyType>,
     pub rolling_update: Option<StatefulSetRollingUpdate>,
 }
 
 /// `spec.updateStrategy.rollingUpdate`.
-#[view]
+#[view(of = apps_v1::RollingUpdateStatefulSetStrategy)]
 pub struct StatefulSetRollingUpdate {
     pub partition: i32,
     pub max_unavailable: Option<Value>,
 }
 
 /// `spec.persistentVolumeClaimRetentionPolicy`: `Retain` or `Delete`.
-#[view]
+#[view(of = apps_v1::StatefulSetPersistentVolumeClaimRetentionPolicy)]
 pub struct ClaimRetentionPolicy {
-    pub when_deleted: String,
-    pub when_scaled: String,
+    pub when_deleted: OpenEnum<PersistentVolumeClaimRetentionPolicyType>,
+    pub when_scaled: OpenEnum<PersistentVolumeClaimRetentionPolicyType>,
 }
 
 /// The status of a StatefulSet, without its conditions.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = apps_v1::StatefulSetStatus, PartialEq, Eq, Serialize)]
 pub struct StatefulSetStatus {
     pub observed_generation: i64,
     pub replicas: i32,

@@ -6,18 +6,19 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::core_v1::SecretType;
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kontiki_reconcile::Selection;
 
 /// The Secret of a bootstrap token.
-#[view]
+#[view(of = core_v1::Secret)]
 pub struct BootstrapTokenSecret {
     /// The object's metadata.
     pub metadata: ObjectMeta,
     /// The type of the Secret.
-    pub r#type: String,
+    pub r#type: OpenEnum<SecretType>,
     data: BTreeMap<String, String>,
 }
 
@@ -72,7 +73,7 @@ impl BootstrapTokenSecret {
     pub fn signing_token(&self, now: Timestamp) -> Option<BootstrapToken> {
         let token =
             BootstrapToken::for_signing(self.value("token-id"), self.value("token-secret"))?;
-        let signs = self.r#type == SECRET_TYPE
+        let signs = self.r#type == SecretType::BootstrapKubernetesIoToken
             && self.metadata.name == format!("{SECRET_PREFIX}{}", token.id())
             && !self.metadata.is_deleting()
             && self.value("usage-bootstrap-signing") == "true"

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_api::apps_v1::DeploymentStrategyType;
 use kontiki_api::conditions::Condition;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_json::Value;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 /// A ReplicaSet or ReplicationController.
-#[view]
+#[view(of = apps_v1::ReplicaSet)]
 pub struct ReplicaSet {
     pub metadata: ObjectMeta,
     pub spec: ReplicaSetSpec,
@@ -21,7 +22,7 @@ pub struct ReplicaSet {
 }
 
 /// The spec of a ReplicaSet. The template is only parsed when it is needed.
-#[view]
+#[view(of = apps_v1::ReplicaSetSpec)]
 pub struct ReplicaSetSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -50,7 +51,7 @@ fn deserialize_selector_or_labels<'de, D: Deserializer<'de>>(
 }
 
 /// The status of a ReplicaSet.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = apps_v1::ReplicaSetStatus, PartialEq, Eq, Serialize)]
 pub struct ReplicaSetStatus {
     pub replicas: i32,
     pub fully_labeled_replicas: i32,
@@ -89,7 +90,7 @@ pub(super) fn template(t: Option<&RawValue>) -> Value {
 }
 
 /// A Deployment.
-#[view]
+#[view(of = apps_v1::Deployment)]
 pub struct Deployment {
     pub metadata: ObjectMeta,
     pub spec: DeploymentSpec,
@@ -97,7 +98,7 @@ pub struct Deployment {
 }
 
 /// The spec of a Deployment. The template is only parsed when it is needed.
-#[view]
+#[view(of = apps_v1::DeploymentSpec)]
 pub struct DeploymentSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -110,22 +111,22 @@ pub struct DeploymentSpec {
 }
 
 /// `spec.strategy`.
-#[view]
+#[view(of = apps_v1::DeploymentStrategy)]
 pub struct DeploymentStrategy {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: OpenEnum<DeploymentStrategyType>,
     pub rolling_update: Option<RollingUpdate>,
 }
 
 /// `spec.strategy.rollingUpdate`: integers or percentages.
-#[view]
+#[view(of = [apps_v1::RollingUpdateDaemonSet, apps_v1::RollingUpdateDeployment])]
 pub struct RollingUpdate {
     pub max_surge: Option<Value>,
     pub max_unavailable: Option<Value>,
 }
 
 /// The status of a Deployment.
-#[view(PartialEq, Eq, Serialize)]
+#[view(of = apps_v1::DeploymentStatus, PartialEq, Eq, Serialize)]
 pub struct DeploymentStatus {
     pub observed_generation: i64,
     pub replicas: i32,

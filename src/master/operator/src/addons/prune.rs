@@ -31,12 +31,12 @@ const STATEFUL_KINDS: [(&str, &str); 10] = [
 const PROTECTABLE_KINDS: [(&str, &str); 2] = [("v1", "Secret"), ("v1", "ConfigMap")];
 
 /// An object of any kind.
-#[view]
+#[view(unchecked)]
 pub(super) struct LiveObject {
     pub(super) metadata: LiveMetadata,
 }
 
-#[view]
+#[view(of = meta_v1::ObjectMeta)]
 pub(super) struct LiveMetadata {
     pub(super) uid: String,
     name: String,
@@ -49,24 +49,24 @@ pub(super) struct LiveMetadata {
 }
 
 /// An object of the [`STATEFUL_KINDS`] as it is listed.
-#[view]
+#[view(of = core_v1::PersistentVolume)]
 struct ListedObject {
     metadata: LiveMetadata,
     spec: ListedSpec,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeSpec)]
 struct ListedSpec {
     claim_ref: Option<ClaimRef>,
 }
 
-#[view]
+#[view(of = core_v1::ObjectReference)]
 struct ClaimRef {
     namespace: String,
     name: String,
 }
 
-#[view]
+#[view(of = meta_v1::ManagedFieldsEntry)]
 struct ManagedFields {
     manager: String,
     fields_v1: Map,

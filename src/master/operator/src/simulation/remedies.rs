@@ -3,6 +3,7 @@
 //! stuck in silence, or blames something else, does not converge.
 
 use kontiki_api::conditions;
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_cluster::{RETRY_ANNOTATION, SKIP_ANNOTATION, UP_TO_DATE, reason};
 
 use super::cas::Cas;
@@ -91,7 +92,7 @@ impl World {
         }
         let is_green = [UP_TO_DATE, "Healthy"]
             .iter()
-            .all(|kind| self.condition(kind).status == "True");
+            .all(|kind| self.condition(kind).status == ConditionStatus::True);
         (liars.is_empty() && !is_green).then(|| "the status denies it".into())
     }
 
@@ -156,8 +157,8 @@ impl World {
         let config = self.store.config.clone();
         let version = config.spec.version.as_ref()?;
         let is_undone = state.reason == reason::ROLLED_BACK;
-        let is_harmed =
-            self.store.record.rollout.is_none() && self.condition("Healthy").status == "False";
+        let is_harmed = self.store.record.rollout.is_none()
+            && self.condition("Healthy").status == ConditionStatus::False;
         if (is_undone || is_harmed) && !Effect::all_of(version, &config.spec.settings).is_empty() {
             let serial = self.next_serial();
             self.edit(|c| {

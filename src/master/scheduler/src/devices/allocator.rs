@@ -16,6 +16,7 @@ mod tests;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use kontiki_api::resource_v1::DeviceAllocationMode;
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_cel::{DeviceSelector, EvaluationError};
 use kontiki_reconcile::devices::{
@@ -245,7 +246,7 @@ impl<'a> Search<'a> {
         let end = all.partition_point(|a| a.request_index <= request);
         for alternative in first..end {
             let spec = self.alternatives[alternative].spec;
-            let is_satisfied = if spec.allocation_mode == "All" {
+            let is_satisfied = if spec.allocation_mode == DeviceAllocationMode::All {
                 self.pick_all(alternative)?
             } else {
                 self.is_within_device_limits(alternative, requested_count(spec))

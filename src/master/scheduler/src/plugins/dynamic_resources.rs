@@ -53,7 +53,8 @@ pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceC
         if claim.metadata.is_deleting() {
             return Err(format!("resourceclaim {name:?} is being deleted"));
         }
-        entry.check_owner(metadata, &claim.metadata)?;
+        let owned = entry.check_owner(metadata, &claim.metadata);
+        owned.map_err(|e| e.to_string())?;
         if !claims.iter().any(|c| Arc::ptr_eq(c, claim)) {
             claims.push(claim.clone());
         }

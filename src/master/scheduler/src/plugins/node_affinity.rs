@@ -1,6 +1,7 @@
 //! The plugin `NodeAffinity`: filters and scores nodes by the pod's node selector and node
 //! affinity, and by the profile's `addedAffinity`.
 
+use kontiki_api::core_v1::NodeSelectorOperator;
 use kontiki_api::node_selector::NodeSelectorTerm;
 
 use super::Profile;
@@ -42,7 +43,7 @@ fn names_of_term(term: &NodeSelectorTerm) -> Option<Vec<&str>> {
     let mut lists = term
         .match_fields
         .iter()
-        .filter(|r| r.key == "metadata.name" && r.operator == "In")
+        .filter(|r| r.key == "metadata.name" && r.operator == NodeSelectorOperator::In)
         .map(|r| &r.values);
     let mut names: Vec<&str> = lists.next()?.iter().map(String::as_str).collect();
     for other in lists {

@@ -1,7 +1,8 @@
 //! The plugin `NodeUnschedulable`: cordoned nodes only accept pods that tolerate the taint
 //! `node.kubernetes.io/unschedulable`.
 
-use kontiki_api::taints::{NO_SCHEDULE, Taint, UNSCHEDULABLE, is_tolerated};
+use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::taints::{Taint, UNSCHEDULABLE, is_tolerated};
 
 use super::{NodeRejection, Plugin};
 use crate::cluster_event::ClusterEvent;
@@ -15,7 +16,7 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), NodeRejection> {
     }
     let taint = Taint {
         key: UNSCHEDULABLE.into(),
-        effect: NO_SCHEDULE.into(),
+        effect: TaintEffect::NoSchedule.into(),
         ..Taint::default()
     };
     if is_tolerated(&pod.spec.tolerations, &taint) {

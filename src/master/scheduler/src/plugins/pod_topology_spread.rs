@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use kontiki_api::core_v1::NodeInclusionPolicy;
+use kontiki_api::core_v1::UnsatisfiableConstraintAction::{self, DoNotSchedule, ScheduleAnyway};
 use kontiki_api::labels::Selector;
 use kontiki_api::well_known::{HOSTNAME_LABEL, ZONE_LABEL};
 
@@ -28,8 +30,6 @@ const SPREAD_CONTROLLERS: [(&str, &str); 3] = [
     ("apps/v1", "ReplicaSet"),
     ("apps/v1", "StatefulSet"),
 ];
-const DO_NOT_SCHEDULE: &str = "DoNotSchedule";
-const SCHEDULE_ANYWAY: &str = "ScheduleAnyway";
 
 /// A constraint, and the pods that it counts.
 #[derive(Clone, Debug)]
@@ -50,8 +50,8 @@ impl Constraint {
             domains: cache.topology_domains(&c.topology_key),
             max_skew: c.max_skew,
             min_domains: c.min_domains.unwrap_or(1),
-            honors_affinity: c.node_affinity_policy.as_deref() != Some("Ignore"),
-            honors_taints: c.node_taints_policy.as_deref() == Some("Honor"),
+            honors_affinity: c.node_affinity_policy != NodeInclusionPolicy::Ignore,
+            honors_taints: c.node_taints_policy == NodeInclusionPolicy::Honor,
             filter,
         }
     }
@@ -95,7 +95,11 @@ impl Constraint {
 }
 
 /// The constraints in `spec.topologySpreadConstraints` with this `whenUnsatisfiable`.
-fn explicit_constraints(pod: &Pod, when: &str, cache: &SchedulerCache) -> Vec<Constraint> {
+fn explicit_constraints(
+    pod: &Pod,
+    when: UnsatisfiableConstraintAction,
+    cache: &SchedulerCache,
+) -> Vec<Constraint> {
     let given = pod.spec.topology_spread_constraints.iter();
     let given = given.filter(|c| c.when_unsatisfiable == when);
     given
@@ -120,11 +124,11 @@ fn in_namespace(pod: &Pod, labels: Selector) -> PodFilter {
 /// The profile's constraints for the pods of the same Services and controller.
 fn default_constraints(
     pod: &Pod,
-    when: &str,
+    when: UnsatisfiableConstraintAction,
     cache: &SchedulerCache,
     profile: &Profile,
 ) -> Vec<Constraint> {
-    if profile.default_constraints.is_none() && when != SCHEDULE_ANYWAY {
+    if profile.default_constraints.is_none() && when != ScheduleAnyway {
         return Vec::new();
     }
     let controller = pod.metadata.controller().filter(|o| {
@@ -142,7 +146,7 @@ fn default_constraints(
     let system_default = |(key, max_skew): (&str, i64)| TopologySpreadConstraint {
         max_skew,
         topology_key: key.to_owned(),
-        when_unsatisfiable: SCHEDULE_ANYWAY.to_owned(),
+        when_unsatisfiable: ScheduleAnyway.into(),
         ..TopologySpreadConstraint::default()
     };
     let defaults = match &profile.default_constraints {
@@ -157,7 +161,7 @@ fn default_constraints(
 
 fn constraints(
     pod: &Pod,
-    when: &str,
+    when: UnsatisfiableConstraintAction,
     cache: &SchedulerCache,
     profile: &Profile,
 ) -> Vec<Constraint> {
@@ -218,7 +222,7 @@ pub struct PreFilterState(Vec<CountedConstraint>);
 impl PreFilterState {
     /// Counts the existing pods for the constraints of a pod.
     pub fn new(pod: &Pod, cache: &SchedulerCache, profile: &Profile) -> PreFilterState {
-        let required = constraints(pod, DO_NOT_SCHEDULE, cache, profile);
+        let required = constraints(pod, DoNotSchedule, cache, profile);
         if required.is_empty() {
             return PreFilterState::default();
         }
@@ -313,7 +317,7 @@ pub fn score(
     cache: &SchedulerCache,
     profile: &Profile,
 ) -> Vec<i64> {
-    let preferred = constraints(pod, SCHEDULE_ANYWAY, cache, profile);
+    let preferred = constraints(pod, ScheduleAnyway, cache, profile);
     if preferred.is_empty() {
         return vec![0; nodes.len()];
     }
@@ -470,7 +474,7 @@ mod tests {
         )
     }
 
-    fn spread(when: &str, more: &Value) -> Pod {
+    fn spread(when: UnsatisfiableConstraintAction, more: &Value) -> Pod {
         let mut c = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": when,
             "labelSelector": {"matchLabels": {"app": "x"}}});
         c.as_object_mut()
@@ -499,7 +503,7 @@ mod tests {
             vec![node_in_zone("n1", "a"), node_in_zone("n2", "b"), unlabelled],
             vec![(app_pod("q"), "n1")],
         );
-        let p = spread(DO_NOT_SCHEDULE, &json!({}));
+        let p = spread(DoNotSchedule, &json!({}));
         assert_eq!(fits_by_node(&p, &c), [false, true, false]);
         let state = PreFilterState::new(&p, &c, &Profile::default());
         assert!(
@@ -508,9 +512,9 @@ mod tests {
                 .expect_err("the node has no zone label")
                 .is_resolvable_by_preemption
         );
-        let few = spread(DO_NOT_SCHEDULE, &json!({"minDomains": 3}));
+        let few = spread(DoNotSchedule, &json!({"minDomains": 3}));
         assert_eq!(fits_by_node(&few, &c), [false, true, false]);
-        let all = spread(DO_NOT_SCHEDULE, &json!({"labelSelector": {}}));
+        let all = spread(DoNotSchedule, &json!({"labelSelector": {}}));
         assert_eq!(
             fits_by_node(&all, &c),
             [true, true, false],
@@ -525,16 +529,16 @@ mod tests {
         let nodes = vec![node_in_zone("n1", "a"), node_in_zone("n2", "b"), empty];
         let pods = vec![(app_pod("q"), "n1"), (app_pod("r"), "n2")];
         let c = cache_with(nodes, pods);
-        let ignoring = spread(DO_NOT_SCHEDULE, &json!({}));
+        let ignoring = spread(DoNotSchedule, &json!({}));
         assert_eq!(
             fits_by_node(&ignoring, &c),
             [false; 3],
             "the zone c has no pod"
         );
-        let honoring = spread(DO_NOT_SCHEDULE, &json!({"nodeTaintsPolicy": "Honor"}));
+        let honoring = spread(DoNotSchedule, &json!({"nodeTaintsPolicy": "Honor"}));
         assert_eq!(fits_by_node(&honoring, &c), [true, true, false]);
         let selecting = |policy: &str| {
-            let mut p = spread(DO_NOT_SCHEDULE, &json!({"nodeAffinityPolicy": policy}));
+            let mut p = spread(DoNotSchedule, &json!({"nodeAffinityPolicy": policy}));
             Arc::make_mut(&mut p.spec).node_selector = [("zone".to_owned(), "a".to_owned())].into();
             p
         };
@@ -548,7 +552,7 @@ mod tests {
             vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")],
             vec![(app_pod("q"), "n1"), (app_pod("r"), "n1")],
         );
-        let p = spread(SCHEDULE_ANYWAY, &json!({}));
+        let p = spread(ScheduleAnyway, &json!({}));
         assert_eq!(fits_by_node(&p, &c), [true, true]);
         let scores = scores(&p, &c);
         assert!(scores[1] > scores[0], "{scores:?}");
@@ -585,7 +589,7 @@ mod tests {
             vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")],
             vec![(versioned("q", "1"), "n1")],
         );
-        let mut p = spread(DO_NOT_SCHEDULE, &json!({"matchLabelKeys": ["v"]}));
+        let mut p = spread(DoNotSchedule, &json!({"matchLabelKeys": ["v"]}));
         p.metadata.labels.insert("v".into(), "2".into());
         assert_eq!(fits_by_node(&p, &c), [true, true]);
     }

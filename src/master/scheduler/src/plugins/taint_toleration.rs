@@ -1,7 +1,8 @@
 //! The plugin `TaintToleration`: filters and scores nodes by the taints that the pod does not
 //! tolerate.
 
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, is_tolerated};
+use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::taints::is_tolerated;
 
 use super::{NodeRejection, Plugin};
 use crate::cluster_event::ClusterEvent;
@@ -11,11 +12,16 @@ use crate::pod::Pod;
 /// Rejects nodes with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate.
 /// Preemption cannot resolve that.
 pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), NodeRejection> {
-    let forbids_scheduling = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
+    let forbids_scheduling = |effect| {
+        matches!(
+            effect,
+            Some(TaintEffect::NoSchedule | TaintEffect::NoExecute)
+        )
+    };
     if node
         .taints
         .iter()
-        .all(|t| !forbids_scheduling(&t.effect) || is_tolerated(&pod.spec.tolerations, t))
+        .all(|t| !forbids_scheduling(t.effect.variant()) || is_tolerated(&pod.spec.tolerations, t))
     {
         return Ok(());
     }
@@ -27,10 +33,9 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), NodeRejection> {
 
 /// The number of `PreferNoSchedule` taints that the pod does not tolerate. Fewer are better.
 pub fn score(pod: &Pod, node: &SchedulerNode) -> i64 {
-    let untolerated = node
-        .taints
-        .iter()
-        .filter(|t| t.effect == PREFER_NO_SCHEDULE && !is_tolerated(&pod.spec.tolerations, t));
+    let untolerated = node.taints.iter().filter(|t| {
+        t.effect == TaintEffect::PreferNoSchedule && !is_tolerated(&pod.spec.tolerations, t)
+    });
     i64::try_from(untolerated.count()).unwrap_or(i64::MAX)
 }
 
@@ -57,12 +62,12 @@ mod tests {
             )
         };
         let p = pod("p", &json!({}), &json!({}));
-        assert!(filter(&p, &n(NO_SCHEDULE)).is_err() && filter(&p, &n(NO_EXECUTE)).is_err());
-        assert!(filter(&p, &n(PREFER_NO_SCHEDULE)).is_ok());
+        assert!(filter(&p, &n("NoSchedule")).is_err() && filter(&p, &n("NoExecute")).is_err());
+        assert!(filter(&p, &n("PreferNoSchedule")).is_ok());
         assert_eq!(
             (
-                score(&p, &n(PREFER_NO_SCHEDULE)),
-                score(&p, &n(NO_SCHEDULE))
+                score(&p, &n("PreferNoSchedule")),
+                score(&p, &n("NoSchedule"))
             ),
             (1, 0)
         );
@@ -71,6 +76,6 @@ mod tests {
             &json!({}),
             &json!({"tolerations": [{"operator": "Exists"}]}),
         );
-        assert!(filter(&tolerating, &n(NO_SCHEDULE)).is_ok());
+        assert!(filter(&tolerating, &n("NoSchedule")).is_ok());
     }
 }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes::{self, DATA_SOURCE_NODE_ANNOTATION};
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
@@ -188,7 +189,7 @@ fn find_claim(
             format!("persistentvolumeclaim {name:?} not found")
         });
     };
-    if found.status.phase == "Lost" {
+    if found.status.phase == PersistentVolumeClaimPhase::Lost {
         let volume = &found.spec.volume_name;
         return Err(format!(
             "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"

@@ -1,14 +1,13 @@
 //! The plugin `VolumeRestrictions`: only one pod may use a `ReadWriteOncePod` claim, and some
 //! network disks cannot be used twice on a node.
 
+use kontiki_api::core_v1::PersistentVolumeAccessMode;
 use kontiki_reconcile::View;
 
 use super::{NodeRejection, Plugin, PodDelta};
 use crate::cache::{NodeInfo, SchedulerCache};
 use crate::cluster_event::ClusterEvent;
 use crate::pod::Pod;
-
-const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
 /// The number of uses of the pod's `ReadWriteOncePod` claims by other pods.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +37,7 @@ impl PreFilterState {
                 .spec
                 .access_modes
                 .iter()
-                .any(|m| m == READ_WRITE_ONCE_POD)
+                .any(|m| *m == PersistentVolumeAccessMode::ReadWriteOncePod)
             {
                 out.uses += i64::from(cache.is_pvc_used(&object.metadata().key()));
                 out.exclusive_claims.push(name.clone());

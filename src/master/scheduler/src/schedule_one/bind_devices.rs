@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
 use kontiki_model::metadata_mut;
@@ -77,7 +78,7 @@ fn are_devices_ready(claim: &ResourceClaim) -> Result<bool, String> {
         let statuses = statuses.filter(|s| (&*s.driver, &*s.pool, &*s.device) == device.id());
         let true_condition = |kind: &String| {
             let mut conditions = statuses.clone().flat_map(|s| &s.conditions);
-            conditions.find(|c| c.kind == *kind && c.status == "True")
+            conditions.find(|c| c.kind == *kind && c.status == ConditionStatus::True)
         };
         if let Some(c) = device
             .binding_failure_conditions

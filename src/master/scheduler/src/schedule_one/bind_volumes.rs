@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_json::json;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{
@@ -235,7 +236,9 @@ impl SchedulingLoop {
                 return Err(BindVolumesError::VolumeUnreachable);
             }
         }
-        claims.retain(|c| volume_of(c).is_none() || c.status.phase == "Pending");
+        claims.retain(|c| {
+            volume_of(c).is_none() || c.status.phase == PersistentVolumeClaimPhase::Pending
+        });
         Ok(claims)
     }
 }

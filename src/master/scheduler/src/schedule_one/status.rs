@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::PodStatus;
+use kontiki_model::core_v1::{ConditionStatus, PodConditionType, PodStatus};
 use kontiki_reconcile::{CallError, PatchKind};
 
 use super::SchedulingLoop;
@@ -92,13 +92,19 @@ impl SchedulingLoop {
 
 /// The pod's conditions with `PodScheduled` set to false. `None` if they are unchanged.
 fn with_pod_scheduled(pod: &Pod, message: &str, now: Timestamp) -> Option<Vec<Condition>> {
-    let old = conditions::find(&pod.conditions, "PodScheduled");
-    if old
-        .is_some_and(|c| [&c.status, &c.reason, &c.message] == ["False", "Unschedulable", message])
-    {
+    let old = conditions::find(&pod.conditions, PodConditionType::PodScheduled);
+    if old.is_some_and(|c| {
+        c.status == ConditionStatus::False && c.reason == "Unschedulable" && c.message == message
+    }) {
         return None;
     }
-    let mut condition = Condition::new("PodScheduled", "False", "Unschedulable", message, now);
+    let mut condition = Condition::new(
+        PodConditionType::PodScheduled,
+        ConditionStatus::False,
+        "Unschedulable",
+        message,
+        now,
+    );
     if pod.metadata.generation > 0 {
         condition
             .other

@@ -13,27 +13,27 @@ pub use kontiki_reconcile::views::{CsiDriver, VolumeAttachment};
 use crate::cache_update::CacheUpdate;
 
 /// A CSINode: the drivers of a node.
-#[view]
+#[view(of = storage_v1::CSINode)]
 pub struct CsiNode {
     pub metadata: ObjectMeta,
     pub spec: CsiNodeSpec,
 }
 
 /// The spec of a CSINode.
-#[view]
+#[view(of = storage_v1::CSINodeSpec)]
 pub struct CsiNodeSpec {
     pub drivers: Vec<CsiNodeDriver>,
 }
 
 /// A driver on a node.
-#[view]
+#[view(of = storage_v1::CSINodeDriver)]
 pub struct CsiNodeDriver {
     pub name: String,
     pub allocatable: VolumeLimits,
 }
 
 /// How many volumes of a driver can be attached to a node.
-#[view]
+#[view(of = storage_v1::VolumeNodeResources)]
 pub struct VolumeLimits {
     pub count: Option<usize>,
 }
@@ -47,7 +47,7 @@ impl CsiNode {
 }
 
 /// A CSIStorageCapacity: the free storage of a class for some nodes.
-#[view]
+#[view(of = storage_v1::CSIStorageCapacity)]
 pub struct CsiStorageCapacity {
     pub metadata: ObjectMeta,
     pub storage_class_name: String,

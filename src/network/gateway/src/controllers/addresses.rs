@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::ServiceType;
 use kontiki_api::reserved_ports::{self, GRANTED_PORTS_ANNOTATION};
 use kontiki_api::{ObjectMeta, well_known::GATEWAY_NODE_ROLE_ANNOTATION};
 use kontiki_base::Tasks;
@@ -17,7 +18,8 @@ use crate::node::{NodeGatewayAddress, addresses_with_served_ports, roles, serves
 fn granted(service: &ServiceView) -> BTreeSet<(IpAddr, u16)> {
     let mut ports = reserved_ports::in_annotation(&service.metadata, GRANTED_PORTS_ANNOTATION);
     ports.retain(|port| {
-        service.spec.kind == "LoadBalancer" && service.spec.ports.iter().any(|p| p.port == *port)
+        service.spec.kind == ServiceType::LoadBalancer
+            && service.spec.ports.iter().any(|p| p.port == *port)
     });
     let ingress = service.status.load_balancer.ingress.iter();
     let ips = ingress.filter_map(|entry| entry.ip.parse().ok());

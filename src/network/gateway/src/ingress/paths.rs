@@ -1,5 +1,7 @@
 //! Translates the paths of Ingresses into match conditions and rewrites. No I/O.
 
+use kontiki_api::networking_v1::PathType;
+
 use super::settings::Settings;
 use crate::config::{PathMatch, PathRewrite};
 use crate::regular_expression::{is_special, is_valid_regex};
@@ -8,7 +10,11 @@ use crate::regular_expression::{is_special, is_valid_regex};
 ///
 /// As in ingress-nginx, `use-regex` or a `rewrite-target` with groups turns the paths into
 /// case-insensitive regular expressions.
-pub(super) fn path_match(path: &str, path_type: &str, settings: &Settings) -> Option<PathMatch> {
+pub(super) fn path_match(
+    path: &str,
+    path_type: Option<PathType>,
+    settings: &Settings,
+) -> Option<PathMatch> {
     let path = if path.is_empty() { "/" } else { path };
     let has_groups = settings.rewrite_target.as_deref();
     let has_groups = has_groups.is_some_and(|target| target.contains('$'));
@@ -16,7 +22,7 @@ pub(super) fn path_match(path: &str, path_type: &str, settings: &Settings) -> Op
         let pattern = format!("(?i){path}");
         return is_valid_regex(&pattern).then_some(PathMatch::Regex(pattern));
     }
-    if path_type == "Exact" {
+    if path_type == Some(PathType::Exact) {
         return Some(PathMatch::Exact(path.to_owned()));
     }
     let prefix = path.trim_end_matches('/');

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_api::OpenEnum;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_base::HasIpFamily;
 
@@ -126,13 +127,14 @@ fn candidates(
     // An endpoint can be in two slices while controllers move it. The ready one is used.
     let mut found: BTreeMap<(IpAddr, u16), EndpointCandidate> = BTreeMap::new();
     let relevant = slices.iter().filter(|s| {
-        s.address_type == node.service_cidr.family().name()
+        s.address_type.as_str() == node.service_cidr.family().name()
             && !s.metadata.labels.contains_key(HEADLESS_SERVICE_LABEL)
     });
     for slice in relevant {
         let matching_ports = slice.ports.iter().filter(|p| {
             p.name.as_deref().unwrap_or_default() == port.name
-                && Protocol::parse(p.protocol.as_deref().unwrap_or_default()) == Some(protocol)
+                && Protocol::parse(p.protocol.as_ref().map_or("", OpenEnum::as_str))
+                    == Some(protocol)
         });
         for port_number in matching_ports.filter_map(|p| p.port).filter(|n| *n > 0) {
             for c in slice

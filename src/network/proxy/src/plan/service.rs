@@ -6,6 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use kontiki_api::core_v1::{
+    LoadBalancerIPMode, ServiceAffinity, ServiceExternalTrafficPolicy,
+    ServiceInternalTrafficPolicy, ServiceType,
+};
 use kontiki_api::reserved_ports;
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{HasIpFamily, IpFamily};
@@ -69,7 +73,8 @@ pub fn plan_service(
     };
     let mut local_ready_count = 0;
     for port in &spec.ports {
-        let Some(protocol) = Protocol::parse(&port.protocol).filter(|_| port.port > 0) else {
+        let Some(protocol) = Protocol::parse(port.protocol.as_str()).filter(|_| port.port > 0)
+        else {
             continue;
         };
         let endpoints = CategorizedEndpoints::new(slices, port, protocol, node);
@@ -103,14 +108,16 @@ pub fn plan_service(
         Some(_) if node.uses_bgp => {
             // With BGP, every node that can serve an address announces it.
             !node.is_excluded_from_load_balancers
-                && (spec.external_traffic_policy != "Local" || local_ready_count > 0)
+                && (spec.external_traffic_policy != ServiceExternalTrafficPolicy::Local
+                    || local_ready_count > 0)
         }
         announcer => announcer == Some(&node.node_name),
     };
     if is_built_in && is_announced {
         out.announced_ips = load_balancer_ips(family, service);
     }
-    let has_health_check = spec.kind == "LoadBalancer" && spec.external_traffic_policy == "Local";
+    let has_health_check = spec.kind == ServiceType::LoadBalancer
+        && spec.external_traffic_policy == ServiceExternalTrafficPolicy::Local;
     out.health_check =
         (has_health_check && spec.health_check_node_port > 0).then_some(HealthCheck {
             port: spec.health_check_node_port,
@@ -146,8 +153,8 @@ impl PortRoutes<'_> {
         is_in_range: bool,
         out: &mut Vec<(Frontend, Arc<ServiceRoute>)>,
     ) {
-        let policy = match self.service.spec.internal_traffic_policy.as_deref() {
-            Some("Local") => TrafficPolicy::Local,
+        let policy = match self.service.spec.internal_traffic_policy.variant() {
+            Some(ServiceInternalTrafficPolicy::Local) => TrafficPolicy::Local,
             _ => TrafficPolicy::Cluster,
         };
         let route = Arc::new(ServiceRoute {
@@ -167,7 +174,7 @@ impl PortRoutes<'_> {
         out: &mut Vec<(Frontend, Arc<ServiceRoute>)>,
     ) {
         let spec = &self.service.spec;
-        let mut route = if spec.external_traffic_policy == "Local" {
+        let mut route = if spec.external_traffic_policy == ServiceExternalTrafficPolicy::Local {
             let mut route = self.route(TrafficPolicy::Cluster, Masquerade::NonPodClients);
             route.external_clients_target = Some(self.endpoints.target(TrafficPolicy::Local));
             route
@@ -182,10 +189,14 @@ impl PortRoutes<'_> {
                 first.map(|ip| SocketAddr::new(*ip, self.port.port));
             route
         };
-        let has_node_port = matches!(spec.kind.as_str(), "NodePort" | "LoadBalancer");
+        let has_node_port = matches!(
+            spec.kind.variant(),
+            Some(ServiceType::NodePort | ServiceType::LoadBalancer)
+        );
         let unrestricted = Arc::new(route.clone());
         // Rules outlive the agent, so one for a master's port would keep it from ever coming back.
-        let is_reserved = reserved_ports::component(&self.port.protocol, self.port.port).is_some();
+        let is_reserved =
+            reserved_ports::component(self.port.protocol.as_str(), self.port.port).is_some();
         let external = spec.external_ips.iter().filter(|_| !is_reserved);
         let external = usable_addresses(self.family, external.filter_map(|ip| ip.parse().ok()));
         let mut frontends: Vec<Frontend> = external
@@ -196,7 +207,7 @@ impl PortRoutes<'_> {
             frontends.push(self.frontend(None, self.port.node_port));
         }
         out.extend(frontends.into_iter().map(|f| (f, unrestricted.clone())));
-        if spec.kind == "LoadBalancer" {
+        if spec.kind == ServiceType::LoadBalancer {
             route.source_ranges =
                 parse_source_ranges(self.family, &spec.load_balancer_source_ranges);
             let route = Arc::new(route);
@@ -230,7 +241,7 @@ impl PortRoutes<'_> {
             masquerade,
             external_clients_target: None,
             source_ranges: Vec::new(),
-            affinity_seconds: (spec.session_affinity == "ClientIP").then(affinity),
+            affinity_seconds: (spec.session_affinity == ServiceAffinity::ClientIP).then(affinity),
             scheduler: scheduler
                 .and_then(|name| Scheduler::parse(name))
                 .unwrap_or_default(),
@@ -247,11 +258,11 @@ fn parse_range(family: IpFamily, text: &str) -> Option<IpNet> {
 /// The addresses of the load balancer, without those with `ipMode: Proxy`, whose packets arrive
 /// with another destination.
 fn load_balancer_ips(family: IpFamily, service: &ServiceView) -> Vec<IpAddr> {
-    if service.spec.kind != "LoadBalancer" {
+    if service.spec.kind != ServiceType::LoadBalancer {
         return Vec::new();
     }
     let ingress = service.status.load_balancer.ingress.iter();
-    let by_address = ingress.filter(|i| i.ip_mode.as_deref() != Some("Proxy"));
+    let by_address = ingress.filter(|i| i.ip_mode != LoadBalancerIPMode::Proxy);
     usable_addresses(family, by_address.filter_map(|i| i.ip.parse().ok()))
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_api::ObjectReader;
+use kontiki_api::core_v1::{ServiceAffinity, ServiceType};
 use kontiki_base::budget::Budget;
 use kontiki_json::Value;
 use serde::Deserialize;
@@ -22,13 +23,16 @@ const AFFINITY_RULES: usize = 8;
 
 fn size(service: &ServiceView, endpoints: usize) -> u64 {
     let spec = &service.spec;
-    if spec.cluster_ip == "None" || spec.kind == "ExternalName" {
+    if spec.cluster_ip == "None" || spec.kind == ServiceType::ExternalName {
         return 0;
     }
     let balancers = service.status.load_balancer.ingress.len();
-    let has_node_port = matches!(spec.kind.as_str(), "NodePort" | "LoadBalancer");
+    let has_node_port = matches!(
+        spec.kind.variant(),
+        Some(ServiceType::NodePort | ServiceType::LoadBalancer)
+    );
     let addresses = 1 + usize::from(has_node_port) + spec.external_ips.len() + balancers;
-    let per_endpoint = if spec.session_affinity == "ClientIP" {
+    let per_endpoint = if spec.session_affinity == ServiceAffinity::ClientIP {
         AFFINITY_RULES
     } else {
         1

@@ -1,24 +1,13 @@
 //! Parses image references, and defines pull policies and the reasons of failed pulls. No I/O.
 
-/// The `imagePullPolicy` of a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the values are core/v1's")]
-pub enum PullPolicy {
-    Always,
-    IfNotPresent,
-    Never,
-}
+use kontiki_api::core_v1::PullPolicy;
 
-impl PullPolicy {
-    /// The policy of a spec, or the default for the tag of the image.
-    pub fn of(spec: Option<&str>, image: &str) -> PullPolicy {
-        match spec {
-            Some("Always") => PullPolicy::Always,
-            Some("Never") => PullPolicy::Never,
-            Some("IfNotPresent") => PullPolicy::IfNotPresent,
-            _ if is_latest(image) => PullPolicy::Always,
-            _ => PullPolicy::IfNotPresent,
-        }
+/// The policy of a spec, or the default for the tag of the image.
+pub fn pull_policy(spec: Option<PullPolicy>, image: &str) -> PullPolicy {
+    match spec {
+        Some(policy) => policy,
+        None if is_latest(image) => PullPolicy::Always,
+        None => PullPolicy::IfNotPresent,
     }
 }
 
@@ -39,6 +28,23 @@ const TAG_CHARS_MAX: usize = 128;
 /// The number of hexadecimal digits in a digest, by algorithm.
 const DIGEST_ALGORITHMS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 
+/// Why text is no image reference. The messages are upstream's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReferenceError {
+    /// It looks like the ID of an image.
+    #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
+    ImageId(String),
+    /// This repository has capital letters.
+    #[error("invalid reference format: repository name ({0}) must be lowercase")]
+    Uppercase(String),
+    /// A part has characters that it must not have, or is empty.
+    #[error("invalid reference format")]
+    Format,
+    /// The repository is too long.
+    #[error("repository name must not be more than {REPOSITORY_CHARS_MAX} characters")]
+    TooLong,
+}
+
 /// The parts of an image reference, as in `registry.example/team/web:1.2@sha256:…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageReference<'a> {
@@ -56,25 +62,20 @@ impl<'a> ImageReference<'a> {
     /// Parses a reference.
     ///
     /// # Errors
-    /// The reference is invalid; the message is the same as upstream's.
-    pub fn parse(image: &'a str) -> Result<ImageReference<'a>, String> {
+    /// The reference is invalid.
+    pub fn parse(image: &'a str) -> Result<ImageReference<'a>, ReferenceError> {
         let is_digest = |t: &str, len| {
             let is_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
             t.len() == len && t.bytes().all(is_hex)
         };
         if is_digest(image, 64) {
-            return Err(format!(
-                "invalid repository name ({image}), cannot specify 64-byte hexadecimal strings"
-            ));
+            return Err(ReferenceError::ImageId(image.to_owned()));
         }
         let (registry, rest) = split_registry(image);
         let repository_name = rest.split(':').next().unwrap_or_default();
         if repository_name.chars().any(char::is_uppercase) {
-            return Err(format!(
-                "invalid reference format: repository name ({repository_name}) must be lowercase"
-            ));
+            return Err(ReferenceError::Uppercase(repository_name.to_owned()));
         }
-        let invalid = || Err("invalid reference format".to_owned());
         let (rest, digest) = match rest.split_once('@') {
             Some((rest, digest)) => (rest, Some(digest)),
             None => (rest, None),
@@ -94,12 +95,10 @@ impl<'a> ImageReference<'a> {
             && tag.is_none_or(is_tag)
             && is_digest_valid;
         if !is_valid {
-            return invalid();
+            return Err(ReferenceError::Format);
         }
         if path.len() > REPOSITORY_CHARS_MAX {
-            return Err(format!(
-                "repository name must not be more than {REPOSITORY_CHARS_MAX} characters"
-            ));
+            return Err(ReferenceError::TooLong);
         }
         let is_official = registry == DEFAULT_REGISTRY && !path.contains('/');
         let namespace = if is_official { OFFICIAL_NAMESPACE } else { "" };
@@ -219,7 +218,7 @@ mod tests {
 
     #[test]
     fn the_default_policy_depends_on_the_tag() {
-        let policy = |image: &str| PullPolicy::of(None, image);
+        let policy = |image: &str| pull_policy(None, image);
         for image in ["nginx", "host:5000/nginx", "nginx:latest"] {
             assert_eq!(policy(image), PullPolicy::Always, "{image}");
         }
@@ -244,7 +243,7 @@ mod tests {
 
     #[test]
     fn invalid_references_are_refused_with_upstreams_messages() {
-        let error = |image: &str| ImageReference::parse(image).expect_err(image);
+        let error = |image: &str| ImageReference::parse(image).expect_err(image).to_string();
         let format = "invalid reference format";
         for image in [
             "",

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kontiki_api::taints::{NO_SCHEDULE, Taint, is_tolerated};
+use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::taints::{Taint, is_tolerated};
 use tokio::sync::watch;
 
 use crate::config::threshold::Pressure;
@@ -38,7 +39,7 @@ impl NodeHealth {
         }
         let taint = Taint {
             key: MEMORY_PRESSURE_TAINT.to_owned(),
-            effect: NO_SCHEDULE.to_owned(),
+            effect: TaintEffect::NoSchedule.into(),
             ..Taint::default()
         };
         let is_accepted = self.pressure.iter().eq([&Pressure::Memory])

@@ -12,7 +12,7 @@ use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Quantity, view};
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::{self, NodeSpec, NodeStatus};
+use kontiki_model::core_v1::{self, ConditionStatus, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::ObjectRef;
 use kontiki_reconcile::{CallError, PatchKind};
 use tokio::sync::Notify;
@@ -51,14 +51,14 @@ const DECLARED_FEATURES: [&str; 3] = [
 ];
 
 /// The parts of the Node object that a new status is based on.
-#[view]
+#[view(of = core_v1::Node)]
 struct NodeView {
     metadata: ObjectMeta,
     spec: Value,
     status: NodeStatusView,
 }
 
-#[view]
+#[view(of = core_v1::NodeStatus)]
 struct NodeStatusView {
     conditions: Vec<Condition>,
     capacity: BTreeMap<String, Value>,
@@ -207,10 +207,9 @@ fn conditions(
     let mut out: Vec<Condition> = kubelet_conditions
         .into_iter()
         .map(|(kind, is_true, reason, message)| {
-            let status = if is_true { "True" } else { "False" };
             let new = Condition {
                 kind: kind.to_owned(),
-                status: status.to_owned(),
+                status: ConditionStatus::from(is_true).into(),
                 last_heartbeat_time: Some(now.clone()),
                 last_transition_time: Some(now.clone()),
                 reason: Some(reason.to_owned()),
@@ -532,7 +531,7 @@ mod tests {
         health.pressure.insert(Pressure::Disk);
         let full = conditions(&third, None, &health, t(400));
         let disk = full.iter().find(|c| c.kind == "DiskPressure");
-        let disk = disk.map(|c| (&*c.status, c.reason.as_deref()));
+        let disk = disk.map(|c| (c.status.as_str(), c.reason.as_deref()));
         assert_eq!(disk, Some(("True", Some("KubeletHasDiskPressure"))));
     }
 

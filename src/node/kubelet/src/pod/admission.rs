@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use kontiki_api::core_v1::{OSName, Protocol};
+
 use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::preemption::{self, ResourceShortage};
@@ -136,7 +138,7 @@ fn conflicts(a: &ContainerPort, b: &ContainerPort) -> bool {
     }
     let ips = [a, b].map(|p| or(&p.host_ip, ALL_ADDRESSES));
     a.host_port == b.host_port
-        && or(&a.protocol, "TCP") == or(&b.protocol, "TCP")
+        && a.protocol.or(Protocol::TCP) == b.protocol.or(Protocol::TCP)
         && (ips[0] == ips[1] || ips.contains(&ALL_ADDRESSES))
 }
 
@@ -158,7 +160,7 @@ pub fn rejection(
     }
     // Pod Security admission skips its Linux checks for pods of another OS, so they must not run
     // here.
-    if !matches!(&*pod.spec.os.name, "" | "linux") {
+    if pod.spec.os.name.or(OSName::Linux) != OSName::Linux {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
         return Some(StatusReason::new("PodOSNotSupported", message));
     }

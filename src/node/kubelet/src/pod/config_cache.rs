@@ -108,7 +108,7 @@ impl ConfigReferences {
 }
 
 /// A ConfigMap or a Secret.
-#[view]
+#[view(of = [core_v1::ConfigMap, core_v1::Secret])]
 pub(crate) struct DataObject {
     pub(crate) data: BTreeMap<String, String>,
     binary_data: BTreeMap<String, String>,

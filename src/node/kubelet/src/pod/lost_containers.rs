@@ -31,5 +31,5 @@ pub(crate) fn final_exit_code(
     if is_init && (code == 0 || containers.any(|c| observed.latest_container(&c.name).is_some())) {
         return None;
     }
-    (!container.should_restart_after_exit(code, pod.spec.restart_policy)).then_some(code)
+    (!container.should_restart_after_exit(code, pod.restart_policy())).then_some(code)
 }

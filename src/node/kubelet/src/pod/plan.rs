@@ -8,6 +8,8 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 
+use kontiki_api::pod::InitContainer;
+
 use crate::pod::lost_containers::final_exit_code;
 use crate::pod::prober::ProbeResults;
 use crate::pod::state::{PodOperation, PodState, PodWorkerState};

@@ -7,6 +7,8 @@
 
 use jiff::Timestamp;
 
+use kontiki_api::pod::InitContainer;
+
 use crate::pod::view::{Container, Pod, RestartRule};
 use crate::runtime::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason,
@@ -82,7 +84,7 @@ fn completed_at(pod: &Pod, observed: &PodRuntimeStatus, round: u32) -> Option<Ti
             .latest_container(&c.name)
             .filter(|s| s.restart_round == round)?;
         let should_be_restarted =
-            c.should_restart_after_exit(latest.exit_code, pod.spec.restart_policy);
+            c.should_restart_after_exit(latest.exit_code, pod.restart_policy());
         (latest.state == ContainerState::Exited && !should_be_restarted).then_some(latest)
     };
     let init = pod.spec.init_containers.iter();

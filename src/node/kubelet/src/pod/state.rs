@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kontiki_api::core_v1::PodPhase;
 use kontiki_base::{Backoff, CancellationToken};
 use kontiki_host::cgroups::CgroupLimits;
 use kontiki_json::Value;
@@ -279,7 +280,7 @@ pub struct PodState {
 impl PodState {
     /// The state of a pod that is new to this kubelet.
     pub fn new(pod: Arc<Pod>) -> PodState {
-        let is_pending = pod.status.phase.as_deref().is_none_or(|p| p == "Pending");
+        let is_pending = pod.status.phase.or(PodPhase::Pending) == PodPhase::Pending;
         PodState {
             pending_since: is_pending.then(Instant::now),
             pod,

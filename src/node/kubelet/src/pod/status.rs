@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
 use kontiki_json::{Map, Value, json};
-use kontiki_model::core_v1::{self, RecursiveReadOnlyMode, VolumeMountStatus};
+use kontiki_model::core_v1::{self, PodPhase, RecursiveReadOnlyMode, VolumeMountStatus};
 
 use crate::resources::allocation::PodResources;
 
@@ -112,7 +112,7 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     // A pod that the node has rejected gets no container statuses: clients would show a waiting
     // container instead of the reason for the rejection.
     let has_reason = input.state.failure.is_some() || input.pod.status.reason.is_some();
-    let is_rejected = phase == "Failed" && has_reason && !has_created_containers(input);
+    let is_rejected = phase == PodPhase::Failed && has_reason && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
         status.init_container_statuses().set_json(init);
     }
@@ -154,37 +154,43 @@ fn has_created_containers(input: &StatusInput<'_>) -> bool {
     !input.observed().containers.is_empty() || containers.any(|c| was_created(&c.name))
 }
 
-fn phase(input: &StatusInput<'_>) -> &'static str {
+fn phase(input: &StatusInput<'_>) -> PodPhase {
     let is_terminated = input.state.is_terminated();
     let phase = match phase_of_containers(input) {
         // A pod that is deleted before all its containers have run has failed. Jobs wait for a
         // terminal phase to replace it.
-        "Pending" | "Running" if is_terminated && input.pod.metadata.is_deleting() => "Failed",
+        PodPhase::Pending | PodPhase::Running
+            if is_terminated && input.pod.metadata.is_deleting() =>
+        {
+            PodPhase::Failed
+        }
         phase => phase,
     };
     match phase {
         // The phase is not terminal until DRA drivers have unprepared the pod's ResourceClaims,
         // because a terminal pod's devices are allocated to other pods.
-        "Succeeded" | "Failed" if input.state.has_prepared_claims && !input.pod.is_terminal() => {
+        PodPhase::Succeeded | PodPhase::Failed
+            if input.state.has_prepared_claims && !input.pod.is_terminal() =>
+        {
             if has_created_containers(input) {
-                "Running"
+                PodPhase::Running
             } else {
-                "Pending"
+                PodPhase::Pending
             }
         }
         phase => phase,
     }
 }
 
-fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
-    match input.pod.status.phase.as_deref() {
-        Some("Failed") => return "Failed",
-        Some("Succeeded") => return "Succeeded",
-        _ => {}
+fn phase_of_containers(input: &StatusInput<'_>) -> PodPhase {
+    if let Some(terminal @ (PodPhase::Failed | PodPhase::Succeeded)) =
+        input.pod.status.phase.variant()
+    {
+        return terminal;
     }
     let is_stopped = !input.observed().has_running_containers();
     if input.state.failure.is_some() && is_stopped {
-        return "Failed";
+        return PodPhase::Failed;
     }
     let spec = &input.pod.spec;
     let latest: Vec<Option<&ContainerStatus>> = spec
@@ -198,32 +204,32 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
         }) || input.vanished_exit_code(c).is_some()
     };
     if is_stopped && has_init_container_failed(input.pod, input.observed()) {
-        return "Failed";
+        return PodPhase::Failed;
     }
     let existing: Vec<&ContainerStatus> = latest.iter().flatten().copied().collect();
     let is_started = |c: &&&ContainerStatus| c.state != ContainerState::Created;
     if !latest.is_empty() && spec.containers.iter().all(is_completed) {
         // The phase changes when the sidecars have exited too.
         if !is_stopped {
-            return "Running";
+            return PodPhase::Running;
         }
         let mut vanished = spec
             .containers
             .iter()
             .filter_map(|c| input.vanished_exit_code(c));
         return if existing.iter().all(|c| c.exit_code == 0) && vanished.all(|code| code == 0) {
-            "Succeeded"
+            PodPhase::Succeeded
         } else {
-            "Failed"
+            PodPhase::Failed
         };
     }
     let all_started =
         !latest.is_empty() && existing.iter().filter(is_started).count() == latest.len();
-    let was_running = input.pod.status.phase.as_deref() == Some("Running");
+    let was_running = input.pod.status.phase == PodPhase::Running;
     if all_started || was_running {
-        "Running"
+        PodPhase::Running
     } else {
-        "Pending"
+        PodPhase::Pending
     }
 }
 
@@ -322,7 +328,7 @@ fn is_restarted_despite_policy(
     let pod = input.pod;
     status.restart_reason.is_some()
         && status.should_be_restarted(pod, container)
-        && !container.should_restart_after_exit(status.exit_code, pod.spec.restart_policy)
+        && !container.should_restart_after_exit(status.exit_code, pod.restart_policy())
         && !pod.metadata.is_deleting()
         && !pod.is_terminal()
         && input.state.failure.is_none()

@@ -6,11 +6,15 @@ use std::collections::BTreeMap;
 
 use kontiki_api::conditions::StatusCondition;
 use kontiki_api::meta::null_is_default;
+use kontiki_api::pod::InitContainer;
 use kontiki_api::taints::Toleration;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, ViewOf, view};
 use kontiki_model::Field;
-use kontiki_model::core_v1::ContainerState;
+use kontiki_model::core_v1::{
+    ConditionStatus, ContainerState, DNSPolicy, OSName, PodPhase, PodQOSClass, RestartPolicy,
+    SupplementalGroupsPolicy,
+};
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +44,7 @@ pub use security_context::{
 pub use volume::{FieldRef, ResourceFieldRef};
 
 /// A pod.
-#[view]
+#[view(of = core_v1::Pod)]
 pub struct Pod {
     pub metadata: ObjectMeta,
     pub spec: PodSpec,
@@ -53,7 +57,7 @@ pub struct Pod {
 kontiki_reconcile::impl_view!(Pod);
 
 /// `core/v1` PodSpec.
-#[view]
+#[view(of = core_v1::PodSpec)]
 pub struct PodSpec {
     pub volumes: Vec<volume::Volume>,
     pub init_containers: Vec<Container>,
@@ -61,11 +65,11 @@ pub struct PodSpec {
     /// Debugging containers added to a running pod. They are started once and have neither
     /// resources nor probes.
     pub ephemeral_containers: Vec<Container>,
-    pub restart_policy: RestartPolicy,
+    pub restart_policy: OpenEnum<RestartPolicy>,
     pub os: PodOs,
     pub termination_grace_period_seconds: Option<i64>,
     pub active_deadline_seconds: Option<i64>,
-    pub dns_policy: Option<String>,
+    pub dns_policy: OpenEnum<DNSPolicy>,
     pub dns_config: Option<DnsConfig>,
     pub service_account_name: Option<String>,
     pub node_name: Option<String>,
@@ -99,48 +103,37 @@ pub struct PodSpec {
     pub resource_claims: Vec<PodResourceClaim>,
 }
 
-/// The policy for restarting exited containers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[allow(missing_docs, reason = "the values are core/v1's")]
-pub enum RestartPolicy {
-    #[default]
-    Always,
-    OnFailure,
-    Never,
-}
-
 /// A reference by name to an object in the pod's namespace.
-#[view]
+#[view(of = core_v1::LocalObjectReference)]
 pub struct LocalReference {
     pub name: String,
 }
 
-#[view]
+#[view(of = core_v1::PodReadinessGate)]
 pub struct ReadinessGate {
     pub condition_type: String,
 }
 
 /// `core/v1` PodOS.
-#[view]
+#[view(of = core_v1::PodOS)]
 pub struct PodOs {
-    /// `linux`, `windows`, or empty.
-    pub name: String,
+    pub name: OpenEnum<OSName>,
 }
 
-#[view]
+#[view(of = core_v1::HostAlias)]
 pub struct HostAlias {
     pub ip: String,
     pub hostnames: Vec<String>,
 }
 
-#[view]
+#[view(of = core_v1::PodDNSConfig)]
 pub struct DnsConfig {
     pub nameservers: Vec<String>,
     pub searches: Vec<String>,
     pub options: Vec<DnsOption>,
 }
 
-#[view]
+#[view(of = core_v1::PodDNSConfigOption)]
 pub struct DnsOption {
     pub name: String,
     pub value: Option<String>,
@@ -155,6 +148,8 @@ pub enum JsonQuantity {
     Integer(i64),
     Float(f64),
 }
+
+impl ViewOf<kontiki_api::Quantity> for JsonQuantity {}
 
 impl JsonQuantity {
     /// Parses the quantity. The API server has validated it; an invalid quantity is treated as
@@ -180,10 +175,10 @@ fn decodable_items<'de, D: serde::Deserializer<'de>, T: serde::de::DeserializeOw
 }
 
 /// The parts of the last written status that the next status is based on.
-#[view]
+#[view(of = core_v1::PodStatus)]
 pub struct PodStatus {
-    pub phase: Option<String>,
-    pub qos_class: Option<String>,
+    pub phase: OpenEnum<PodPhase>,
+    pub qos_class: OpenEnum<PodQOSClass>,
     pub reason: Option<String>,
     pub message: Option<String>,
     pub start_time: Option<String>,
@@ -202,7 +197,7 @@ pub struct PodStatus {
 }
 
 /// The last written status of a container.
-#[view]
+#[view(of = core_v1::ContainerStatus)]
 pub struct ContainerStatusView {
     pub name: String,
     pub restart_count: u32,
@@ -232,11 +227,11 @@ impl ContainerStatusView {
 }
 
 /// A condition of a pod or node.
-#[view(PartialEq, Serialize)]
+#[view(of = [core_v1::NodeCondition, core_v1::PodCondition], PartialEq, Serialize)]
 pub struct Condition {
     #[serde(rename = "type")]
     pub kind: String,
-    pub status: String,
+    pub status: OpenEnum<ConditionStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -255,7 +250,7 @@ impl StatusCondition for Condition {
     }
 
     fn status(&self) -> &str {
-        &self.status
+        self.status.as_str()
     }
 
     fn transition_time(&self) -> Option<&str> {
@@ -275,6 +270,12 @@ impl Pod {
             || self.spec.priority >= Some(resources::CLUSTER_CRITICAL_PRIORITY)
     }
 
+    /// The restart policy. An unknown one counts as the default.
+    pub fn restart_policy(&self) -> RestartPolicy {
+        let policy = self.spec.restart_policy.variant();
+        policy.unwrap_or(RestartPolicy::Always)
+    }
+
     /// Whether the pod has its own user namespace (`hostUsers: false`).
     pub fn has_user_namespace(&self) -> bool {
         self.spec.host_users == Some(false)
@@ -284,7 +285,7 @@ impl Pod {
     /// `/etc/group`.
     pub fn has_strict_supplemental_groups(&self) -> bool {
         let context = self.spec.security_context.as_ref();
-        context.is_some_and(|c| c.supplemental_groups_policy.as_deref() == Some("Strict"))
+        context.is_some_and(|c| c.supplemental_groups_policy == SupplementalGroupsPolicy::Strict)
     }
 
     /// The group that owns the pod's volumes.
@@ -352,7 +353,7 @@ impl Pod {
 
     /// Whether the pod has succeeded or failed, so that nothing in it runs again.
     pub fn is_terminal(&self) -> bool {
-        matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"))
+        self.status.phase.is_terminal()
     }
 
     /// The pod's host name: `spec.hostnameOverride`, `spec.hostname` or else the pod's name,
@@ -438,6 +439,15 @@ mod tests {
             .map(|s| &*s.name)
             .collect();
         assert_eq!(decoded, ["b"]);
+    }
+
+    #[test]
+    fn restart_policies_of_a_later_release_do_not_hide_the_pod() {
+        let containers = json!([{"name": "c", "restartPolicy": "Sometimes"}]);
+        let pod = json!({"spec": {"restartPolicy": "Rarely", "containers": containers}});
+        let pod: Pod = kontiki_json::from_value(pod).expect("a pod");
+        assert_eq!(pod.restart_policy(), RestartPolicy::Always);
+        assert!(!pod.spec.containers[0].should_restart_after_exit(1, RestartPolicy::Never));
     }
 
     #[test]

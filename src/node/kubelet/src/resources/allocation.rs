@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_api::Quantity;
+use kontiki_api::core_v1::ResourceResizeRestartPolicy;
 use kontiki_base::{files, run_cpu_bound};
 use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
@@ -126,7 +127,8 @@ pub fn container_resize(
             .resize_policy
             .iter()
             .find(|p| p.resource_name == name);
-        if policy.is_some_and(|p| p.restart_policy == "RestartContainer") {
+        if policy.is_some_and(|p| p.restart_policy == ResourceResizeRestartPolicy::RestartContainer)
+        {
             return ContainerResize::Restart;
         }
         out = ContainerResize::InPlace;
@@ -469,7 +471,12 @@ mod tests {
         let sized = |uid: &str, cpu: &str| {
             let mut pod = Pod::clone(&pod(uid, &requests(cpu)));
             pod.spec.priority = uid.starts_with("high").then_some(1);
-            pod.status.qos_class = (uid == "guaranteed").then(|| "Guaranteed".into());
+            pod.status.qos_class = if uid == "guaranteed" {
+                "Guaranteed"
+            } else {
+                ""
+            }
+            .into();
             Arc::new(pod)
         };
         let cpus = |p: &Pod| {

@@ -148,7 +148,8 @@ impl DraManager {
         let claim: ResourceClaim = claim
             .await
             .map_err(|e| format!("fetch ResourceClaim {name}: {}", error_chain(&e)))?;
-        entry.check_owner(metadata, &claim.metadata)?;
+        let owned = entry.check_owner(metadata, &claim.metadata);
+        owned.map_err(|e| e.to_string())?;
         if !claim.is_reserved_for(&metadata.uid) {
             return Err(format!(
                 "pod {} ({}) is not allowed to use ResourceClaim {name} ({})",

@@ -2,6 +2,7 @@
 //! <https://kubernetes.io/docs/concepts/cluster-administration/swap-memory-management/>. No I/O.
 
 use kontiki_api::Quantity;
+use kontiki_api::core_v1::ResourceResizeRestartPolicy;
 use kontiki_host::cgroups::MemoryController;
 
 use crate::config::memory::{MemoryConfig, SwapBehavior};
@@ -75,10 +76,10 @@ impl SwapPolicy<'_> {
     /// running container cannot change.
     pub(crate) fn resize_rejection(&self, allocated: &Pod, desired: &Pod) -> Option<StatusReason> {
         let is_affected = |(old, new): (&Container, &Container)| {
-            let restarts = old
-                .resize_policy
-                .iter()
-                .any(|p| p.resource_name == "memory" && p.restart_policy == "RestartContainer");
+            let restarts = old.resize_policy.iter().any(|p| {
+                p.resource_name == "memory"
+                    && p.restart_policy == ResourceResizeRestartPolicy::RestartContainer
+            });
             !restarts
                 && old.resources.request("memory") != new.resources.request("memory")
                 && self

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
+use kontiki_api::core_v1::TerminationMessagePolicy;
+
 use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::{Container, Pod, resources};
@@ -65,13 +67,15 @@ pub fn config(
     let message_path = termination_message_path(container);
     let message_policy = container
         .termination_message_policy
-        .as_deref()
-        .unwrap_or("File");
+        .or(TerminationMessagePolicy::File);
     let annotations = [
         (HASH_ANNOTATION, hash(container)),
         (IMAGE_ANNOTATION, container.image.clone()),
         (TERMINATION_MESSAGE_PATH_ANNOTATION, message_path.into()),
-        (TERMINATION_MESSAGE_POLICY_ANNOTATION, message_policy.into()),
+        (
+            TERMINATION_MESSAGE_POLICY_ANNOTATION,
+            message_policy.to_string(),
+        ),
         (RESTART_COUNT_ANNOTATION, attempt.to_string()),
         (GRACE_PERIOD_ANNOTATION, pod.grace_seconds().to_string()),
     ];

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use kontiki_api::core_v1::DNSPolicy;
+
 use crate::pod::view::{DnsConfig, Pod};
 use crate::runtime::cri::v1 as cri;
 
@@ -54,11 +56,11 @@ fn set_option(options: &mut Vec<String>, option: String) {
 
 /// The resolver configuration of the pod's policy.
 fn by_policy(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
-    let policy = pod.spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let uses_cluster_dns = match policy {
-        "None" => return cri::DnsConfig::default(),
-        "ClusterFirst" => !pod.spec.host_network,
-        "ClusterFirstWithHostNet" => true,
+    let policy = pod.spec.dns_policy.or(DNSPolicy::ClusterFirst);
+    let uses_cluster_dns = match policy.variant() {
+        Some(DNSPolicy::None) => return cri::DnsConfig::default(),
+        Some(DNSPolicy::ClusterFirst) => !pod.spec.host_network,
+        Some(DNSPolicy::ClusterFirstWithHostNet) => true,
         _ => false,
     };
     let node_config = parse_resolv_conf(node_dns.resolv_conf);

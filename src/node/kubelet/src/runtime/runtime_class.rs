@@ -6,7 +6,7 @@ use kontiki_reconcile::Informer;
 use crate::pod::view::Pod;
 
 /// `node.k8s.io/v1` RuntimeClass.
-#[view]
+#[view(of = node_v1::RuntimeClass)]
 #[allow(missing_docs, reason = "the fields are node.k8s.io/v1's")]
 pub(crate) struct RuntimeClass {
     pub metadata: ObjectMeta,

@@ -2,6 +2,7 @@
 //! RuntimeClass names. Runtimes ignore unknown fields, so a pod that relies on such a feature is
 //! not started unless the runtime reports it. No I/O.
 
+use kontiki_api::core_v1::RecursiveReadOnlyMode;
 use kontiki_json::{Value, json};
 
 use crate::pod::view::Pod;
@@ -52,7 +53,8 @@ impl PodRuntimeFeatures {
     /// # Errors
     /// The mount requires it, and the runtime does not support it.
     pub(crate) fn is_recursive_read_only(&self, mount: &VolumeMount) -> Result<bool, String> {
-        if mount.recursive_read_only.as_deref() == Some("Enabled") && !self.recursive_read_only {
+        if mount.recursive_read_only == RecursiveReadOnlyMode::Enabled && !self.recursive_read_only
+        {
             return Err(format!(
                 "failed to resolve recursive read-only mode: volume {:?} requested recursive read-only mode, but it is not supported by the runtime",
                 mount.name

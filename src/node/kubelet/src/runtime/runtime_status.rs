@@ -4,6 +4,9 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 
+use kontiki_api::core_v1::TerminationMessagePolicy;
+use kontiki_api::pod::InitContainer;
+
 use crate::pod::view::{Container, Pod};
 use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::runtime::labels::{
@@ -138,7 +141,7 @@ impl ContainerStatus {
             return false;
         }
         self.restart_reason.is_some()
-            || container.should_restart_after_exit(self.exit_code, pod.spec.restart_policy)
+            || container.should_restart_after_exit(self.exit_code, pod.restart_policy())
     }
 }
 
@@ -338,7 +341,7 @@ fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> Contain
             .find(|m| m.container_path == message_path)
             .map(|m| m.host_path.clone()),
         falls_back_to_logs_on_error: annotation(TERMINATION_MESSAGE_POLICY_ANNOTATION)
-            == "FallbackToLogsOnError",
+            == TerminationMessagePolicy::FallbackToLogsOnError.as_ref(),
         grace_seconds: annotation(GRACE_PERIOD_ANNOTATION).parse().unwrap_or(30),
         restart_round: annotation(RESTART_ROUND_ANNOTATION).parse().unwrap_or(0),
         is_from_earlier_restart_round: false,

@@ -1,5 +1,7 @@
 //! Builds the CRI `PodSandboxConfig` with which the runtime creates a pod's sandbox. No I/O.
 
+use kontiki_api::core_v1::Protocol;
+
 use crate::config::KubeletConfig;
 use crate::config::sysctls::to_dotted_name;
 use crate::pod::view::{Container, Pod, resources};
@@ -79,9 +81,9 @@ fn port_mappings(pod: &Pod) -> Vec<cri::PortMapping> {
     ports
         .filter_map(|p| {
             let host_port = p.host_port.filter(|h| *h != 0)?;
-            let protocol = match p.protocol.as_deref() {
-                Some("UDP") => cri::Protocol::Udp,
-                Some("SCTP") => cri::Protocol::Sctp,
+            let protocol = match p.protocol.variant() {
+                Some(Protocol::UDP) => cri::Protocol::Udp,
+                Some(Protocol::SCTP) => cri::Protocol::Sctp,
                 _ => cri::Protocol::Tcp,
             };
             Some(cri::PortMapping {

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use kontiki_api::core_v1::SeccompProfileType;
+
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::{Container, Pod, SeLinuxOptions, SecurityContext, SecurityProfile};
 use crate::runtime::cri::v1 as cri;
@@ -67,9 +69,9 @@ pub fn namespaces(pod: &Pod) -> cri::NamespaceOption {
 }
 
 fn profile_type(requested: &SecurityProfile) -> ProfileType {
-    match requested.kind.as_str() {
-        "RuntimeDefault" => ProfileType::RuntimeDefault,
-        "Localhost" => ProfileType::Localhost,
+    match requested.kind.variant() {
+        Some(SeccompProfileType::RuntimeDefault) => ProfileType::RuntimeDefault,
+        Some(SeccompProfileType::Localhost) => ProfileType::Localhost,
         _ => ProfileType::Unconfined,
     }
 }

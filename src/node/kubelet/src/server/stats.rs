@@ -47,7 +47,8 @@ pub(super) fn pod_list(pods: &[Arc<Pod>]) -> Value {
             "metadata": p.metadata,
             "spec": spec,
             "status": {
-                "phase": p.status.phase, "podIP": p.status.pod_ip, "startTime": p.status.start_time,
+                "phase": Some(&p.status.phase).filter(|phase| !phase.is_empty()),
+            "podIP": p.status.pod_ip, "startTime": p.status.start_time,
                 "conditions": p.status.conditions,
                 "containerStatuses": statuses(&p.status.container_statuses),
                 "initContainerStatuses": statuses(&p.status.init_container_statuses),

@@ -9,7 +9,9 @@ use kontiki_api::conditions;
 use kontiki_api::local_volumes::is_volume_or_snapshot_name;
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::PersistentVolumeClaimCondition;
+use kontiki_model::core_v1::{
+    ClaimResourceStatus, PersistentVolumeClaimCondition, PersistentVolumeClaimConditionType,
+};
 use kontiki_reconcile::PatchKind;
 use kontiki_reconcile::events::ObjectRef;
 
@@ -36,10 +38,6 @@ const RESIZE_CONDITIONS: [&str; 4] = [
     "ControllerResizeError",
     "NodeResizeError",
 ];
-/// The states of an expansion that this node has to complete.
-const NODE_RESIZE_PENDING: &str = "NodeResizePending";
-const NODE_RESIZE_IN_PROGRESS: &str = "NodeResizeInProgress";
-
 /// The claim of a volume, and whether it was created for the pod.
 fn claim_of(pod: &Pod, volume: &Volume) -> Option<(ClaimSource, bool)> {
     match &volume.source {
@@ -321,8 +319,16 @@ impl Volumes {
         };
         let status = claim.status.allocated_resource_statuses.get("storage");
         let is_pending = status.map_or_else(
-            || conditions::is_true(&claim.status.conditions, "FileSystemResizePending"),
-            |s| s == NODE_RESIZE_PENDING || s == NODE_RESIZE_IN_PROGRESS,
+            || {
+                conditions::is_true(
+                    &claim.status.conditions,
+                    PersistentVolumeClaimConditionType::FileSystemResizePending,
+                )
+            },
+            |s| {
+                *s == ClaimResourceStatus::NodeResizePending
+                    || *s == ClaimResourceStatus::NodeResizeInProgress
+            },
         );
         if !is_pending {
             return Ok(());
@@ -336,8 +342,9 @@ impl Volumes {
             return Ok(());
         }
         let mut version = claim.metadata.resource_version.clone();
-        if status.is_some_and(|s| s == NODE_RESIZE_PENDING) {
-            let status = json!({"allocatedResourceStatuses": {"storage": NODE_RESIZE_IN_PROGRESS}});
+        if status.is_some_and(|s| *s == ClaimResourceStatus::NodeResizePending) {
+            let statuses = json!({"storage": ClaimResourceStatus::NodeResizeInProgress});
+            let status = json!({"allocatedResourceStatuses": statuses});
             version = self.patch_claim_status(bound, &version, status).await?;
         }
         if let Err(e) = self

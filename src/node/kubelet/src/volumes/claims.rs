@@ -4,8 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::{
+    ClaimResourceStatus, PersistentVolumeAccessMode, PersistentVolumeClaimPhase,
+    PersistentVolumeMode,
+};
 use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Quantity, Resource, view};
+use kontiki_api::{ObjectMeta, OpenEnum, Quantity, Resource, view};
 use kontiki_json::Value;
 use kontiki_reconcile::Client;
 use serde::de::DeserializeOwned;
@@ -16,47 +20,47 @@ use crate::pod::view::volume::{CsiSource, HostPathSource, IscsiSource, NfsSource
 use crate::volumes::plugins::csi::CsiVolume;
 
 /// A PersistentVolumeClaim.
-#[view]
+#[view(of = core_v1::PersistentVolumeClaim)]
 pub(super) struct Claim {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: ClaimSpec,
     pub(super) status: ClaimStatus,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeClaimSpec)]
 pub(super) struct ClaimSpec {
     volume_name: String,
-    pub(super) access_modes: Vec<String>,
+    pub(super) access_modes: Vec<OpenEnum<PersistentVolumeAccessMode>>,
     pub(super) resources: ClaimResources,
 }
 
-#[view]
+#[view(of = core_v1::VolumeResourceRequirements)]
 pub(super) struct ClaimResources {
     pub(super) requests: BTreeMap<String, String>,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeClaimStatus)]
 pub(super) struct ClaimStatus {
-    phase: String,
+    phase: OpenEnum<PersistentVolumeClaimPhase>,
     pub(super) capacity: BTreeMap<String, String>,
     pub(super) conditions: Vec<Value>,
-    pub(super) allocated_resource_statuses: BTreeMap<String, String>,
+    pub(super) allocated_resource_statuses: BTreeMap<String, OpenEnum<ClaimResourceStatus>>,
 }
 
 /// A PersistentVolume.
-#[view]
+#[view(of = core_v1::PersistentVolume)]
 pub(super) struct PersistentVolume {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: PersistentVolumeSpec,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeSpec)]
 pub(super) struct PersistentVolumeSpec {
     claim_ref: ClaimReference,
     pub(super) capacity: BTreeMap<String, String>,
-    pub(super) access_modes: Vec<String>,
+    pub(super) access_modes: Vec<OpenEnum<PersistentVolumeAccessMode>>,
     pub(super) mount_options: Vec<String>,
-    volume_mode: Option<String>,
+    volume_mode: OpenEnum<PersistentVolumeMode>,
     pub(super) host_path: Option<HostPathSource>,
     pub(super) local: Option<LocalSource>,
     pub(super) csi: Option<CsiSource>,
@@ -64,13 +68,13 @@ pub(super) struct PersistentVolumeSpec {
     pub(super) iscsi: Option<IscsiSource>,
 }
 
-#[view]
+#[view(of = core_v1::ObjectReference)]
 struct ClaimReference {
     uid: String,
 }
 
 /// `local` of a PersistentVolume.
-#[view]
+#[view(of = core_v1::LocalVolumeSource)]
 pub(super) struct LocalSource {
     pub(super) path: PathBuf,
     #[serde(deserialize_with = "null_is_default")]
@@ -85,7 +89,7 @@ pub(super) fn storage_quantity(amounts: &BTreeMap<String, String>) -> Option<Qua
 impl PersistentVolume {
     /// Whether containers see a block device instead of a file system.
     pub(super) fn is_block(&self) -> bool {
-        self.spec.volume_mode.as_deref() == Some("Block")
+        self.spec.volume_mode == PersistentVolumeMode::Block
     }
 
     /// The volume of a CSI driver, if it is one.
@@ -146,7 +150,7 @@ pub(super) async fn get_bound_claim(
         )));
     }
     let volume_name = &claim.spec.volume_name;
-    if claim.status.phase != "Bound" || volume_name.is_empty() {
+    if claim.status.phase != PersistentVolumeClaimPhase::Bound || volume_name.is_empty() {
         return Err(VolumeError::Missing(format!("PVC {name:?} is not bound")));
     }
     let volume: PersistentVolume = get(client, known::persistentvolumes(), "", volume_name).await?;

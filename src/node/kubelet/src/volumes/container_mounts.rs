@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::path::Path;
 
+use kontiki_api::core_v1::MountPropagationMode;
 use kontiki_host::mounts::Mounts;
 
 use super::{VolumeError, VolumePaths, subpath};
@@ -109,9 +110,13 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<Option<Stri
 }
 
 fn propagation(mount: &VolumeMount) -> cri::MountPropagation {
-    match mount.mount_propagation.as_deref() {
-        Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
-        Some("Bidirectional") => cri::MountPropagation::PropagationBidirectional,
+    match mount.mount_propagation.variant() {
+        Some(MountPropagationMode::HostToContainer) => {
+            cri::MountPropagation::PropagationHostToContainer
+        }
+        Some(MountPropagationMode::Bidirectional) => {
+            cri::MountPropagation::PropagationBidirectional
+        }
         _ => cri::MountPropagation::PropagationPrivate,
     }
 }

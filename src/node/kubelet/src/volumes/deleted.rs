@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::{PersistentVolumePhase, PersistentVolumeReclaimPolicy};
 use kontiki_api::local_volumes::{VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_base::error_chain;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
@@ -34,29 +35,35 @@ const FREE_PERCENT_MIN: u64 = 10;
 const FREE_SPACE_DELAY: Duration = Duration::from_millis(50);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[view]
+#[view(of = core_v1::PersistentVolume)]
 struct Volume {
     metadata: ObjectMeta,
     spec: VolumeSpec,
     status: VolumeStatus,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeSpec)]
 struct VolumeSpec {
-    persistent_volume_reclaim_policy: String,
+    persistent_volume_reclaim_policy: OpenEnum<PersistentVolumeReclaimPolicy>,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeStatus)]
 struct VolumeStatus {
-    phase: String,
+    phase: OpenEnum<PersistentVolumePhase>,
 }
 
 impl Volume {
     /// A volume still exists for a moment after the removal of its directory.
     fn needs_directory(&self) -> bool {
-        let phase = self.status.phase.as_str();
-        let is_ending = self.metadata.is_deleting() || matches!(phase, "Released" | "Failed");
-        phase == "Bound" || !is_ending || self.spec.persistent_volume_reclaim_policy == "Retain"
+        let phase = self.status.phase.variant();
+        let is_ending = self.metadata.is_deleting()
+            || matches!(
+                phase,
+                Some(PersistentVolumePhase::Released | PersistentVolumePhase::Failed)
+            );
+        phase == Some(PersistentVolumePhase::Bound)
+            || !is_ending
+            || self.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Retain
     }
 }
 

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags};
 
+use kontiki_api::core_v1::PodFSGroupChangePolicy;
+
 use super::{VolumeError, file_error};
 use crate::blocking;
 use crate::pod::view::Pod;
@@ -44,8 +46,8 @@ pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeEr
         return Ok(());
     };
     let security = pod.spec.security_context.as_ref();
-    let policy = security.and_then(|s| s.fs_group_change_policy.as_deref());
-    let is_on_root_mismatch = policy == Some("OnRootMismatch");
+    let policy = security.and_then(|s| s.fs_group_change_policy.variant());
+    let is_on_root_mismatch = policy == Some(PodFSGroupChangePolicy::OnRootMismatch);
     let root = dir.to_owned();
     // A volume can have millions of files.
     let change = move || change_group(&root, Gid::from_raw(group), is_on_root_mismatch);

@@ -97,7 +97,9 @@ impl FakeNode {
             ("Ready", "True", "KubeletReady"),
         ]
         .map(|(kind, status, reason)| {
-            let unchanged = current.condition(kind).filter(|c| c.status == status);
+            let unchanged = current
+                .condition(kind)
+                .filter(|c| c.status.as_str() == status);
             let since = unchanged.and_then(|c| c.last_transition_time.as_ref());
             json!({
                 "type": kind, "status": status, "reason": reason, "message": "the node is fake",

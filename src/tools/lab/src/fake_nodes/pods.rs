@@ -14,10 +14,12 @@ use futures::future::join;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::{ConditionStatus, PodConditionType, PodPhase, RestartPolicy};
 use kontiki_api::object::time_text;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_base::Tasks;
 use kontiki_json::json;
+use kontiki_reconcile::pod::job::PodConditionStatus;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
     Action, CallError, DeleteOptions, Informer, ObjectRef, OwnershipView, PatchKind, Reconciler,
@@ -43,7 +45,8 @@ const OWN_CONDITIONS: [&str; 5] = [
 /// How often a pod is retried while its node has no pod range.
 const RANGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-#[view]
+/// The shared view lacks commands and mounts, and JSON trees would be too large for 5,000 nodes.
+#[view(of = core_v1::Pod)]
 struct Pod {
     metadata: ObjectMeta,
     spec: PodSpec,
@@ -52,16 +55,16 @@ struct Pod {
 
 kontiki_reconcile::impl_view!(Pod);
 
-#[view]
+#[view(of = core_v1::PodSpec)]
 struct PodSpec {
     containers: Vec<Container>,
     host_network: bool,
-    restart_policy: String,
+    restart_policy: OpenEnum<RestartPolicy>,
     service_account_name: String,
     volumes: Vec<Volume>,
 }
 
-#[view]
+#[view(of = core_v1::Container)]
 struct Container {
     name: String,
     image: String,
@@ -69,52 +72,48 @@ struct Container {
     volume_mounts: Vec<VolumeMount>,
 }
 
-#[view]
+#[view(of = core_v1::VolumeMount)]
 struct VolumeMount {
     name: String,
     mount_path: String,
 }
 
-#[view]
+#[view(of = core_v1::Volume)]
 struct Volume {
     projected: Projected,
 }
 
-#[view]
+#[view(of = core_v1::ProjectedVolumeSource)]
 struct Projected {
     sources: Vec<Projection>,
 }
 
-#[view]
+#[view(of = core_v1::VolumeProjection)]
 struct Projection {
     service_account_token: Option<IgnoredAny>,
     config_map: Option<ConfigMapProjection>,
 }
 
-#[view]
+#[view(of = core_v1::ConfigMapProjection)]
 struct ConfigMapProjection {
     name: String,
 }
 
-#[view]
+#[view(of = core_v1::PodStatus)]
 struct PodStatus {
-    phase: String,
+    phase: OpenEnum<PodPhase>,
     start_time: Option<String>,
-    conditions: Vec<PodCondition>,
+    conditions: Vec<PodConditionStatus>,
     #[serde(rename = "podIP")]
     pod_ip: Option<IpAddr>,
-}
-
-#[view]
-struct PodCondition {
-    r#type: String,
-    status: String,
 }
 
 impl Pod {
     fn is_ready(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
-        conditions.any(|c| c.r#type == "Ready" && c.status == "True")
+        conditions.any(|c| {
+            c.kind == PodConditionType::Ready.as_ref() && c.status == ConditionStatus::True
+        })
     }
 
     /// The code with which a running pod ends: that of a first container with the command
@@ -124,8 +123,9 @@ impl Pod {
             [exit, code] if exit == "exit" => code.parse().ok()?,
             _ => return None,
         };
-        let policy = self.spec.restart_policy.as_str();
-        (policy == "Never" || policy == "OnFailure" && code == 0).then_some(code)
+        let policy = &self.spec.restart_policy;
+        (*policy == RestartPolicy::Never || *policy == RestartPolicy::OnFailure && code == 0)
+            .then_some(code)
     }
 }
 
@@ -164,7 +164,7 @@ pub(super) fn start(node: Arc<FakeNode>, informers: SharedInformerFactory, tasks
         } = &**event.object();
         if let kontiki_reconcile::InformerEvent::Deleted(_) = event {
             addresses.lock().remove(&metadata.uid);
-        } else if let Some(address) = status.pod_ip.filter(|_| status.phase == "Running") {
+        } else if let Some(address) = status.pod_ip.filter(|_| status.phase == PodPhase::Running) {
             addresses.lock().insert(metadata.uid.clone(), address);
         }
         changed.add((metadata.namespace.clone(), metadata.name.clone()));
@@ -188,7 +188,7 @@ impl Reconciler<(String, String)> for FakeKubelet {
             return Ok(Action::RequeueAfter(RANGE_POLL_INTERVAL));
         }
         let volumes = async {
-            if pod.metadata.is_deleting() || !has_failed && pod.status.phase != "Pending" {
+            if pod.metadata.is_deleting() || !has_failed && pod.status.phase != PodPhase::Pending {
                 return Ok(());
             }
             let result = self.set_up_volumes(&pod).await;
@@ -217,9 +217,9 @@ impl FakeKubelet {
 
     async fn advance(&self, pod: &Pod) -> Result<(), CallError> {
         let metadata = &pod.metadata;
-        match (pod.status.phase.as_str(), metadata.is_deleting()) {
-            ("Succeeded" | "Failed", false) => Ok(()),
-            ("Succeeded" | "Failed", true) => {
+        match (pod.status.phase.variant(), metadata.is_deleting()) {
+            (Some(PodPhase::Succeeded | PodPhase::Failed), false) => Ok(()),
+            (Some(PodPhase::Succeeded | PodPhase::Failed), true) => {
                 let options = DeleteOptions {
                     grace_period_seconds: Some(0),
                     ..DeleteOptions::for_uid(&metadata.uid)
@@ -234,8 +234,10 @@ impl FakeKubelet {
                 self.record(pod, "Killing", |c| format!("Stopping container {}", c.name));
                 Ok(())
             }
-            ("Running", false) if pod.is_ready() && pod.exit_code().is_none() => Ok(()),
-            ("Running", false) => self.patch_status(pod, pod.exit_code()).await,
+            (Some(PodPhase::Running), false) if pod.is_ready() && pod.exit_code().is_none() => {
+                Ok(())
+            }
+            (Some(PodPhase::Running), false) => self.patch_status(pod, pod.exit_code()).await,
             (_, false) => {
                 self.patch_status(pod, None).await?;
                 self.record(pod, "Pulled", |c| {
@@ -319,7 +321,7 @@ impl FakeKubelet {
         let patch = status_patch(pod, exit_code, address, self.node.address);
         // Only a strategic merge keeps the conditions of others, such as `DisruptionTarget`.
         let mut conditions = pod.status.conditions.iter();
-        let kind = if conditions.all(|c| OWN_CONDITIONS.contains(&c.r#type.as_str())) {
+        let kind = if conditions.all(|c| OWN_CONDITIONS.contains(&c.kind.as_str())) {
             PatchKind::Merge
         } else {
             PatchKind::Strategic

@@ -1,6 +1,7 @@
 //! Validates the in-place resize of a pod: changes of its CPU and memory (upstream's
 //! `ValidatePodResize`).
 
+use kontiki_api::pod::InitContainer;
 use kontiki_model::core_v1::{
     Container, OSName, Pod, PodSpec, ResourceRequirements, ResourceResizeRestartPolicy,
 };

@@ -2,6 +2,7 @@
 //! status and restarts.
 
 use jiff::Timestamp;
+use kontiki_api::pod::InitContainer;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
     ConditionStatus, ContainerStateTerminated, ContainerStatus, Pod, PodConditionType,

@@ -3,9 +3,9 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::taints::{NO_EXECUTE, NOT_READY, UNREACHABLE};
+use kontiki_api::taints::{NOT_READY, UNREACHABLE};
 use kontiki_json::json;
-use kontiki_model::core_v1::Pod;
+use kontiki_model::core_v1::{Pod, TaintEffect};
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -34,11 +34,12 @@ impl AdmissionPlugin for DefaultTolerationSeconds {
         for taint in [NOT_READY, UNREACHABLE] {
             let is_tolerated = pod.read().spec().tolerations().iter().any(|t| {
                 let (key, effect) = (t.key().get(), t.effect().get());
-                (key == taint || key.is_empty()) && (effect == NO_EXECUTE || effect.is_empty())
+                (key == taint || key.is_empty())
+                    && (effect == TaintEffect::NoExecute.as_ref() || effect.is_empty())
             });
             if !is_tolerated {
-                let toleration = json!({"key": taint, "operator": "Exists", "effect": NO_EXECUTE,
-                    "tolerationSeconds": TOLERATION_SECONDS});
+                let toleration = json!({"key": taint, "operator": "Exists",
+                    "effect": TaintEffect::NoExecute, "tolerationSeconds": TOLERATION_SECONDS});
                 pod.spec().tolerations().push_json(toleration);
             }
         }

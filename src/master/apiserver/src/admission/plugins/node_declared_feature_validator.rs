@@ -3,6 +3,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
+use kontiki_api::pod::InitContainer;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{Node, Pod};
 use kontiki_model::metadata;

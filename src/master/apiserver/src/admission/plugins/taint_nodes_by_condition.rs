@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::taints::{NO_SCHEDULE, NOT_READY};
+use kontiki_api::taints::NOT_READY;
 use kontiki_json::json;
 use kontiki_model::core_v1::{Node, TaintEffect};
 
@@ -32,7 +32,7 @@ impl AdmissionPlugin for TaintNodesByCondition {
             .iter()
             .any(|t| t.key().get() == NOT_READY && t.effect().is(TaintEffect::NoSchedule));
         if !is_tainted {
-            let taint = json!({"key": NOT_READY, "effect": NO_SCHEDULE});
+            let taint = json!({"key": NOT_READY, "effect": TaintEffect::NoSchedule});
             node.spec().taints().push_json(taint);
         }
         Ok(())

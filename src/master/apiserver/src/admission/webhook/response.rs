@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::view;
 use kontiki_api::{ApiError, Status};
+use kontiki_api::{OpenEnum, view};
 use kontiki_json::{Value, json};
-use kontiki_model::admission_v1::AdmissionReview;
+use kontiki_model::admission_v1::{AdmissionReview, PatchType};
 use kontiki_model::meta_v1;
 use serde::Deserialize;
 
@@ -29,13 +29,13 @@ pub(super) struct ReviewResponse {
     pub(super) audit_annotations: BTreeMap<String, String>,
 }
 
-#[view]
+#[view(of = admission_v1::AdmissionResponse)]
 struct ResponseBody {
     uid: Option<String>,
     allowed: Option<bool>,
     status: Option<Value>,
     patch: Option<Value>,
-    patch_type: Option<String>,
+    patch_type: Option<OpenEnum<PatchType>>,
     warnings: Vec<Option<String>>,
     audit_annotations: BTreeMap<String, Option<String>>,
 }
@@ -96,7 +96,12 @@ pub(super) fn parse_response(
     let patch = kontiki_schema::decode_bytes(&response.patch.unwrap_or_default())
         .map_err(|e| format!("failed to call webhook: cannot decode the patch: {e}"))?;
     if version == ReviewVersion::V1 {
-        check_patch_type(&patch, response.patch_type.as_deref(), phase).map_err(invalid)?;
+        check_patch_type(
+            &patch,
+            response.patch_type.as_ref().map(OpenEnum::as_str),
+            phase,
+        )
+        .map_err(invalid)?;
     }
     Ok(ReviewResponse {
         is_allowed: response.allowed.unwrap_or(false),

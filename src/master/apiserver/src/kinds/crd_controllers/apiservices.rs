@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::view;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
@@ -14,7 +15,6 @@ use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, Informer, InformerEvent, PatchKind, Reconciler,
     Selection, WorkQueue,
 };
-use serde::Deserialize;
 
 use super::status::{BY_GROUP, DefinitionView};
 use crate::engine::SERVER_FIELD_MANAGER;
@@ -23,10 +23,9 @@ use crate::kinds::api_services::{CUSTOM_VERSION_PRIORITY, default_priority};
 /// The label and value that mark the APIServices which this controller manages.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "true");
 
-#[derive(Debug, Deserialize)]
+#[view(of = apiregistration_v1::APIService)]
 struct ApiServiceView {
     metadata: ObjectMeta,
-    #[serde(default)]
     spec: Value,
 }
 

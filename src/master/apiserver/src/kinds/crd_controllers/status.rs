@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::object::time_text;
+use kontiki_api::view;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_apiextensions::names::{self, CLEANUP_FINALIZER, Cleanup};
 use kontiki_base::{Clock, SystemClock, Tasks};
@@ -44,30 +45,25 @@ pub(super) struct DefinitionView {
     definition: Value,
 }
 
-#[derive(Deserialize)]
+#[view(of = apiextensions_v1::CustomResourceDefinition)]
 struct StoredDefinition {
     metadata: ObjectMeta,
     spec: StoredSpec,
-    #[serde(default)]
     status: Value,
 }
 
-#[derive(Deserialize)]
+#[view(of = apiextensions_v1::CustomResourceDefinitionSpec)]
 struct StoredSpec {
-    #[serde(default)]
     versions: Vec<StoredVersion>,
     /// The other fields, which are small.
     #[serde(flatten)]
     rest: Map,
 }
 
-#[derive(Deserialize)]
+#[view(of = apiextensions_v1::CustomResourceDefinitionVersion)]
 struct StoredVersion {
-    #[serde(default)]
     name: String,
-    #[serde(default)]
     served: bool,
-    #[serde(default)]
     storage: bool,
 }
 

@@ -4,29 +4,30 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::labels::Selector;
-use kontiki_api::taints::{
-    NO_EXECUTE, NO_SCHEDULE, NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated,
-};
+use kontiki_api::taints::{NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated};
 use kontiki_api::{ObjectMeta, view};
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::PodTemplateSpec;
+use kontiki_model::core_v1::{PodTemplateSpec, TaintEffect};
 use kontiki_reconcile::pod::constraints::Affinity;
 
 use crate::views::NodeView;
 
 /// Tolerations of all daemon pods: key and effect (upstream's `AddOrUpdateDaemonPodTolerations`).
-const TOLERATIONS: [(&str, &str); 6] = [
-    (NOT_READY, NO_EXECUTE),
-    (UNREACHABLE, NO_EXECUTE),
-    ("node.kubernetes.io/disk-pressure", NO_SCHEDULE),
-    ("node.kubernetes.io/memory-pressure", NO_SCHEDULE),
-    ("node.kubernetes.io/pid-pressure", NO_SCHEDULE),
-    (UNSCHEDULABLE, NO_SCHEDULE),
+const TOLERATIONS: [(&str, TaintEffect); 6] = [
+    (NOT_READY, TaintEffect::NoExecute),
+    (UNREACHABLE, TaintEffect::NoExecute),
+    ("node.kubernetes.io/disk-pressure", TaintEffect::NoSchedule),
+    (
+        "node.kubernetes.io/memory-pressure",
+        TaintEffect::NoSchedule,
+    ),
+    ("node.kubernetes.io/pid-pressure", TaintEffect::NoSchedule),
+    (UNSCHEDULABLE, TaintEffect::NoSchedule),
 ];
 const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
 
 /// The part of a pod template that decides on which nodes its pods run.
-#[view]
+#[view(of = core_v1::PodSpec)]
 pub(super) struct Placement {
     node_name: String,
     node_selector: BTreeMap<String, String>,
@@ -49,7 +50,7 @@ pub(super) enum NodeFit {
 pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
     let mut pod = PodTemplateSpec::of_mut(&mut template);
     let is_host_network = pod.read().spec().host_network().get();
-    let network = is_host_network.then_some((NETWORK_UNAVAILABLE, NO_SCHEDULE));
+    let network = is_host_network.then_some((NETWORK_UNAVAILABLE, TaintEffect::NoSchedule));
 
     for (key, effect) in TOLERATIONS.into_iter().chain(network) {
         let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
@@ -57,7 +58,7 @@ pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
         // evicted.
         pod.spec()
             .tolerations()
-            .retain(|t| t.key().get() != key || t.effect().get() != effect);
+            .retain(|t| t.key().get() != key || !t.effect().is(effect));
         pod.spec().tolerations().push_json(toleration);
     }
     template
@@ -97,10 +98,10 @@ impl Placement {
         }
         let taints = node.spec.taints.iter();
         let untolerated = taints.filter(|t| !is_tolerated(&self.tolerations, t));
-        let effects: Vec<&str> = untolerated.map(|t| t.effect.as_str()).collect();
-        if effects.contains(&NO_EXECUTE) {
+        let effects = Vec::from_iter(untolerated.filter_map(|t| t.effect.variant()));
+        if effects.contains(&TaintEffect::NoExecute) {
             NodeFit::MustNotRun
-        } else if effects.contains(&NO_SCHEDULE) {
+        } else if effects.contains(&TaintEffect::NoSchedule) {
             NodeFit::KeepExistingOnly
         } else {
             NodeFit::ShouldRun
@@ -132,18 +133,18 @@ mod tests {
         assert_eq!(fit(&pod["spec"], &plain), NodeFit::MustNotRun);
         let tainted = |key: &str, effect: &str| node(json!([{"key": key, "effect": effect}]));
         assert_eq!(
-            fit(&json!({}), &tainted("k", NO_SCHEDULE)),
+            fit(&json!({}), &tainted("k", "NoSchedule")),
             NodeFit::KeepExistingOnly
         );
         assert_eq!(
-            fit(&json!({}), &tainted("k", NO_EXECUTE)),
+            fit(&json!({}), &tainted("k", "NoExecute")),
             NodeFit::MustNotRun
         );
         assert_eq!(
-            fit(&json!({}), &tainted(UNREACHABLE, NO_EXECUTE)),
+            fit(&json!({}), &tainted(UNREACHABLE, "NoExecute")),
             NodeFit::ShouldRun
         );
-        let network = tainted(NETWORK_UNAVAILABLE, NO_SCHEDULE);
+        let network = tainted(NETWORK_UNAVAILABLE, "NoSchedule");
         assert_eq!(fit(&json!({}), &network), NodeFit::KeepExistingOnly);
         assert_eq!(
             fit(&json!({"hostNetwork": true}), &network),

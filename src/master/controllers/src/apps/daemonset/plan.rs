@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use kontiki_api::apps_v1::DaemonSetUpdateStrategyType;
+use kontiki_api::core_v1::PodPhase;
+
 use super::placement::{NodeFit, Placement, with_daemon_tolerations};
 use crate::controller_utils::{Rounding, scaled_value, to_i32};
 use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
@@ -110,7 +113,7 @@ impl<'a> DaemonSetPlanner<'a> {
     }
 
     fn is_rolling(&self) -> bool {
-        self.set.spec.update_strategy.kind == "RollingUpdate"
+        self.set.spec.update_strategy.kind == DaemonSetUpdateStrategyType::RollingUpdate
     }
 
     /// The pods of a node that are not being deleted.
@@ -173,8 +176,8 @@ impl<'a> DaemonSetPlanner<'a> {
             let (terminated, running): (Vec<_>, Vec<_>) =
                 pods.into_iter().partition(|p| p.is_terminated());
             for pod in terminated {
-                let backoff =
-                    (self.observed.remaining_backoff)(node).filter(|_| pod.phase == "Failed");
+                let backoff = (self.observed.remaining_backoff)(node)
+                    .filter(|_| pod.phase == PodPhase::Failed);
                 match backoff {
                     Some(delay) => self.requeue_after(delay),
                     None => self.plan.delete.push(pod.clone()),

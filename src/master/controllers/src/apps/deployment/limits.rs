@@ -1,5 +1,7 @@
 //! Computes the sizes of ReplicaSets during a rollout from `maxSurge` and `maxUnavailable`. No I/O.
 
+use kontiki_api::apps_v1::DeploymentStrategyType;
+
 use super::annotations::{MAX_REPLICAS, int_annotation};
 use crate::controller_utils::{Rounding, scaled_value};
 use crate::views::{Deployment, ReplicaSet};
@@ -16,7 +18,7 @@ pub(super) struct RollingLimits {
 /// The limits of a Deployment. If both are 0, one pod may be unavailable: otherwise no rollout
 /// could begin.
 pub(super) fn rolling_limits(deployment: &Deployment) -> RollingLimits {
-    if deployment.spec.strategy.kind == "Recreate" {
+    if deployment.spec.strategy.kind == DeploymentStrategyType::Recreate {
         return RollingLimits {
             surge: 0,
             unavailable: 0,
@@ -57,7 +59,7 @@ pub(super) fn max_replicas(deployment: &Deployment) -> i32 {
 /// The size of the new ReplicaSet while it grows (upstream's `NewRSNewReplicas`). `total` is the
 /// size of all ReplicaSets, `new` the current size of the new ReplicaSet.
 pub(super) fn new_replica_set_size(deployment: &Deployment, total: i32, new: i32) -> i32 {
-    if deployment.spec.strategy.kind == "Recreate" {
+    if deployment.spec.strategy.kind == DeploymentStrategyType::Recreate {
         return deployment.replicas();
     }
     let max = max_replicas(deployment);

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use kontiki_api::apps_v1::DeploymentStrategyType;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::ConditionStatus;
 
 use super::annotations::{DESIRED_REPLICAS, MAX_REPLICAS, REVISION, int_annotation};
 use super::limits::{max_replicas, new_replica_set_size, replica_set_proportion, rolling_limits};
@@ -118,8 +120,8 @@ pub fn plan(
     if deployment.spec.paused || rollout.is_scaling_event() {
         return rollout.scale();
     }
-    match deployment.spec.strategy.kind.as_str() {
-        "Recreate" => rollout.recreate(has_old_pods),
+    match deployment.spec.strategy.kind.variant() {
+        Some(DeploymentStrategyType::Recreate) => rollout.recreate(has_old_pods),
         _ => rollout.rolling_update(),
     }
 }
@@ -192,7 +194,13 @@ impl Rollout<'_> {
         let mut new_status = self.deployment.status.clone();
         workload_conditions::set(
             &mut new_status.conditions,
-            new_condition(PROGRESSING, "Unknown", reason, text.into(), self.now),
+            new_condition(
+                PROGRESSING,
+                ConditionStatus::Unknown,
+                reason,
+                text.into(),
+                self.now,
+            ),
         );
         Some(new_status)
     }
@@ -278,7 +286,13 @@ impl Rollout<'_> {
             let text = format!("Created new replica set {name:?}");
             workload_conditions::set(
                 &mut new_status.conditions,
-                new_condition(PROGRESSING, "True", "NewReplicaSetCreated", text, self.now),
+                new_condition(
+                    PROGRESSING,
+                    ConditionStatus::True,
+                    "NewReplicaSetCreated",
+                    text,
+                    self.now,
+                ),
             );
             self.commands.push(DeploymentCommand::SetStatus(new_status));
         }
@@ -431,7 +445,7 @@ impl Rollout<'_> {
                 return;
             }
         }
-        if deployment.spec.strategy.kind == "Recreate" {
+        if deployment.spec.strategy.kind == DeploymentStrategyType::Recreate {
             return;
         }
         let allowed = if desired > 0 {

@@ -4,23 +4,26 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use kontiki_api::OpenEnum;
+use kontiki_api::apps_v1::DeploymentConditionType;
 use kontiki_api::conditions;
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::object::time_text;
 
 use super::limits::rolling_limits;
 use crate::controller_utils::workload_conditions;
 use crate::views::{Condition, Deployment, DeploymentStatus, ReplicaSet};
 
-pub(super) const AVAILABLE: &str = "Available";
-pub(super) const PROGRESSING: &str = "Progressing";
-pub(super) const REPLICA_FAILURE: &str = "ReplicaFailure";
+pub(super) const AVAILABLE: DeploymentConditionType = DeploymentConditionType::Available;
+pub(super) const PROGRESSING: DeploymentConditionType = DeploymentConditionType::Progressing;
+pub(super) const REPLICA_FAILURE: DeploymentConditionType = DeploymentConditionType::ReplicaFailure;
 const REASON_COMPLETE: &str = "NewReplicaSetAvailable";
 const REASON_TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
 /// A new condition.
 pub(super) fn new_condition(
-    kind: &str,
-    status: &str,
+    kind: DeploymentConditionType,
+    status: impl Into<OpenEnum<ConditionStatus>>,
     reason: &str,
     message: String,
     now: Timestamp,
@@ -56,13 +59,13 @@ pub(super) fn status_with_counts_and_availability(
     let is_available = available >= deployment.replicas() - rolling_limits(deployment).unavailable;
     let (status, reason, text) = if is_available {
         (
-            "True",
+            ConditionStatus::True,
             "MinimumReplicasAvailable",
             "Deployment has minimum availability.",
         )
     } else {
         (
-            "False",
+            ConditionStatus::False,
             "MinimumReplicasUnavailable",
             "Deployment does not have minimum availability.",
         )
@@ -111,7 +114,7 @@ fn seconds_until_deadline(
         conditions::find(&status.conditions, PROGRESSING)?,
     );
     if progress.reason == REASON_COMPLETE
-        || progress.status != "True" && progress.reason != "DeploymentResumed"
+        || progress.status != ConditionStatus::True && progress.reason != "DeploymentResumed"
     {
         return None;
     }
@@ -143,19 +146,25 @@ pub(super) fn rollout_status(
             let text = format!("{subject} has successfully progressed.");
             workload_conditions::set(
                 &mut status.conditions,
-                new_condition(PROGRESSING, "True", REASON_COMPLETE, text, now),
+                new_condition(
+                    PROGRESSING,
+                    ConditionStatus::True,
+                    REASON_COMPLETE,
+                    text,
+                    now,
+                ),
             );
         } else if has_progressed(&deployment.status, &status) {
             let mut c = new_condition(
                 PROGRESSING,
-                "True",
+                ConditionStatus::True,
                 "ReplicaSetUpdated",
                 format!("{subject} is progressing."),
                 now,
             );
             // The update time is the time of the last progress, and changes although status and
             // reason do not.
-            if let Some(old) = current.filter(|o| o.status == "True") {
+            if let Some(old) = current.filter(|o| o.status == ConditionStatus::True) {
                 c.last_transition_time = old.last_transition_time;
             }
             conditions::remove(&mut status.conditions, PROGRESSING);
@@ -166,7 +175,13 @@ pub(super) fn rollout_status(
             let text = format!("{subject} has timed out progressing.");
             workload_conditions::set(
                 &mut status.conditions,
-                new_condition(PROGRESSING, "False", REASON_TIMED_OUT, text, now),
+                new_condition(
+                    PROGRESSING,
+                    ConditionStatus::False,
+                    REASON_TIMED_OUT,
+                    text,
+                    now,
+                ),
             );
         }
     }
@@ -176,7 +191,7 @@ pub(super) fn rollout_status(
         .find_map(|status| conditions::find(&status.status.conditions, REPLICA_FAILURE).cloned());
     match failure {
         Some(c) => {
-            let c = new_condition(REPLICA_FAILURE, &c.status, &c.reason, c.message, now);
+            let c = new_condition(REPLICA_FAILURE, c.status, &c.reason, c.message, now);
             workload_conditions::set(&mut status.conditions, c);
         }
         None => conditions::remove(&mut status.conditions, REPLICA_FAILURE),

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use kontiki_api::apps_v1::{PodManagementPolicyType, StatefulSetUpdateStrategyType};
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PodPhase;
 use kontiki_api::{ObjectMeta, object};
 use kontiki_json::Value;
 
@@ -94,7 +96,7 @@ struct StatefulSetPlanner<'a> {
 
 /// Whether pods are created and deleted without waiting for others.
 pub fn is_parallel(set: &StatefulSet) -> bool {
-    set.spec.pod_management_policy == "Parallel"
+    set.spec.pod_management_policy == PodManagementPolicyType::Parallel
 }
 
 /// Plans the next commands and the status of a StatefulSet.
@@ -130,7 +132,9 @@ fn complete_rolling_update(set: &StatefulSet, status: &mut StatefulSetStatus) {
         status.ready_replicas,
         status.replicas,
     ];
-    if set.spec.update_strategy.kind == "RollingUpdate" && counts == [set.replicas(); 3] {
+    if set.spec.update_strategy.kind == StatefulSetUpdateStrategyType::RollingUpdate
+        && counts == [set.replicas(); 3]
+    {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }
@@ -142,7 +146,7 @@ impl StatefulSetPlanner<'_> {
     }
 
     fn is_ready(pod: &Pod) -> bool {
-        pod.phase == "Running" && pod.ready
+        pod.phase == PodPhase::Running && pod.ready
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
@@ -226,8 +230,8 @@ impl StatefulSetPlanner<'_> {
                 return 0;
             }
         }
-        match self.set.spec.update_strategy.kind.as_str() {
-            "OnDelete" => 0,
+        match self.set.spec.update_strategy.kind.variant() {
+            Some(StatefulSetUpdateStrategyType::OnDelete) => 0,
             _ => self.plan_update(start..end, &replicas),
         }
     }
@@ -256,7 +260,9 @@ impl StatefulSetPlanner<'_> {
         let strategy = &self.set.spec.update_strategy;
         let with_current_revision = match &strategy.rolling_update {
             Some(rolling) => rolling.partition,
-            None if strategy.kind == "RollingUpdate" => self.set.status.current_replicas,
+            None if strategy.kind == StatefulSetUpdateStrategyType::RollingUpdate => {
+                self.set.status.current_replicas
+            }
             None => 0,
         };
         let start = i64::from(self.set.spec.ordinals.start);
@@ -290,7 +296,7 @@ impl StatefulSetPlanner<'_> {
             }
             return BLOCKED;
         }
-        let is_pending = matches!(pod.phase.as_str(), "Pending" | "");
+        let is_pending = pod.phase.or(PodPhase::Pending) == PodPhase::Pending;
         if is_pending {
             let has_room = self.creations < BURST_REPLICAS;
             let claims = if has_room {

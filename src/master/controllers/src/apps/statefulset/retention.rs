@@ -1,12 +1,11 @@
 //! Computes the owner references of a StatefulSet's PersistentVolumeClaims, through which the
 //! garbage collector applies the retention policy. No I/O.
 
+use kontiki_api::apps_v1::PersistentVolumeClaimRetentionPolicyType::Delete;
 use kontiki_api::{ObjectMeta, OwnerReference};
 
 use crate::controller_utils::Owner;
 use crate::views::ClaimRetentionPolicy;
-
-const DELETE: &str = "Delete";
 
 /// Whether the ordinal of a pod is within the range of its StatefulSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +50,7 @@ pub(super) fn plan(
     if is_owned_by_earlier_pod(claim, &set) || is_owned_by_earlier_pod(claim, &pod) {
         return None;
     }
-    let (when_scaled, when_deleted) = (policy.when_scaled == DELETE, policy.when_deleted == DELETE);
+    let (when_scaled, when_deleted) = (policy.when_scaled == Delete, policy.when_deleted == Delete);
     let is_managed = |r: &OwnerReference| refers_to(r, &set) || refers_to(r, &pod);
     let (managed, mut others): (Vec<_>, Vec<_>) =
         claim.owner_references.iter().cloned().partition(is_managed);
@@ -164,8 +163,8 @@ mod tests {
         let set = Owner::new(statefulsets(), &set);
         let pod = Owner::new(known::pods(), &pod);
         let policy = ClaimRetentionPolicy {
-            when_deleted: DELETE.into(),
-            when_scaled: DELETE.into(),
+            when_deleted: Delete.into(),
+            when_scaled: Delete.into(),
         };
         let mut other = set.controller_ref();
         (other.name, other.uid) = ("other".into(), "other".into());

@@ -4,6 +4,8 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use kontiki_api::autoscaling_v2::{HPAScalingPolicyType, ScalingPolicySelect};
+
 use crate::views::{HorizontalPodAutoscalerSpec, ScalingBehavior, ScalingPolicy, ScalingRules};
 
 /// How long the highest proposal delays a scale-down (upstream's
@@ -229,15 +231,15 @@ impl ScalingHistory {
     fn scale_up_limit(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
         let allowed = rules.policies.iter().map(|policy| {
             let start = self.replicas_at_period_start(current, policy, now);
-            match &*policy.kind {
-                "Pods" => start.saturating_add(policy.value),
+            match policy.kind.variant() {
+                Some(HPAScalingPolicyType::Pods) => start.saturating_add(policy.value),
                 // Rounded up, because a small target would otherwise never grow.
                 _ => (f64::from(start) * (1.0 + f64::from(policy.value) / 100.0)).ceil() as i32,
             }
         });
-        let selected = match &*rules.select_policy {
-            "Disabled" => None,
-            "Min" => allowed.min(),
+        let selected = match rules.select_policy.variant() {
+            Some(ScalingPolicySelect::Disabled) => None,
+            Some(ScalingPolicySelect::Min) => allowed.min(),
             _ => allowed.max(),
         };
         selected.unwrap_or(current)
@@ -247,15 +249,15 @@ impl ScalingHistory {
     fn scale_down_limit(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
         let allowed = rules.policies.iter().map(|policy| {
             let start = self.replicas_at_period_start(current, policy, now);
-            match &*policy.kind {
-                "Pods" => start.saturating_sub(policy.value),
+            match policy.kind.variant() {
+                Some(HPAScalingPolicyType::Pods) => start.saturating_sub(policy.value),
                 _ => (f64::from(start) * (1.0 - f64::from(policy.value) / 100.0)) as i32,
             }
         });
-        let selected = match &*rules.select_policy {
-            "Disabled" => None,
+        let selected = match rules.select_policy.variant() {
+            Some(ScalingPolicySelect::Disabled) => None,
             // The smallest change leaves the most replicas.
-            "Min" => allowed.max(),
+            Some(ScalingPolicySelect::Min) => allowed.max(),
             _ => allowed.min(),
         };
         selected.unwrap_or(current)

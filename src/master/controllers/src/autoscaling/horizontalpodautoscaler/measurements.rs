@@ -48,12 +48,12 @@ static EXTERNAL_METRICS: LazyLock<&Resource> =
     LazyLock::new(|| resource("external.metrics.k8s.io", "v1beta1", "namespaces"));
 
 /// A response of any of the three APIs.
-#[view]
+#[view(unchecked)]
 pub(super) struct MetricList {
     items: Vec<Metric>,
 }
 
-#[view]
+#[view(unchecked)]
 struct Metric {
     /// A metric without one counts as old.
     timestamp: Timestamp,
@@ -68,7 +68,7 @@ struct Metric {
     value: Value,
 }
 
-#[view]
+#[view(unchecked)]
 struct ContainerUsage {
     name: String,
     usage: BTreeMap<String, Value>,

@@ -2,7 +2,9 @@
 //! target and the measured metrics. No I/O.
 
 use jiff::Timestamp;
+use kontiki_api::autoscaling_v2::HorizontalPodAutoscalerConditionType as ConditionType;
 use kontiki_api::conditions::{self, Condition};
+use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, int, time_text};
 use kontiki_json::{Value, json};
@@ -16,16 +18,9 @@ use crate::views::{HorizontalPodAutoscaler, ScalingBehavior, ScalingRules};
 /// The relative deviation from the target value that causes no scaling (upstream's
 /// `--horizontal-pod-autoscaler-tolerance`).
 const TOLERANCE: f64 = 0.1;
-const ABLE_TO_SCALE: &str = "AbleToScale";
-const SCALING_ACTIVE: &str = "ScalingActive";
-const SCALING_LIMITED: &str = "ScalingLimited";
-
-/// The statuses that the controller gives to a condition.
-#[derive(Clone, Copy, Debug)]
-enum ConditionStatus {
-    True,
-    False,
-}
+const ABLE_TO_SCALE: ConditionType = ConditionType::AbleToScale;
+const SCALING_ACTIVE: ConditionType = ConditionType::ScalingActive;
+const SCALING_LIMITED: ConditionType = ConditionType::ScalingLimited;
 
 /// The replicas of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,15 +125,11 @@ impl ScalingPlan {
     /// Sets the condition of this type. Its transition time only changes with the status.
     fn set_condition(
         &mut self,
-        kind: &str,
+        kind: ConditionType,
         status: ConditionStatus,
         reason: &str,
         message: impl Into<String>,
     ) {
-        let status = match status {
-            ConditionStatus::True => "True",
-            ConditionStatus::False => "False",
-        };
         let new = Condition::new(kind, status, reason, message, self.now);
         conditions::set(&mut self.conditions, new);
     }
@@ -219,7 +210,8 @@ impl ScalingPlan {
         };
         // Upstream sets this condition when it scales a target to zero. This controller never sets
         // it.
-        self.conditions.retain(|c| c.kind != "ScaledToZero");
+        self.conditions
+            .retain(|c| !c.is(ConditionType::ScaledToZero));
         self.desired_replicas = desired;
         self.rescale = (desired != current).then_some(Rescale {
             replicas: desired,
@@ -354,9 +346,9 @@ impl ScalingPlan {
 
     /// The status of a condition, with its reason.
     #[cfg(test)]
-    fn condition(&self, kind: &str) -> Option<(&str, &str)> {
-        let condition = self.conditions.iter().find(|c| c.kind == kind)?;
-        Some((&condition.status, &condition.reason))
+    fn condition(&self, kind: impl AsRef<str>) -> Option<(&str, &str)> {
+        let condition = conditions::find(&self.conditions, kind)?;
+        Some((condition.status.as_str(), &condition.reason))
     }
 }
 

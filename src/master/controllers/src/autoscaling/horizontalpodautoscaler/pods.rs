@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::conditions::Condition;
-use kontiki_api::{ObjectMeta, Quantity, view};
+use kontiki_api::conditions::{self, Condition};
+use kontiki_api::core_v1::{ConditionStatus, ContainerRestartPolicy, PodConditionType, PodPhase};
+use kontiki_api::pod::InitContainer;
+use kontiki_api::{ObjectMeta, OpenEnum, Quantity, view};
 use kontiki_json::Value;
 
 /// During this time after its start, the CPU usage of a pod only counts if the pod is ready
@@ -19,14 +21,14 @@ const FULL_UTILIZATION: i64 = 100;
 
 /// The fields of a pod that the autoscaler reads. Pods are listed on demand, because caching their
 /// resources would need much memory.
-#[view]
+#[view(of = core_v1::Pod)]
 pub(super) struct MeasuredPod {
     pub(super) metadata: ObjectMeta,
     spec: PodSpec,
     status: PodStatus,
 }
 
-#[view]
+#[view(of = core_v1::PodSpec)]
 struct PodSpec {
     containers: Vec<Container>,
     init_containers: Vec<Container>,
@@ -34,21 +36,21 @@ struct PodSpec {
     overhead: BTreeMap<String, Value>,
 }
 
-#[view]
+#[view(of = core_v1::Container)]
 struct Container {
     name: String,
-    restart_policy: Option<String>,
+    restart_policy: OpenEnum<ContainerRestartPolicy>,
     resources: ContainerRequests,
 }
 
-#[view]
+#[view(of = core_v1::ResourceRequirements)]
 struct ContainerRequests {
     requests: BTreeMap<String, Value>,
 }
 
-#[view]
+#[view(of = core_v1::PodStatus)]
 struct PodStatus {
-    phase: String,
+    phase: OpenEnum<PodPhase>,
     start_time: Option<Timestamp>,
     conditions: Vec<Condition>,
 }
@@ -63,14 +65,23 @@ pub(super) fn parse_milli_value(quantity: &Value) -> Option<i64> {
     quantity.map(Quantity::millis)
 }
 
+impl InitContainer for Container {
+    fn own_restart_policy(&self) -> Option<ContainerRestartPolicy> {
+        self.restart_policy.variant()
+    }
+}
+
 impl MeasuredPod {
     fn ready_condition(&self) -> Option<&Condition> {
-        self.status.conditions.iter().find(|c| c.kind == "Ready")
+        conditions::find(&self.status.conditions, PodConditionType::Ready)
     }
 
     /// Whether the pod is running and ready.
     pub(super) fn is_ready(&self) -> bool {
-        self.status.phase == "Running" && self.ready_condition().is_some_and(|c| c.status == "True")
+        self.status.phase == PodPhase::Running
+            && self
+                .ready_condition()
+                .is_some_and(|c| c.status == ConditionStatus::True)
     }
 
     /// Whether the pod is still starting, so that its CPU usage is ignored.
@@ -83,7 +94,7 @@ impl MeasuredPod {
             .as_deref()
             .and_then(|time| time.parse::<Timestamp>().ok())
             .unwrap_or_default();
-        let is_unready = ready.status == "False";
+        let is_unready = ready.status == ConditionStatus::False;
         if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
             return is_unready || metric.measured_at.duration_since(ready_changed) < metric.window;
         }
@@ -126,7 +137,7 @@ impl MeasuredPod {
     /// The containers that run as long as the pod does.
     fn long_running_containers(&self) -> impl Iterator<Item = &Container> {
         let sidecars = self.spec.init_containers.iter();
-        let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
+        let sidecars = sidecars.filter(|c| c.is_sidecar());
         self.spec.containers.iter().chain(sidecars)
     }
 }
@@ -275,9 +286,9 @@ pub(super) fn propose_replicas(
     let (mut ready, mut unready, mut missing) = (0_u32, Vec::new(), Vec::new());
     for pod in pods {
         let name = &pod.metadata.name;
-        if pod.metadata.is_deleting() || pod.status.phase == "Failed" {
+        if pod.metadata.is_deleting() || pod.status.phase == PodPhase::Failed {
             metrics.remove(name);
-        } else if pod.status.phase == "Pending" {
+        } else if pod.status.phase == PodPhase::Pending {
             unready.push(name);
         } else {
             match metrics.get(name) {

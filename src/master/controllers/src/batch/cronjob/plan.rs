@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::batch_v1::{ConcurrencyPolicy, JobConditionType};
 use kontiki_api::cron::Schedule;
 use kontiki_api::object::time_text;
 use kontiki_reconcile::EventType;
@@ -65,14 +66,17 @@ fn finished_beyond_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job
     let spec = &cron_job.spec;
     let mut excess = Vec::new();
     for (kind, limit) in [
-        ("Complete", spec.successful_jobs_history_limit),
-        ("Failed", spec.failed_jobs_history_limit),
+        (
+            JobConditionType::Complete,
+            spec.successful_jobs_history_limit,
+        ),
+        (JobConditionType::Failed, spec.failed_jobs_history_limit),
     ] {
         let Some(limit) = limit.and_then(|l| usize::try_from(l).ok()) else {
             continue;
         };
         let finished = |j: &&Arc<Job>| {
-            !j.metadata.is_deleting() && j.finished_condition().is_some_and(|c| c.kind == kind)
+            !j.metadata.is_deleting() && j.finished_condition().is_some_and(|c| c.is(kind))
         };
         let mut finished: Vec<_> = jobs.iter().filter(finished).cloned().collect();
         finished.sort_by_cached_key(|j| {
@@ -122,7 +126,7 @@ impl CronJobPlan {
                         format!("Saw a job that the controller did not create or forgot: {name}");
                     self.add_event(EventType::Warning, "UnexpectedJob", message);
                 }
-                Some(c) if c.kind == "Complete" => {
+                Some(c) if c.is(JobConditionType::Complete) => {
                     let completed = &job.status.completion_time;
                     // Times in the API's format are ordered like their text.
                     if *completed > self.status.last_successful_time {
@@ -183,11 +187,11 @@ impl CronJobPlan {
         if is_started {
             return;
         }
-        if spec.concurrency_policy == "Forbid" && !self.status.active.is_empty() {
+        if spec.concurrency_policy == ConcurrencyPolicy::Forbid && !self.status.active.is_empty() {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
             return self.add_event(EventType::Normal, "JobAlreadyActive", message);
         }
-        if spec.concurrency_policy == "Replace" {
+        if spec.concurrency_policy == ConcurrencyPolicy::Replace {
             let replaced = std::mem::take(&mut self.status.active);
             let is_replaced = |j: &&Arc<Job>| replaced.iter().any(|a| a.uid == j.metadata.uid);
             self.delete.extend(jobs.iter().filter(is_replaced).cloned());

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kontiki_api::batch_v1::JobConditionType;
+use kontiki_api::core_v1::{ConditionStatus, PodPhase};
 use kontiki_api::object::time_text;
 
 use super::indexes::Indexes;
@@ -52,11 +54,14 @@ impl JobOutcome {
 
     /// The types of the interim condition, set as soon as the outcome is certain, and of the final
     /// condition, set when all pods have terminated.
-    fn condition_types(&self) -> [&'static str; 2] {
+    fn condition_types(&self) -> [JobConditionType; 2] {
         if self.is_success {
-            ["SuccessCriteriaMet", "Complete"]
+            [
+                JobConditionType::SuccessCriteriaMet,
+                JobConditionType::Complete,
+            ]
         } else {
-            ["FailureTarget", "Failed"]
+            [JobConditionType::FailureTarget, JobConditionType::Failed]
         }
     }
 }
@@ -113,10 +118,10 @@ pub(super) struct PodPlan {
 pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<JobOutcome> {
     let job = pods.job;
     let spec = &job.spec;
-    if let Some(c) = job.true_condition("SuccessCriteriaMet") {
+    if let Some(c) = job.true_condition(JobConditionType::SuccessCriteriaMet) {
         return JobOutcome::success(&c.reason, &*c.message);
     }
-    if let Some(c) = job.true_condition("FailureTarget") {
+    if let Some(c) = job.true_condition(JobConditionType::FailureTarget) {
         return JobOutcome::failure(&c.reason, &*c.message);
     }
     let failed = pods.all.iter().filter(|p| pods.counts_as_failed(p));
@@ -357,7 +362,12 @@ pub(super) fn plan_status(
         Some(outcome) => {
             let [interim_kind, final_kind] = outcome.condition_types();
             let text = (&*outcome.reason, &*outcome.message);
-            set_condition(&mut status.conditions, (interim_kind, "True"), text, &time);
+            set_condition(
+                &mut status.conditions,
+                (interim_kind, ConditionStatus::True),
+                text,
+                &time,
+            );
             let uncounted = status.uncounted_terminated_pods.iter();
             let none_uncounted = uncounted
                 .flat_map(|u| u.succeeded.iter().chain(&u.failed))
@@ -365,7 +375,12 @@ pub(super) fn plan_status(
                 .is_none();
             let has_no_live_pods = pods.active.is_empty() && pods.terminating == 0;
             if counted.is_empty() && none_uncounted && has_no_live_pods {
-                set_condition(&mut status.conditions, (final_kind, "True"), text, &time);
+                set_condition(
+                    &mut status.conditions,
+                    (final_kind, ConditionStatus::True),
+                    text,
+                    &time,
+                );
                 // The API server requires a start time, which a suspended Job lacks, and no earlier
                 // completion, which the clock of another master could cause.
                 let started = status.start_time.get_or_insert_with(|| time.clone());
@@ -427,7 +442,7 @@ fn count_terminated_pods(
         if new_indexes.len() + uncounted.succeeded.len() + uncounted.failed.len() >= UNCOUNTED_MAX {
             break;
         }
-        let has_succeeded = pod.phase == "Succeeded";
+        let has_succeeded = pod.phase == PodPhase::Succeeded;
         let is_failed = pods.counts_as_failed(pod);
         let waits_for_replacement = || {
             completion_index(pod)
@@ -469,15 +484,24 @@ fn count_terminated_pods(
 /// Sets the condition `Suspended`. The time of a suspension does not count for the deadline.
 fn set_suspended(suspend: bool, status: &mut JobStatus, time: &str) -> bool {
     let (value, text, start_time) = if suspend {
-        ("True", ("JobSuspended", "Job suspended"), None)
+        (
+            ConditionStatus::True,
+            ("JobSuspended", "Job suspended"),
+            None,
+        )
     } else {
         (
-            "False",
+            ConditionStatus::False,
             ("JobResumed", "Job resumed"),
             Some(time.to_owned()),
         )
     };
-    let has_changed = set_condition(&mut status.conditions, ("Suspended", value), text, time);
+    let has_changed = set_condition(
+        &mut status.conditions,
+        (JobConditionType::Suspended, value),
+        text,
+        time,
+    );
     if has_changed {
         status.start_time = start_time;
     }
@@ -488,26 +512,26 @@ fn set_suspended(suspend: bool, status: &mut JobStatus, time: &str) -> bool {
 /// added with the status `False`.
 fn set_condition(
     conditions: &mut Vec<Condition>,
-    (kind, status): (&str, &str),
+    (kind, status): (JobConditionType, ConditionStatus),
     (reason, message): (&str, &str),
     time: &str,
 ) -> bool {
     let new = Condition {
-        kind: kind.to_owned(),
-        status: status.to_owned(),
+        kind: kind.as_ref().to_owned(),
+        status: status.into(),
         last_probe_time: Some(time.to_owned()),
         last_transition_time: Some(time.to_owned()),
         reason: reason.to_owned(),
         message: message.to_owned(),
         ..Condition::default()
     };
-    match conditions.iter_mut().find(|c| c.kind == kind) {
-        Some(c) if (&*c.status, &*c.reason, &*c.message) == (status, reason, message) => false,
+    match conditions.iter_mut().find(|c| c.is(kind)) {
+        Some(c) if c.status == status && c.reason == reason && c.message == message => false,
         Some(c) => {
             *c = new;
             true
         }
-        None if status == "False" => false,
+        None if status == ConditionStatus::False => false,
         None => {
             conditions.push(new);
             true

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use kontiki_api::batch_v1::PodReplacementPolicy;
+use kontiki_api::core_v1::PodPhase;
+
 use super::indexes::Indexes;
 use super::policies::{FailureEffect, match_failure_policy};
 use crate::controller_utils::to_i32;
@@ -92,7 +95,7 @@ impl<'a> JobPods<'a> {
             if !self.has_valid_index(pod) {
                 continue;
             }
-            if pod.phase == "Succeeded" {
+            if pod.phase == PodPhase::Succeeded {
                 if !uncounted_succeeded.contains(&pod.metadata.uid) {
                     self.succeeded += 1;
                 }
@@ -183,14 +186,15 @@ impl<'a> JobPods<'a> {
     /// Whether terminating pods are replaced only when they have terminated.
     pub(super) fn replaces_only_terminated_pods(&self) -> bool {
         let spec = &self.job.spec;
-        spec.pod_replacement_policy == "Failed" || spec.pod_failure_policy.is_some()
+        spec.pod_replacement_policy == PodReplacementPolicy::Failed
+            || spec.pod_failure_policy.is_some()
     }
 
     /// Whether a pod has failed. Deleted pods count as failed, because they may never terminate,
     /// unless the Job replaces only terminated pods.
     pub(super) fn counts_as_failed(&self, pod: &Pod) -> bool {
-        pod.phase == "Failed"
-            || pod.phase != "Succeeded"
+        pod.phase == PodPhase::Failed
+            || pod.phase != PodPhase::Succeeded
                 && !self.replaces_only_terminated_pods()
                 && self.is_deleting(pod)
     }
@@ -210,7 +214,7 @@ impl<'a> JobPods<'a> {
     /// How long replacements have to wait after the failures since the last success.
     pub(super) fn backoff(&self, now: Timestamp) -> Duration {
         let finished = |p: &Arc<Pod>| p.job_fields.as_ref().and_then(|j| j.finished_at);
-        let succeeded = self.all.iter().filter(|p| p.phase == "Succeeded");
+        let succeeded = self.all.iter().filter(|p| p.phase == PodPhase::Succeeded);
         let last_success = succeeded.filter_map(finished).max();
         let failed = self.all.iter().filter(|p| self.counts_as_failed(p));
         let failures: Vec<Timestamp> = failed

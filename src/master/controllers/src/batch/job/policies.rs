@@ -1,5 +1,7 @@
 //! Evaluates the pod failure policy and the success policy of a Job. No I/O.
 
+use kontiki_api::batch_v1::{PodFailurePolicyAction, PodFailurePolicyOnExitCodesOperator};
+
 use super::indexes::Indexes;
 use crate::views::{Job, JobPodFields, OnExitCodes, Pod, PodFailurePolicy};
 
@@ -38,11 +40,13 @@ pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod)
                 format!("Pod {name} has condition {kind} matching {action} rule at index {i}")
             })
         };
-        match (message, action.as_str()) {
+        match (message, action.variant()) {
             (None, _) => {}
-            (Some(_), "Ignore") => return FailureEffect::Ignored,
-            (Some(_), "FailIndex") => return FailureEffect::FailsIndex,
-            (Some(message), "FailJob") => return FailureEffect::FailsJob(message),
+            (Some(_), Some(PodFailurePolicyAction::Ignore)) => return FailureEffect::Ignored,
+            (Some(_), Some(PodFailurePolicyAction::FailIndex)) => return FailureEffect::FailsIndex,
+            (Some(message), Some(PodFailurePolicyAction::FailJob)) => {
+                return FailureEffect::FailsJob(message);
+            }
             (Some(_), _) => return FailureEffect::Counted,
         }
     }
@@ -63,9 +67,9 @@ fn matching_exit_code<'a>(
                 .is_none_or(|n| n == name)
     });
     let is_in = |code: i32| requirement.values.contains(&code);
-    let found = codes.find(|(_, code)| match requirement.operator.as_str() {
-        "In" => is_in(*code),
-        "NotIn" => !is_in(*code),
+    let found = codes.find(|(_, code)| match requirement.operator.variant() {
+        Some(PodFailurePolicyOnExitCodesOperator::In) => is_in(*code),
+        Some(PodFailurePolicyOnExitCodesOperator::NotIn) => !is_in(*code),
         _ => false,
     });
     found.map(|(name, code)| (name.as_str(), *code))

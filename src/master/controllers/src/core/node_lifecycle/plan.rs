@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kontiki_api::core_v1::{ConditionStatus, NodeConditionType, TaintEffect};
 use kontiki_api::object::time_text;
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, Taint, UNREACHABLE, UNSCHEDULABLE};
+use kontiki_api::taints::{NOT_READY, Taint, UNREACHABLE, UNSCHEDULABLE};
 
 use crate::views::{Condition, NodeView};
 
@@ -13,41 +14,58 @@ use crate::views::{Condition, NodeView};
 pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
 /// Taints by condition: type, status, taint key.
-const TAINT_BY_CONDITION: [(&str, &str, &str); 6] = [
-    ("Ready", "False", NOT_READY),
-    ("Ready", "Unknown", UNREACHABLE),
+const TAINT_BY_CONDITION: [(NodeConditionType, ConditionStatus, &str); 6] = [
+    (NodeConditionType::Ready, ConditionStatus::False, NOT_READY),
     (
-        "MemoryPressure",
-        "True",
+        NodeConditionType::Ready,
+        ConditionStatus::Unknown,
+        UNREACHABLE,
+    ),
+    (
+        NodeConditionType::MemoryPressure,
+        ConditionStatus::True,
         "node.kubernetes.io/memory-pressure",
     ),
-    ("DiskPressure", "True", "node.kubernetes.io/disk-pressure"),
-    ("PIDPressure", "True", "node.kubernetes.io/pid-pressure"),
     (
-        "NetworkUnavailable",
-        "True",
+        NodeConditionType::DiskPressure,
+        ConditionStatus::True,
+        "node.kubernetes.io/disk-pressure",
+    ),
+    (
+        NodeConditionType::PIDPressure,
+        ConditionStatus::True,
+        "node.kubernetes.io/pid-pressure",
+    ),
+    (
+        NodeConditionType::NetworkUnavailable,
+        ConditionStatus::True,
         "node.kubernetes.io/network-unavailable",
     ),
 ];
 /// The conditions that a kubelet reports, and that become `Unknown` without heartbeats.
-const HEARTBEAT_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+const HEARTBEAT_CONDITIONS: [NodeConditionType; 4] = [
+    NodeConditionType::Ready,
+    NodeConditionType::MemoryPressure,
+    NodeConditionType::DiskPressure,
+    NodeConditionType::PIDPressure,
+];
 
 /// The conditions of a node without heartbeats. `None` if they are `Unknown` already.
 pub fn conditions_without_heartbeat(node: &NodeView, now: Timestamp) -> Option<Vec<Condition>> {
     let mut conditions = node.status.conditions.clone();
     let time = Some(time_text(now));
     for kind in HEARTBEAT_CONDITIONS {
-        match conditions.iter_mut().find(|c| c.kind == kind) {
-            Some(c) if c.status == "Unknown" => {}
+        match conditions.iter_mut().find(|c| c.is(kind)) {
+            Some(c) if c.status == ConditionStatus::Unknown => {}
             Some(c) => {
-                c.status = "Unknown".into();
+                c.status = ConditionStatus::Unknown.into();
                 c.reason = "NodeStatusUnknown".into();
                 c.message = "Kubelet stopped posting node status.".into();
                 c.last_transition_time.clone_from(&time);
             }
             None => conditions.push(Condition {
-                kind: kind.into(),
-                status: "Unknown".into(),
+                kind: kind.as_ref().into(),
+                status: ConditionStatus::Unknown.into(),
                 reason: "NodeStatusNeverUpdated".into(),
                 message: "Kubelet never posted node status.".into(),
                 last_heartbeat_time: node.metadata.creation_timestamp.clone(),
@@ -62,44 +80,48 @@ pub fn conditions_without_heartbeat(node: &NodeView, now: Timestamp) -> Option<V
 /// Whether this is one of the `NoExecute` taints that this controller sets on nodes that are not
 /// ready.
 pub(super) fn is_eviction_taint(taint: &Taint) -> bool {
-    taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
+    taint.effect == TaintEffect::NoExecute && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }
 
 /// The taints that a node should have; `None` if it has them. A node that is not ready has a
 /// `NoExecute` taint only if `may_evict` is set.
 pub fn desired_taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
-    let status = |kind: &str| node.condition(kind).map_or("", |c| c.status.as_str());
-    let mut desired: Vec<(&str, &str)> = Vec::new();
+    let mut desired: Vec<(&str, TaintEffect)> = Vec::new();
     for (kind, bad_status, key) in TAINT_BY_CONDITION {
-        if status(kind) == bad_status {
-            desired.push((key, NO_SCHEDULE));
-            if kind == "Ready" && may_evict {
-                desired.push((key, NO_EXECUTE));
+        if node.condition(kind).is_some_and(|c| c.status == bad_status) {
+            desired.push((key, TaintEffect::NoSchedule));
+            if kind == NodeConditionType::Ready && may_evict {
+                desired.push((key, TaintEffect::NoExecute));
             }
         }
     }
-    if node.condition("Ready").is_none() {
+    if node.condition(NodeConditionType::Ready).is_none() {
         // A new node has not reported its status yet.
-        desired.push((NOT_READY, NO_SCHEDULE));
+        desired.push((NOT_READY, TaintEffect::NoSchedule));
     }
     if node.spec.unschedulable {
-        desired.push((UNSCHEDULABLE, NO_SCHEDULE));
+        desired.push((UNSCHEDULABLE, TaintEffect::NoSchedule));
     }
     let is_managed = |t: &Taint| {
         let by_condition =
             TAINT_BY_CONDITION.iter().any(|(_, _, k)| *k == t.key) || t.key == UNSCHEDULABLE;
-        (by_condition && t.effect == NO_SCHEDULE) || is_eviction_taint(t)
+        (by_condition && t.effect == TaintEffect::NoSchedule) || is_eviction_taint(t)
     };
     let mut updated: Vec<Taint> = node
         .spec
         .taints
         .iter()
-        .filter(|t| !is_managed(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
+        .filter(|t| {
+            !is_managed(t)
+                || desired
+                    .iter()
+                    .any(|(key, effect)| t.key == *key && t.effect == *effect)
+        })
         .cloned()
         .collect();
     for (key, effect) in desired {
         if !updated.iter().any(|t| t.key == key && t.effect == effect) {
-            let (key, effect) = (key.to_owned(), effect.to_owned());
+            let (key, effect) = (key.to_owned(), effect.into());
             updated.push(Taint {
                 key,
                 effect,
@@ -160,24 +182,24 @@ mod tests {
         );
         let t = desired_taints(&n, true, at(5)).expect("changed");
         let want = [
-            ("theirs", NO_EXECUTE),
-            (UNREACHABLE, NO_SCHEDULE),
-            (UNREACHABLE, NO_EXECUTE),
-            (UNSCHEDULABLE, NO_SCHEDULE),
+            ("theirs", "NoExecute"),
+            (UNREACHABLE, "NoSchedule"),
+            (UNREACHABLE, "NoExecute"),
+            (UNSCHEDULABLE, "NoSchedule"),
         ];
         assert_eq!(keys_and_effects(&t), want);
         let mut recovered = node("True", &json!({}));
         recovered.spec.taints = t;
         assert_eq!(
             keys_and_effects(&desired_taints(&recovered, true, at(6)).expect("changed")),
-            [("theirs", NO_EXECUTE)]
+            [("theirs", "NoExecute")]
         );
         assert!(desired_taints(&node("True", &json!({})), true, at(6)).is_none());
         assert_eq!(
             keys_and_effects(
                 &desired_taints(&node("False", &json!({})), false, at(6)).expect("changed")
             ),
-            [(NOT_READY, NO_SCHEDULE)]
+            [(NOT_READY, "NoSchedule")]
         );
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_api::ObjectMeta;
+use kontiki_api::core_v1::{ServiceExternalTrafficPolicy, ServiceType};
 use kontiki_api::reserved_ports::{self, GRANTED_PORTS_ANNOTATION};
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{DualStack, HasIpFamily, ip};
@@ -63,7 +64,7 @@ impl LoadBalancerPlan {
 /// Whether this controller manages the Service.
 pub fn is_managed_load_balancer(service: &Service) -> bool {
     let class = service.spec.load_balancer_class.as_deref();
-    service.spec.kind == "LoadBalancer"
+    service.spec.kind == ServiceType::LoadBalancer
         && !service.metadata.is_deleting()
         && class.is_none_or(|c| c == LOAD_BALANCER_CLASS)
 }
@@ -95,7 +96,7 @@ pub fn plan(
     endpoint_nodes: &BTreeSet<String>,
     cluster: &LoadBalancerCluster,
 ) -> LoadBalancerPlan {
-    let is_local = service.spec.external_traffic_policy == "Local";
+    let is_local = service.spec.external_traffic_policy == ServiceExternalTrafficPolicy::Local;
     let nodes = cluster.nodes.iter();
     let nodes: Vec<&IngressNode> = nodes
         .filter(|n| !is_local || endpoint_nodes.contains(&n.name))

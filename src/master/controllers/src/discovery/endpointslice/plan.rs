@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_api::core_v1::Protocol;
 use kontiki_api::well_known::{HEADLESS_SERVICE_LABEL, SERVICE_NAME_LABEL, ZONE_LABEL};
 use kontiki_json::Value;
 
@@ -86,7 +87,7 @@ pub fn plan(
         let mut ports = s.ports.clone();
         ports.sort();
         current
-            .entry((s.address_type.clone(), ports))
+            .entry((s.address_type.to_string(), ports))
             .or_default()
             .push(s.clone());
     }
@@ -201,7 +202,7 @@ fn families(service: &Service) -> Vec<String> {
     if service.spec.ip_families.is_empty() {
         vec!["IPv4".into()]
     } else {
-        service.spec.ip_families.clone()
+        Vec::from_iter(service.spec.ip_families.iter().map(ToString::to_string))
     }
 }
 
@@ -219,7 +220,7 @@ pub fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
         let port = target_port(p, pod)?;
         Some(EndpointPort {
             name: Some(p.name.clone()),
-            protocol: Some(p.protocol_and_number().0.to_owned()),
+            protocol: Some(p.protocol.or(Protocol::TCP)),
             port: Some(port),
             app_protocol: p.app_protocol.clone(),
         })
@@ -237,10 +238,9 @@ fn target_port(p: &ServicePort, pod: &Pod) -> Option<i32> {
             .filter(|n| *n != 0)
             .or(Some(p.port.into())),
         Some(Value::String(name)) if !name.is_empty() => {
-            let (protocol, _) = p.protocol_and_number();
+            let protocol = p.protocol.or(Protocol::TCP);
             let named = |c: &&crate::views::PodPort| {
-                c.name == *name
-                    && (c.protocol == protocol || (c.protocol.is_empty() && protocol == "TCP"))
+                c.name == *name && c.protocol.or(Protocol::TCP) == protocol
             };
             pod.ports.iter().find(named).map(|c| c.container_port)
         }
@@ -396,7 +396,7 @@ mod tests {
                 } => {
                     *serial += 1;
                     let mut s = EndpointSlice {
-                        address_type,
+                        address_type: address_type.as_str().into(),
                         ports,
                         endpoints,
                         ..EndpointSlice::default()

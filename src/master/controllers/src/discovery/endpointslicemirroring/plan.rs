@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::discovery_v1::AddressType;
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_base::budget::Budget;
 use kontiki_json::{Value, json};
@@ -35,7 +36,7 @@ const ANNOTATIONS_NOT_COPIED: [&str; 2] = [
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct SliceContent {
     /// `IPv4` or `IPv6`.
-    pub address_type: &'static str,
+    pub address_type: AddressType,
     /// The ports, sorted.
     pub ports: Vec<EndpointPort>,
     /// The endpoints, sorted.
@@ -159,7 +160,10 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
         ports.sort();
         // Ready addresses come first, so that truncation drops unready addresses first.
         addresses.sort_by_key(|(_, _, ready)| !ready);
-        let mut families = [("IPv4", Vec::new()), ("IPv6", Vec::new())];
+        let mut families = [
+            (AddressType::IPv4, Vec::new()),
+            (AddressType::IPv6, Vec::new()),
+        ];
         let mut capacity = SUBSET_ADDRESSES_MAX;
         for (_, address, ready) in addresses {
             let Ok(ip) = EndpointAddress::of(address).ip().get().parse::<IpAddr>() else {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::Quantity;
+use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes::{BUILT_IN_CLASS_NAME, PROVISIONER};
 use kontiki_api::object::time_text;
 use kontiki_json::{Value, json};
@@ -142,9 +143,9 @@ fn plan_content<'a>(
     let claim = input
         .claim
         .ok_or_else(|| format!("the claim {name} does not exist"))?;
-    let volume = input
-        .volume
-        .filter(|v| claim.status.phase == "Bound" && v.is_reserved_for(claim));
+    let volume = input.volume.filter(|v| {
+        claim.status.phase == PersistentVolumeClaimPhase::Bound && v.is_reserved_for(claim)
+    });
     let volume = volume.ok_or_else(|| format!("the claim {name} is not bound yet"))?;
     let node = local_volume_node(volume).ok_or_else(|| {
         format!("the volume of the claim {name} was not provisioned by {PROVISIONER}")

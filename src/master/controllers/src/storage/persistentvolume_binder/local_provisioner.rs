@@ -1,12 +1,14 @@
 //! Creates PersistentVolumes on the disk of a node, for claims whose StorageClass names
 //! [`local_volumes::PROVISIONER`].
 
+use kontiki_api::core_v1::{PersistentVolumeMode, PersistentVolumeReclaimPolicy};
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_json::json;
 use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::SELECTED_NODE;
+use kontiki_reconcile::volumes::is_for_many_nodes;
 use kontiki_reconcile::{CallError, EventType};
 
 use super::{PROVISIONED_BY, VolumeBinder};
@@ -16,9 +18,9 @@ use crate::views::{PersistentVolumeClaim, StorageClass};
 /// Why no local volume can satisfy a claim.
 fn unsupported_request(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     let spec = &claim.spec;
-    if spec.volume_mode.as_deref() == Some("Block") {
+    if spec.volume_mode == PersistentVolumeMode::Block {
         Some("local volumes have a file system; they cannot be block devices")
-    } else if spec.access_modes.iter().any(|m| m.ends_with("Many")) {
+    } else if spec.access_modes.iter().any(is_for_many_nodes) {
         Some("local volumes are on one node; accessModes can be ReadWriteOnce or ReadWriteOncePod")
     } else if spec.selector.is_some() {
         Some("claim.Spec.Selector is not supported for dynamic provisioning on local volumes")
@@ -112,7 +114,8 @@ impl VolumeBinder {
                 "accessModes": spec.access_modes,
                 "volumeMode": "Filesystem",
                 "storageClassName": class.metadata.name,
-                "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
+                "persistentVolumeReclaimPolicy":
+                    class.reclaim_policy.or(PersistentVolumeReclaimPolicy::Delete),
                 "local": {"path": format!("{directory}/{name}")},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [
                     {"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]}]},

@@ -1,6 +1,7 @@
 //! Applies the reclaim policy of a PersistentVolume whose claim was deleted: deletes the volume, or
 //! marks it `Released` or `Failed`.
 
+use kontiki_api::core_v1::{PersistentVolumePhase, PersistentVolumeReclaimPolicy};
 use kontiki_api::local_volumes;
 use kontiki_json::json;
 use kontiki_reconcile::CallError;
@@ -19,14 +20,21 @@ enum Reclaim {
 
 fn plan(volume: &PersistentVolume) -> Reclaim {
     let provisioner = volume.metadata.annotations.get(PROVISIONED_BY);
-    match (&*volume.spec.persistent_volume_reclaim_policy, provisioner) {
-        ("Recycle", _) => Reclaim::Fail(
+    match (
+        volume.spec.persistent_volume_reclaim_policy.variant(),
+        provisioner,
+    ) {
+        (Some(PersistentVolumeReclaimPolicy::Recycle), _) => Reclaim::Fail(
             "VolumeFailedRecycle",
             "No recycler plugin found for the volume!",
         ),
         // Kontiki's built-in provisioner, whose volumes are directories on a node.
-        ("Delete", Some(p)) if p == local_volumes::PROVISIONER => Reclaim::Delete,
-        ("Delete", None) if volume.spec.csi.is_none() => {
+        (Some(PersistentVolumeReclaimPolicy::Delete), Some(p))
+            if p == local_volumes::PROVISIONER =>
+        {
+            Reclaim::Delete
+        }
+        (Some(PersistentVolumeReclaimPolicy::Delete), None) if volume.spec.csi.is_none() => {
             Reclaim::Fail("VolumeFailedDelete", "no deletable volume plugin matched")
         }
         _ => Reclaim::Release,
@@ -37,7 +45,7 @@ impl VolumeBinder {
     /// Applies the reclaim policy of a volume.
     pub(super) async fn reclaim(&self, volume: &PersistentVolume) -> Result<(), CallError> {
         match plan(volume) {
-            Reclaim::Fail(..) if volume.status.phase == "Failed" => {}
+            Reclaim::Fail(..) if volume.status.phase == PersistentVolumePhase::Failed => {}
             Reclaim::Fail(reason, message) => {
                 let status = json!({"phase": "Failed", "message": message});
                 self.volumes.patch_status(volume, &status).await?;
@@ -46,8 +54,13 @@ impl VolumeBinder {
             }
             // The phase `Failed` is kept: with it, an external provisioner reports that it cannot
             // delete the volume. The watch event of the write below triggers the deletion.
-            _ if !matches!(&*volume.status.phase, "Released" | "Failed") => {
-                self.set_volume_phase(volume, "Released").await?;
+            _ if !matches!(
+                volume.status.phase.variant(),
+                Some(PersistentVolumePhase::Released | PersistentVolumePhase::Failed)
+            ) =>
+            {
+                self.set_volume_phase(volume, PersistentVolumePhase::Released)
+                    .await?;
             }
             Reclaim::Delete if !volume.metadata.is_deleting() => {
                 // The resourceVersion protects a volume that was retained or given to another claim

@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::Quantity;
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
+use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::taints::is_tolerated;
 use kontiki_reconcile::devices::{Device, DeviceCapacity, ExactDeviceRequest, SerdeQuantity};
 
 use super::{Pick, PoolDevice, Search, SearchResult};
@@ -94,8 +95,10 @@ impl Search<'_> {
         }
         let mut taints = device.taints.iter();
         let is_tainted = taints.any(|t| {
-            [NO_SCHEDULE, NO_EXECUTE].contains(&t.effect.as_str())
-                && !is_tolerated(&spec.tolerations, t)
+            matches!(
+                t.effect.variant(),
+                Some(TaintEffect::NoSchedule | TaintEffect::NoExecute)
+            ) && !is_tolerated(&spec.tolerations, t)
         });
         if is_tainted
             || !self.meets_constraints(alternative, candidate)

@@ -5,7 +5,9 @@
 //! request with `exactly`, or a subrequest).
 
 use kontiki_api::ObjectMeta;
+use kontiki_api::core_v1::NodeSelectorOperator;
 use kontiki_api::node_selector::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use kontiki_api::resource_v1::AllocationConfigSource;
 use kontiki_reconcile::devices::{
     AllocatedDevice, AllocatedDevices, AllocationConfiguration, AllocationResult,
 };
@@ -64,7 +66,7 @@ impl Search<'_> {
             }
             configs.extend(a.class.spec.config.iter().map(|c| {
                 AllocationConfiguration {
-                    source: "FromClass".into(),
+                    source: AllocationConfigSource::FromClass.into(),
                     requests: used
                         .iter()
                         .filter(has_class)
@@ -82,7 +84,7 @@ impl Search<'_> {
                     .any(|a| applies_to_request(&c.requests, &a.name))
         });
         configs.extend(claim_configs.map(|c| AllocationConfiguration {
-            source: "FromClaim".into(),
+            source: AllocationConfigSource::FromClaim.into(),
             requests: c.requests.clone(),
             opaque: c.opaque.clone(),
         }));
@@ -104,7 +106,7 @@ impl Search<'_> {
             if nodes.node_name.is_some() || device.spec().binds_to_node {
                 let name = NodeSelectorRequirement {
                     key: "metadata.name".into(),
-                    operator: "In".into(),
+                    operator: NodeSelectorOperator::In.into(),
                     values: vec![node.name.clone()],
                 };
                 (term.match_expressions, term.match_fields) = (Vec::new(), vec![name]);

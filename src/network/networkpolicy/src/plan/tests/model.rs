@@ -45,7 +45,7 @@ fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
     let mut equal = equal.map(|(k, v)| labels.get(k) == Some(v));
     let mut expressions = selector.match_expressions.iter().map(|e| {
         let value = labels.get(&e.key);
-        match &*e.operator {
+        match e.operator.as_str() {
             "In" => value.is_some_and(|v| e.values.contains(v)),
             "NotIn" => !value.is_some_and(|v| e.values.contains(v)),
             "Exists" => value.is_some(),
@@ -136,7 +136,7 @@ impl Cluster {
             };
             let applies = match &*spec.policy_types {
                 [] => direction == "Ingress" || !spec.egress.is_empty(),
-                types => types.iter().any(|t| t == direction),
+                types => types.iter().any(|t| t.as_str() == direction),
             };
             if name.namespace != pod.metadata.namespace
                 || !applies
@@ -196,7 +196,11 @@ impl Cluster {
     }
 
     fn matches_port(&self, port: &PortView, packet: &Packet) -> bool {
-        let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
+        let protocol = port
+            .protocol
+            .or(kontiki_api::core_v1::Protocol::TCP)
+            .as_str()
+            .to_lowercase();
         if protocol != packet.protocol {
             return false;
         }

@@ -4,7 +4,8 @@
 use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
-use kontiki_api::taints::{NO_EXECUTE, Taint, is_tolerated};
+use kontiki_api::core_v1::{ConditionStatus, NodeConditionType, TaintEffect};
+use kontiki_api::taints::{Taint, is_tolerated};
 use kontiki_json::Value;
 use kontiki_reconcile::views::{NodeSpec, NodeStatus, NodeView};
 
@@ -40,8 +41,8 @@ pub(crate) fn extended_resources(node: &NodeView) -> Vec<(&String, &Value)> {
 
 /// Whether the node controller has replaced the status, because the node was silent.
 pub(crate) fn is_status_unknown(node: &NodeView) -> bool {
-    node.condition("Ready")
-        .is_some_and(|c| c.status == "Unknown")
+    node.condition(NodeConditionType::Ready)
+        .is_some_and(|c| c.status == ConditionStatus::Unknown)
 }
 
 pub(crate) fn pod_ranges(node: &NodeView) -> Vec<IpNet> {
@@ -71,7 +72,7 @@ pub(crate) fn rejection(node: &NodeView, pod: &Pod) -> Option<StatusReason> {
         );
     }
     let is_untolerated =
-        |t: &Taint| t.effect == NO_EXECUTE && !is_tolerated(&pod.spec.tolerations, t);
+        |t: &Taint| t.effect == TaintEffect::NoExecute && !is_tolerated(&pod.spec.tolerations, t);
     if !pod.is_static && node.spec.taints.iter().any(is_untolerated) {
         return failed(
             "TaintToleration",
@@ -109,9 +110,9 @@ mod tests {
                 expected
             );
         }
-        assert_eq!(reason(json!({}), NO_EXECUTE, false), "TaintToleration");
-        assert_eq!(reason(json!({}), NO_EXECUTE, true), "");
+        assert_eq!(reason(json!({}), "NoExecute", false), "TaintToleration");
+        assert_eq!(reason(json!({}), "NoExecute", true), "");
         let tolerant = json!({"tolerations": [{"key": "k", "operator": "Exists"}]});
-        assert_eq!(reason(tolerant, NO_EXECUTE, false), "");
+        assert_eq!(reason(tolerant, "NoExecute", false), "");
     }
 }

@@ -5,6 +5,8 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kontiki_api::core_v1::RestartPolicy;
+use kontiki_api::pod::InitContainer;
 use kontiki_host::cgroups::CgroupLimits;
 
 use super::{PlanInput, PodCommand, PodWorkerPlan};
@@ -12,7 +14,7 @@ use crate::pod::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::restart_rounds;
 use crate::pod::state::{PodOperation, PodSetupState, PodState, PodWorkerState};
 use crate::pod::view::resources::{higher_of_each_limit, pod_limits};
-use crate::pod::view::{Container, ContainerStatusView, Pod, RestartPolicy};
+use crate::pod::view::{Container, ContainerStatusView, Pod};
 use crate::resources::allocation::{ContainerResize, ResizeDiff, container_resize};
 use crate::runtime::container_config::hash;
 use crate::runtime::runtime_status::{
@@ -293,10 +295,8 @@ fn stop_if_outdated(
     } else {
         return;
     };
-    let restarts = container
-        .restart_policy
-        .unwrap_or(input.pod.spec.restart_policy)
-        != RestartPolicy::Never;
+    let policy = container.effective_restart_policy(input.pod.restart_policy());
+    let restarts = policy != RestartPolicy::Never;
     plan.push_stop(input, status, grace, message, restarts.then_some(reason));
 }
 

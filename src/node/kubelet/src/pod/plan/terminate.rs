@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use kontiki_api::pod::InitContainer;
+
 use super::{PlanInput, PodCommand, PodWorkerPlan};
 use crate::pod::crash_backoff::saturating_add;
 use crate::pod::state::PodSetupState;

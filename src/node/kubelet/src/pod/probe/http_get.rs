@@ -6,6 +6,8 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use kontiki_http::Connection;
 
+use kontiki_api::core_v1::URIScheme;
+
 use super::{ProbeTarget, RESPONSE_BYTES_MAX, authority, connect_tcp};
 use crate::pod::view::HttpGetAction;
 
@@ -105,10 +107,7 @@ pub(super) async fn status_after_redirects(
     let (host, port) = target.address(action.host.as_deref(), &action.port)?;
     let path = action.path.as_deref().unwrap_or_default();
     let mut location = ProbeLocation {
-        is_https: action
-            .scheme
-            .as_deref()
-            .is_some_and(|s| s.eq_ignore_ascii_case("https")),
+        is_https: action.scheme == URIScheme::HTTPS,
         host,
         port,
         path: format!("/{}", path.strip_prefix('/').unwrap_or(path)),

@@ -1,7 +1,9 @@
 //! Computes the conditions in a pod's status. No I/O.
 
 use kontiki_api::conditions::keep_transition_time;
+use kontiki_api::core_v1::{ConditionStatus, PodConditionType, PodPhase};
 use kontiki_api::object::time_text;
+use kontiki_api::pod::InitContainer;
 use kontiki_json::Value;
 use kontiki_model::core_v1;
 
@@ -11,19 +13,19 @@ use crate::pod::view::Condition;
 use crate::pod::{preemption, restart_rounds};
 use crate::runtime::runtime_status::ContainerState;
 
-const RESIZE_PENDING: &str = "PodResizePending";
-const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
-const DISRUPTION_TARGET: &str = "DisruptionTarget";
+const RESIZE_PENDING: PodConditionType = PodConditionType::PodResizePending;
+const RESIZE_IN_PROGRESS: PodConditionType = PodConditionType::PodResizeInProgress;
+const DISRUPTION_TARGET: PodConditionType = PodConditionType::DisruptionTarget;
 
 /// Returns the kubelet's conditions, followed by the unchanged conditions of other components.
 pub(super) fn conditions(
     input: &StatusInput<'_>,
-    phase: &str,
+    phase: PodPhase,
     init: &[Value],
     main: &[Value],
 ) -> Vec<Condition> {
     let (spec, written) = (&input.pod.spec, &input.pod.status.conditions);
-    let is_completed = matches!(phase, "Succeeded" | "Failed");
+    let is_completed = matches!(phase, PodPhase::Succeeded | PodPhase::Failed);
     let names_without = |statuses: &[Value], predicate: &dyn Fn(&Value) -> bool| -> Vec<String> {
         statuses
             .iter()
@@ -45,14 +47,15 @@ pub(super) fn conditions(
     };
     let listed = |names: &[String]| format!("[{}]", names.join(" "));
     let mut out: Vec<Condition> = Vec::new();
-    let mut add = |kind: &str, is_true: bool, reason: Option<&str>, message: Option<String>| {
-        let reason = reason.filter(|_| !is_true || is_completed);
-        let message = message.filter(|_| !is_true);
-        out.push(condition(input, kind, is_true, reason, message));
-    };
+    let mut add =
+        |kind: PodConditionType, is_true: bool, reason: Option<&str>, message: Option<String>| {
+            let reason = reason.filter(|_| !is_true || is_completed);
+            let message = message.filter(|_| !is_true);
+            out.push(condition(input, kind, is_true, reason, message));
+        };
     let has_sandbox = input.observed().ready_sandbox().is_some();
     add(
-        "PodReadyToStartContainers",
+        PodConditionType::PodReadyToStartContainers,
         has_sandbox && !is_completed,
         None,
         None,
@@ -63,23 +66,28 @@ pub(super) fn conditions(
         let latest = input.observed().latest_container(&c.name);
         latest.is_some_and(|s| s.state != ContainerState::Created)
     });
-    let init_ok = uninitialized.is_empty() || phase == "Succeeded" || main_started;
+    let init_ok = uninitialized.is_empty() || phase == PodPhase::Succeeded || main_started;
     let message = format!(
         "containers with incomplete status: {}",
         listed(&uninitialized)
     );
     let reason = if init_ok {
-        (phase == "Succeeded").then_some("PodCompleted")
+        (phase == PodPhase::Succeeded).then_some("PodCompleted")
     } else {
         Some("ContainersNotInitialized")
     };
-    add("Initialized", init_ok, reason, Some(message));
+    add(
+        PodConditionType::Initialized,
+        init_ok,
+        reason,
+        Some(message),
+    );
     let mut unready = names_without(init, &|s: &Value| !is_sidecar(s) || is_ready(s));
     unready.extend(names_without(main, &is_ready));
-    let containers_ready = unready.is_empty() && phase == "Running";
+    let containers_ready = unready.is_empty() && phase == PodPhase::Running;
     let reason = match phase {
-        "Succeeded" => "PodCompleted",
-        "Failed" => "PodFailed",
+        PodPhase::Succeeded => "PodCompleted",
+        PodPhase::Failed => "PodFailed",
         _ => "ContainersNotReady",
     };
     let message =
@@ -88,7 +96,11 @@ pub(super) fn conditions(
         .readiness_gates
         .iter()
         .map(|g| g.condition_type.as_str())
-        .filter(|g| !written.iter().any(|c| c.kind == *g && c.status == "True"))
+        .filter(|g| {
+            !written
+                .iter()
+                .any(|c| c.kind == *g && c.status == ConditionStatus::True)
+        })
         .collect();
     let ready = containers_ready && gates.is_empty();
     let (ready_reason, ready_message) = if containers_ready && !ready {
@@ -100,9 +112,19 @@ pub(super) fn conditions(
     } else {
         (reason, message.clone())
     };
-    add("Ready", ready, Some(ready_reason), ready_message);
-    add("ContainersReady", containers_ready, Some(reason), message);
-    add("PodScheduled", true, None, None);
+    add(
+        PodConditionType::Ready,
+        ready,
+        Some(ready_reason),
+        ready_message,
+    );
+    add(
+        PodConditionType::ContainersReady,
+        containers_ready,
+        Some(reason),
+        message,
+    );
+    add(PodConditionType::PodScheduled, true, None, None);
     out.extend(
         restart_rounds::has_restart_all_rule(input.pod)
             .then(|| all_containers_restarting(input, phase)),
@@ -122,7 +144,10 @@ pub(super) fn conditions(
     }
 
     let is_own = |kind: &str| {
-        matches!(kind, RESIZE_PENDING | RESIZE_IN_PROGRESS) || out.iter().any(|c| c.kind == kind)
+        [RESIZE_PENDING, RESIZE_IN_PROGRESS]
+            .iter()
+            .any(|own| own.as_ref() == kind)
+            || out.iter().any(|c| c.kind == kind)
     };
     let others = written.iter().filter(|c| !is_own(&c.kind));
     let others: Vec<Condition> = others.cloned().collect();
@@ -132,17 +157,17 @@ pub(super) fn conditions(
 
 /// The condition of a pod with the restart rule `RestartAllContainers`. Each restart of all its
 /// containers begins a new *restart round*.
-fn all_containers_restarting(input: &StatusInput<'_>, phase: &str) -> Condition {
+fn all_containers_restarting(input: &StatusInput<'_>, phase: PodPhase) -> Condition {
     let (is_restarting, reason) = match phase {
-        "Succeeded" => (false, Some("PodCompleted")),
-        "Failed" => (false, Some("PodFailed")),
+        PodPhase::Succeeded => (false, Some("PodCompleted")),
+        PodPhase::Failed => (false, Some("PodFailed")),
         _ if restart_rounds::is_restarting_all_containers(input.observed()) => {
             (true, Some("RestartAllContainersStarted"))
         }
         _ => (false, None),
     };
     let message = is_restarting.then(|| "container exited with restart policy rule".to_owned());
-    let kind = "AllContainersRestarting";
+    let kind = PodConditionType::AllContainersRestarting;
     condition(input, kind, is_restarting, reason, message)
 }
 
@@ -166,15 +191,14 @@ fn resize(input: &StatusInput<'_>) -> Vec<Condition> {
 
 fn condition(
     input: &StatusInput<'_>,
-    kind: &str,
+    kind: PodConditionType,
     is_true: bool,
     reason: Option<&str>,
     message: Option<String>,
 ) -> Condition {
-    let status = if is_true { "True" } else { "False" };
     let new = Condition {
-        kind: kind.to_owned(),
-        status: status.to_owned(),
+        kind: kind.as_ref().to_owned(),
+        status: ConditionStatus::from(is_true).into(),
         observed_generation: Some(input.pod.metadata.generation).filter(|g| *g > 0),
         last_heartbeat_time: None,
         last_probe_time: None,

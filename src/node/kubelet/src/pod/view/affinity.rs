@@ -4,12 +4,12 @@ use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::{ObjectMeta, view};
 
 /// `core/v1` Affinity.
-#[view]
+#[view(of = core_v1::Affinity)]
 pub struct Affinity {
     node_affinity: NodeAffinity,
 }
 
-#[view]
+#[view(of = core_v1::NodeAffinity)]
 struct NodeAffinity {
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
     required: Option<NodeSelector>,

@@ -6,13 +6,18 @@ pub(super) mod handler;
 
 use std::collections::BTreeMap;
 
+use kontiki_api::core_v1::{
+    ContainerRestartPolicy, ContainerRestartRuleAction, ContainerRestartRuleOnExitCodesOperator,
+    Protocol, PullPolicy, ResourceResizeRestartPolicy, RestartPolicy, TerminationMessagePolicy,
+};
 use kontiki_api::meta::null_is_default;
-use kontiki_api::view;
+use kontiki_api::pod::InitContainer;
+use kontiki_api::{OpenEnum, view};
 use serde::Serialize;
 
+use super::JsonQuantity;
 use super::security_context::SecurityContext;
 use super::volume::{FieldRef, ResourceFieldRef, VolumeDevice, VolumeMount};
-use super::{JsonQuantity, RestartPolicy};
 use handler::{Lifecycle, Probe};
 
 /// Whether a container exits before the next one of its pod starts.
@@ -36,7 +41,7 @@ impl ContainerLifetime {
 }
 
 /// `core/v1` Container.
-#[view]
+#[view(of = [core_v1::Container, core_v1::EphemeralContainer])]
 pub struct Container {
     pub name: String,
     pub image: String,
@@ -48,7 +53,7 @@ pub struct Container {
     pub env: Vec<EnvVar>,
     pub resources: ResourceRequirements,
     pub resize_policy: Vec<ResizePolicy>,
-    pub restart_policy: Option<RestartPolicy>,
+    pub restart_policy: OpenEnum<ContainerRestartPolicy>,
     pub restart_policy_rules: Vec<RestartRule>,
     pub volume_mounts: Vec<VolumeMount>,
     pub volume_devices: Vec<VolumeDevice>,
@@ -57,8 +62,8 @@ pub struct Container {
     pub startup_probe: Option<Probe>,
     pub lifecycle: Option<Lifecycle>,
     pub termination_message_path: Option<String>,
-    pub termination_message_policy: Option<String>,
-    pub image_pull_policy: Option<String>,
+    pub termination_message_policy: OpenEnum<TerminationMessagePolicy>,
+    pub image_pull_policy: OpenEnum<PullPolicy>,
     /// For ephemeral containers: the container whose process namespace they share.
     pub target_container_name: Option<String>,
     pub security_context: Option<SecurityContext>,
@@ -68,6 +73,12 @@ pub struct Container {
     pub stdin_once: bool,
     #[serde(deserialize_with = "null_is_default")]
     pub tty: bool,
+}
+
+impl InitContainer for Container {
+    fn own_restart_policy(&self) -> Option<ContainerRestartPolicy> {
+        self.restart_policy.variant()
+    }
 }
 
 impl Container {
@@ -87,9 +98,14 @@ impl Container {
             .is_some_and(|l| l.post_start.is_some())
     }
 
-    /// Whether this init container is a sidecar, which keeps running alongside the main containers.
-    pub fn is_sidecar(&self) -> bool {
-        self.restart_policy == Some(RestartPolicy::Always)
+    /// The container's own policy, or else the pod's.
+    pub fn effective_restart_policy(&self, pod_policy: RestartPolicy) -> RestartPolicy {
+        match self.restart_policy.variant() {
+            Some(ContainerRestartPolicy::Always) => RestartPolicy::Always,
+            Some(ContainerRestartPolicy::OnFailure) => RestartPolicy::OnFailure,
+            Some(ContainerRestartPolicy::Never) => RestartPolicy::Never,
+            None => pod_policy,
+        }
     }
 
     /// Whether the container is restarted after an exit: by one of its restart rules, or else by
@@ -97,7 +113,7 @@ impl Container {
     /// succeeded.
     pub fn should_restart_after_exit(&self, exit_code: i32, pod_policy: RestartPolicy) -> bool {
         self.restart_rule(exit_code).is_some()
-            || match self.restart_policy.unwrap_or(pod_policy) {
+            || match self.effective_restart_policy(pod_policy) {
                 RestartPolicy::Always => true,
                 RestartPolicy::OnFailure => exit_code != 0,
                 RestartPolicy::Never => false,
@@ -108,71 +124,74 @@ impl Container {
     pub fn restart_rule(&self, exit_code: i32) -> Option<&RestartRule> {
         self.restart_policy_rules.iter().find(|rule| {
             let codes = rule.exit_codes.as_ref();
-            codes.is_some_and(|c| c.values.contains(&exit_code) == (c.operator == "In"))
+            codes.is_some_and(|c| {
+                c.values.contains(&exit_code)
+                    == (c.operator == ContainerRestartRuleOnExitCodesOperator::In)
+            })
         })
     }
 }
 
 /// `core/v1` ContainerRestartRule.
-#[view]
+#[view(of = core_v1::ContainerRestartRule)]
 pub struct RestartRule {
-    pub action: String,
+    pub action: OpenEnum<ContainerRestartRuleAction>,
     pub exit_codes: Option<ExitCodes>,
 }
 
 impl RestartRule {
     /// Whether all containers of the pod are restarted, and not only the container with this rule.
     pub fn restarts_all_containers(&self) -> bool {
-        self.action == "RestartAllContainers"
+        self.action == ContainerRestartRuleAction::RestartAllContainers
     }
 }
 
 /// `core/v1` ContainerRestartRuleOnExitCodes.
-#[view]
+#[view(of = core_v1::ContainerRestartRuleOnExitCodes)]
 pub struct ExitCodes {
-    pub operator: String,
+    pub operator: OpenEnum<ContainerRestartRuleOnExitCodesOperator>,
     pub values: Vec<i32>,
 }
 
 /// `core/v1` ContainerResizePolicy: whether a container is restarted when one of its resources
 /// changes.
-#[view]
+#[view(of = core_v1::ContainerResizePolicy)]
 pub struct ResizePolicy {
     pub resource_name: String,
-    pub restart_policy: String,
+    pub restart_policy: OpenEnum<ResourceResizeRestartPolicy>,
 }
 
-#[view]
+#[view(of = core_v1::ContainerPort)]
 pub struct ContainerPort {
     pub name: Option<String>,
     pub container_port: u16,
     pub host_port: Option<u16>,
     #[serde(rename = "hostIP")]
     pub host_ip: Option<String>,
-    pub protocol: Option<String>,
+    pub protocol: OpenEnum<Protocol>,
 }
 
-#[view]
+#[view(of = core_v1::EnvFromSource)]
 pub struct EnvFrom {
     pub prefix: Option<String>,
     pub config_map_ref: Option<OptionalReference>,
     pub secret_ref: Option<OptionalReference>,
 }
 
-#[view]
+#[view(of = [core_v1::ConfigMapEnvSource, core_v1::SecretEnvSource])]
 pub struct OptionalReference {
     pub name: String,
     pub optional: Option<bool>,
 }
 
-#[view]
+#[view(of = core_v1::EnvVar)]
 pub struct EnvVar {
     pub name: String,
     pub value: Option<String>,
     pub value_from: Option<EnvVarSource>,
 }
 
-#[view]
+#[view(of = core_v1::EnvVarSource)]
 pub struct EnvVarSource {
     pub field_ref: Option<FieldRef>,
     pub resource_field_ref: Option<ResourceFieldRef>,
@@ -181,7 +200,7 @@ pub struct EnvVarSource {
     pub file_key_ref: Option<FileKeyRef>,
 }
 
-#[view]
+#[view(of = core_v1::FileKeySelector)]
 pub struct FileKeyRef {
     pub volume_name: String,
     pub path: String,
@@ -189,7 +208,7 @@ pub struct FileKeyRef {
     pub optional: Option<bool>,
 }
 
-#[view]
+#[view(of = [core_v1::ConfigMapKeySelector, core_v1::SecretKeySelector])]
 pub struct KeyRef {
     pub name: String,
     pub key: String,
@@ -197,7 +216,7 @@ pub struct KeyRef {
 }
 
 /// `core/v1` ResourceRequirements.
-#[view(PartialEq, Serialize, omit_empty)]
+#[view(of = core_v1::ResourceRequirements, PartialEq, Serialize, omit_empty)]
 pub struct ResourceRequirements {
     pub requests: BTreeMap<String, JsonQuantity>,
     pub limits: BTreeMap<String, JsonQuantity>,

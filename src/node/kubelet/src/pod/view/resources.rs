@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::Quantity;
+use kontiki_api::core_v1::PodQOSClass;
+use kontiki_api::pod::InitContainer;
 use kontiki_api::quantity::QuantityFormat;
 use kontiki_host::cgroups::CgroupLimits;
 
@@ -86,10 +88,10 @@ impl Qos {
 
     /// The class in the pod's status, or else computed by the same rules as in the API server.
     pub fn of(pod: &Pod) -> Qos {
-        match pod.status.qos_class.as_deref() {
-            Some("Guaranteed") => return Qos::Guaranteed,
-            Some("Burstable") => return Qos::Burstable,
-            Some("BestEffort") => return Qos::BestEffort,
+        match pod.status.qos_class.variant() {
+            Some(PodQOSClass::Guaranteed) => return Qos::Guaranteed,
+            Some(PodQOSClass::Burstable) => return Qos::Burstable,
+            Some(PodQOSClass::BestEffort) => return Qos::BestEffort,
             _ => {}
         }
         let (mut has_resources, mut guaranteed) = (false, true);

@@ -2,24 +2,27 @@
 
 #![allow(missing_docs, reason = "the fields are core/v1's")]
 
-use kontiki_api::view;
+use kontiki_api::core_v1::{
+    PodFSGroupChangePolicy, ProcMountType, SeccompProfileType, SupplementalGroupsPolicy,
+};
+use kontiki_api::{OpenEnum, view};
 
-#[view]
+#[view(of = core_v1::PodSecurityContext)]
 pub struct PodSecurityContext {
     pub run_as_user: Option<i64>,
     pub run_as_group: Option<i64>,
     pub run_as_non_root: Option<bool>,
     pub supplemental_groups: Vec<i64>,
-    pub supplemental_groups_policy: Option<String>,
+    pub supplemental_groups_policy: OpenEnum<SupplementalGroupsPolicy>,
     pub fs_group: Option<i64>,
-    pub fs_group_change_policy: Option<String>,
+    pub fs_group_change_policy: OpenEnum<PodFSGroupChangePolicy>,
     pub sysctls: Vec<Sysctl>,
     pub seccomp_profile: Option<SecurityProfile>,
     pub app_armor_profile: Option<SecurityProfile>,
     pub se_linux_options: Option<SeLinuxOptions>,
 }
 
-#[view]
+#[view(of = core_v1::SecurityContext)]
 pub struct SecurityContext {
     pub capabilities: Option<Capabilities>,
     pub privileged: Option<bool>,
@@ -28,26 +31,26 @@ pub struct SecurityContext {
     pub run_as_non_root: Option<bool>,
     pub read_only_root_filesystem: Option<bool>,
     pub allow_privilege_escalation: Option<bool>,
-    pub proc_mount: Option<String>,
+    pub proc_mount: OpenEnum<ProcMountType>,
     pub seccomp_profile: Option<SecurityProfile>,
     pub app_armor_profile: Option<SecurityProfile>,
     pub se_linux_options: Option<SeLinuxOptions>,
 }
 
-#[view]
+#[view(of = core_v1::Sysctl)]
 pub struct Sysctl {
     pub name: String,
     pub value: String,
 }
 
-#[view]
+#[view(of = [core_v1::AppArmorProfile, core_v1::SeccompProfile])]
 pub struct SecurityProfile {
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: OpenEnum<SeccompProfileType>,
     pub localhost_profile: Option<String>,
 }
 
-#[view]
+#[view(of = core_v1::SELinuxOptions)]
 pub struct SeLinuxOptions {
     pub user: String,
     pub role: String,
@@ -56,7 +59,7 @@ pub struct SeLinuxOptions {
     pub level: String,
 }
 
-#[view]
+#[view(of = core_v1::Capabilities)]
 pub struct Capabilities {
     pub add: Vec<String>,
     pub drop: Vec<String>,

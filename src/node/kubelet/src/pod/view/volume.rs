@@ -4,8 +4,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use kontiki_api::core_v1::{
+    HostPathType, MountPropagationMode, PullPolicy, RecursiveReadOnlyMode, StorageMedium,
+};
 use kontiki_api::meta::null_is_default;
-use kontiki_api::{Quantity, view};
+use kontiki_api::{OpenEnum, Quantity, ViewOf, view};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -91,8 +94,7 @@ impl VolumeSource {
 }
 
 /// The JSON form of a volume.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(of = core_v1::Volume)]
 struct VolumeFields {
     name: String,
     empty_dir: Option<EmptyDirSource>,
@@ -111,6 +113,8 @@ struct VolumeFields {
     #[serde(flatten)]
     other: BTreeMap<String, kontiki_json::Value>,
 }
+
+impl ViewOf<kontiki_api::core_v1::Volume> for Volume {}
 
 impl From<VolumeFields> for Volume {
     fn from(f: VolumeFields) -> Volume {
@@ -141,21 +145,21 @@ impl From<VolumeFields> for Volume {
     }
 }
 
-#[view]
+#[view(of = core_v1::EmptyDirVolumeSource)]
 pub struct EmptyDirSource {
-    pub medium: Option<String>,
+    pub medium: OpenEnum<StorageMedium>,
     pub size_limit: Option<JsonQuantity>,
 }
 
-#[view]
+#[view(of = core_v1::HostPathVolumeSource)]
 pub struct HostPathSource {
     pub path: String,
     #[serde(rename = "type")]
-    pub kind: Option<String>,
+    pub kind: OpenEnum<HostPathType>,
 }
 
 /// A key of a ConfigMap or Secret and its file in the volume.
-#[view]
+#[view(of = core_v1::KeyToPath)]
 pub struct KeyToPath {
     pub key: String,
     pub path: String,
@@ -164,7 +168,7 @@ pub struct KeyToPath {
 
 /// A `configMap` volume, or a `configMap` source of a projected volume, which has no default mode
 /// of its own.
-#[view]
+#[view(of = [core_v1::ConfigMapProjection, core_v1::ConfigMapVolumeSource])]
 pub struct ConfigMapSource {
     pub name: String,
     pub items: Vec<KeyToPath>,
@@ -173,7 +177,7 @@ pub struct ConfigMapSource {
 }
 
 /// A `secret` volume, or a `secret` source of a projected volume, which names the Secret in `name`.
-#[view]
+#[view(of = [core_v1::SecretProjection, core_v1::SecretVolumeSource])]
 pub struct SecretSource {
     #[serde(alias = "name")]
     pub secret_name: String,
@@ -182,13 +186,13 @@ pub struct SecretSource {
     pub optional: Option<bool>,
 }
 
-#[view]
+#[view(of = [core_v1::DownwardAPIProjection, core_v1::DownwardAPIVolumeSource])]
 pub struct DownwardApiSource {
     pub items: Vec<DownwardApiFile>,
     pub default_mode: Option<u32>,
 }
 
-#[view]
+#[view(of = core_v1::DownwardAPIVolumeFile)]
 pub struct DownwardApiFile {
     pub path: String,
     pub field_ref: Option<FieldRef>,
@@ -196,13 +200,13 @@ pub struct DownwardApiFile {
     pub mode: Option<u32>,
 }
 
-#[view]
+#[view(of = core_v1::ProjectedVolumeSource)]
 pub struct ProjectedSource {
     pub sources: Vec<VolumeProjection>,
     pub default_mode: Option<u32>,
 }
 
-#[view]
+#[view(of = core_v1::VolumeProjection)]
 pub struct VolumeProjection {
     pub secret: Option<SecretSource>,
     pub config_map: Option<ConfigMapSource>,
@@ -211,20 +215,20 @@ pub struct VolumeProjection {
     pub service_account_token: Option<ServiceAccountTokenProjection>,
 }
 
-#[view]
+#[view(of = core_v1::ServiceAccountTokenProjection)]
 pub struct ServiceAccountTokenProjection {
     pub audience: Option<String>,
     pub expiration_seconds: Option<i64>,
     pub path: String,
 }
 
-#[view]
+#[view(of = core_v1::ImageVolumeSource)]
 pub struct ImageSource {
     pub reference: String,
-    pub pull_policy: Option<String>,
+    pub pull_policy: OpenEnum<PullPolicy>,
 }
 
-#[view]
+#[view(of = core_v1::PersistentVolumeClaimVolumeSource)]
 pub struct ClaimSource {
     pub claim_name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -233,7 +237,7 @@ pub struct ClaimSource {
 
 /// The `csi` source of a PersistentVolume, or of an inline volume, which has only some of the
 /// fields.
-#[view]
+#[view(of = [core_v1::CSIPersistentVolumeSource, core_v1::CSIVolumeSource])]
 pub struct CsiSource {
     pub driver: String,
     pub volume_handle: String,
@@ -248,14 +252,14 @@ pub struct CsiSource {
 }
 
 /// A reference to a Secret. The namespace defaults to the pod's.
-#[view]
+#[view(of = [core_v1::LocalObjectReference, core_v1::SecretReference])]
 pub struct SecretReference {
     pub name: String,
     pub namespace: String,
 }
 
 /// `nfs` of a PersistentVolume or of a volume in a pod.
-#[view]
+#[view(of = core_v1::NFSVolumeSource)]
 pub struct NfsSource {
     pub server: String,
     pub path: String,
@@ -264,7 +268,7 @@ pub struct NfsSource {
 }
 
 /// `iscsi` of a PersistentVolume or of a volume in a pod.
-#[view]
+#[view(of = [core_v1::ISCSIPersistentVolumeSource, core_v1::ISCSIVolumeSource])]
 pub struct IscsiSource {
     pub target_portal: String,
     pub iqn: String,
@@ -286,14 +290,14 @@ pub struct IscsiSource {
 }
 
 /// `core/v1` VolumeDevice.
-#[view]
+#[view(of = core_v1::VolumeDevice)]
 pub struct VolumeDevice {
     pub name: String,
     pub device_path: String,
 }
 
 /// `core/v1` VolumeMount.
-#[view]
+#[view(of = core_v1::VolumeMount)]
 pub struct VolumeMount {
     pub name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -301,26 +305,26 @@ pub struct VolumeMount {
     pub mount_path: String,
     pub sub_path: Option<String>,
     pub sub_path_expr: Option<String>,
-    pub mount_propagation: Option<String>,
-    pub recursive_read_only: Option<String>,
+    pub mount_propagation: OpenEnum<MountPropagationMode>,
+    pub recursive_read_only: OpenEnum<RecursiveReadOnlyMode>,
 }
 
 impl VolumeMount {
     /// Whether the mounts below the volume are to be read-only too.
     pub fn requests_recursive_read_only(&self) -> bool {
         matches!(
-            self.recursive_read_only.as_deref(),
-            Some("Enabled" | "IfPossible")
+            self.recursive_read_only.variant(),
+            Some(RecursiveReadOnlyMode::Enabled | RecursiveReadOnlyMode::IfPossible)
         )
     }
 }
 
-#[view]
+#[view(of = core_v1::ObjectFieldSelector)]
 pub struct FieldRef {
     pub field_path: String,
 }
 
-#[view]
+#[view(of = core_v1::ResourceFieldSelector)]
 pub struct ResourceFieldRef {
     pub container_name: Option<String>,
     pub resource: String,

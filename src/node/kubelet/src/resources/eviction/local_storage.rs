@@ -36,9 +36,7 @@ impl StorageUsage {
 pub fn empty_dirs_on_disk(pod: &Pod) -> impl Iterator<Item = (&str, &EmptyDirSource)> {
     let volumes = pod.spec.volumes.iter();
     volumes.filter_map(|v| match &v.source {
-        VolumeSource::EmptyDir(e) if e.medium.as_deref().is_none_or(str::is_empty) => {
-            Some((v.name.as_str(), e))
-        }
+        VolumeSource::EmptyDir(e) if e.medium.is_empty() => Some((v.name.as_str(), e)),
         _ => None,
     })
 }

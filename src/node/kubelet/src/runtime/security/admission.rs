@@ -1,6 +1,8 @@
 //! Rejects pods whose security context the node does not allow or cannot enforce, with upstream's
 //! reasons. No I/O.
 
+use kontiki_api::core_v1::SeccompProfileType;
+
 use crate::config::KubeletConfig;
 use crate::config::sysctls::HostNamespaces;
 use crate::node::machine_info::MachineInfo;
@@ -34,7 +36,7 @@ pub(crate) fn rejection(
     let mut profiles = pod_profile
         .chain(container_contexts.map(|s| &s.app_armor_profile))
         .flatten();
-    if !machine.has_apparmor && profiles.any(|p| p.kind != "Unconfined") {
+    if !machine.has_apparmor && profiles.any(|p| p.kind != SeccompProfileType::Unconfined) {
         let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host";
         return reject("AppArmor", message);
     }

@@ -1,6 +1,8 @@
 //! Paths of `/proc` and `/sys` that are masked or read-only in containers: they affect the whole
 //! machine, and root in a container could use them.
 
+use kontiki_api::core_v1::ProcMountType;
+
 use crate::pod::view::SecurityContext;
 
 /// Masked in containers, in addition to the files of [`MachineInfo::thermal_throttle_paths`].
@@ -35,7 +37,7 @@ pub(super) fn protected_paths(
     context: &SecurityContext,
     thermal_throttle_paths: &[String],
 ) -> (Vec<String>, Vec<String>) {
-    if context.privileged == Some(true) || context.proc_mount.as_deref() == Some("Unmasked") {
+    if context.privileged == Some(true) || context.proc_mount == ProcMountType::Unmasked {
         return (Vec::new(), Vec::new());
     }
     let masked = MASKED.map(str::to_owned).into_iter();
@@ -55,7 +57,7 @@ mod tests {
     fn only_privileged_and_unmasked_containers_have_no_protected_paths() {
         let paths = |proc_mount: Option<&str>, privileged| {
             let context = SecurityContext {
-                proc_mount: proc_mount.map(str::to_owned),
+                proc_mount: proc_mount.unwrap_or_default().into(),
                 privileged,
                 ..SecurityContext::default()
             };

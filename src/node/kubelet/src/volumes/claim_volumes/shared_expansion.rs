@@ -2,6 +2,7 @@
 //! in the claim's status, as upstream's `NodeExpander` does.
 
 use kontiki_api::Quantity;
+use kontiki_api::core_v1::PersistentVolumeAccessMode;
 
 use super::expansion_error;
 use crate::pod::view::Pod;
@@ -21,7 +22,11 @@ fn pending_size(bound: &BoundClaim, size_on_node: Quantity) -> Option<Quantity> 
             .status
             .allocated_resource_statuses
             .contains_key("storage");
-    let is_shared = claim.spec.access_modes.iter().any(|m| m == "ReadWriteMany");
+    let is_shared = claim
+        .spec
+        .access_modes
+        .iter()
+        .any(|m| *m == PersistentVolumeAccessMode::ReadWriteMany);
     let is_required = !claim
         .metadata
         .annotations

@@ -3,6 +3,8 @@
 
 use std::fs;
 
+use kontiki_api::core_v1::PersistentVolumeAccessMode;
+
 use crate::volumes::claims::PersistentVolume;
 use crate::volumes::{RESERVATIONS_DIR_NAME, VolumeError, Volumes, dir_entry_names, file_error};
 
@@ -13,7 +15,7 @@ impl Volumes {
         uid: &str,
         volume: &PersistentVolume,
     ) -> Result<(), VolumeError> {
-        if volume.spec.access_modes != ["ReadWriteOncePod"] {
+        if volume.spec.access_modes != [PersistentVolumeAccessMode::ReadWriteOncePod] {
             return Ok(());
         }
         let name = &volume.metadata.name;

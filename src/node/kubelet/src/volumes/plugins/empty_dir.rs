@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::core_v1::StorageMedium;
 use kontiki_host::mounts::Mounts;
 
 use crate::pod::view::resources::pod_limits;
@@ -41,12 +42,15 @@ impl VolumePlugin for EmptyDirPlugin {
     ) -> Result<PathBuf, VolumeError> {
         let dir = context.volume_dir::<Self>(name);
         let group = fs_group(context.pod)?;
-        match source.medium.as_deref().unwrap_or_default() {
-            "" if dir.is_dir() => {}
-            "" => create(&dir, group)?,
-            "Memory" => ensure_tmpfs(&*self.mounts, &dir, tmpfs_bytes(context, source), group)?,
-            medium => {
-                let page_bytes = huge_pages::volume_page_bytes(context.pod, medium);
+        let medium = &source.medium;
+        match medium.variant() {
+            None if medium.is_empty() && dir.is_dir() => {}
+            None if medium.is_empty() => create(&dir, group)?,
+            Some(StorageMedium::Memory) => {
+                ensure_tmpfs(&*self.mounts, &dir, tmpfs_bytes(context, source), group)?
+            }
+            _ => {
+                let page_bytes = huge_pages::volume_page_bytes(context.pod, medium.as_str());
                 let page_bytes = page_bytes.map_err(VolumeError::Invalid)?;
                 fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
                 if !self.mounts.is_mounted(&dir)? {

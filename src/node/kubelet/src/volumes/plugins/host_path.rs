@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 
+use kontiki_api::OpenEnum;
+use kontiki_api::core_v1::HostPathType;
+
 use crate::pod::view::volume::HostPathSource;
 use crate::root_dir::KubeletRootDir;
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, file_error};
@@ -51,12 +54,12 @@ impl VolumePlugin for HostPathPlugin {
         source: &HostPathSource,
     ) -> Result<PathBuf, VolumeError> {
         let path = self.host_path(Path::new(&source.path));
-        check(&path, source.kind.as_deref().unwrap_or_default())?;
+        check(&path, &source.kind)?;
         Ok(path)
     }
 }
 
-fn check(path: &Path, kind: &str) -> Result<(), VolumeError> {
+fn check(path: &Path, kind: &OpenEnum<HostPathType>) -> Result<(), VolumeError> {
     let found = fs::metadata(path).ok().map(|m| m.file_type());
     let mismatch = |expected: &str| {
         Err(VolumeError::Invalid(format!(
@@ -64,27 +67,41 @@ fn check(path: &Path, kind: &str) -> Result<(), VolumeError> {
             path.display()
         )))
     };
-    match kind {
-        "DirectoryOrCreate" if found.is_none() => {
+    match kind.variant() {
+        Some(HostPathType::DirectoryOrCreate) if found.is_none() => {
             fs::create_dir_all(path).map_err(file_error("create", path))?;
             fs::set_permissions(path, fs::Permissions::from_mode(0o755))
                 .map_err(file_error("change the mode of", path))
         }
-        "FileOrCreate" if found.is_none() => {
+        Some(HostPathType::FileOrCreate) if found.is_none() => {
             fs::write(path, []).map_err(file_error("create", path))?;
             fs::set_permissions(path, fs::Permissions::from_mode(0o644))
                 .map_err(file_error("change the mode of", path))
         }
-        "Directory" | "DirectoryOrCreate" if !found.is_some_and(|t| t.is_dir()) => {
+        Some(HostPathType::Directory | HostPathType::DirectoryOrCreate)
+            if !found.is_some_and(|t| t.is_dir()) =>
+        {
             mismatch("directory")
         }
-        "File" | "FileOrCreate" if !found.is_some_and(|t| t.is_file()) => mismatch("file"),
-        "Socket" if !found.is_some_and(|t| t.is_socket()) => mismatch("socket file"),
-        "CharDevice" if !found.is_some_and(|t| t.is_char_device()) => mismatch("character device"),
-        "BlockDevice" if !found.is_some_and(|t| t.is_block_device()) => mismatch("block device"),
+        Some(HostPathType::File | HostPathType::FileOrCreate)
+            if !found.is_some_and(|t| t.is_file()) =>
+        {
+            mismatch("file")
+        }
+        Some(HostPathType::Socket) if !found.is_some_and(|t| t.is_socket()) => {
+            mismatch("socket file")
+        }
+        Some(HostPathType::CharDevice) if !found.is_some_and(|t| t.is_char_device()) => {
+            mismatch("character device")
+        }
+        Some(HostPathType::BlockDevice) if !found.is_some_and(|t| t.is_block_device()) => {
+            mismatch("block device")
+        }
         // Without a type the runtime would create a missing directory. Creating it here gives it a
         // known mode.
-        "" if found.is_none() => fs::create_dir_all(path).map_err(file_error("create", path)),
+        None if kind.is_empty() && found.is_none() => {
+            fs::create_dir_all(path).map_err(file_error("create", path))
+        }
         _ => Ok(()),
     }
 }
@@ -113,6 +130,7 @@ mod tests {
     fn types_are_checked_or_created() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
+        let check = |path: &Path, kind: &str| check(path, &kind.into());
         check(&root.join("a/b"), "DirectoryOrCreate").expect("made");
         check(&root.join("f"), "FileOrCreate").expect("made");
         check(&root.join("f"), "File").expect("is one");

@@ -109,7 +109,7 @@ fn update_status_until_stable(job: &mut Job, pods: &mut [Arc<Pod>]) {
 }
 
 fn set_phase(pods: &mut [Arc<Pod>], from: &str, to: &str) {
-    for pod in pods.iter_mut().filter(|p| p.phase == from) {
+    for pod in pods.iter_mut().filter(|p| p.phase.as_str() == from) {
         Arc::make_mut(pod).phase = to.into();
     }
 }
@@ -205,7 +205,7 @@ fn each_index_of_an_indexed_job_completes_once() {
     set_phase(&mut pods, "Pending", "Succeeded");
     reconcile(&mut job, &mut pods);
     assert_eq!(job.status.completed_indexes, "0-2");
-    assert!(job.true_condition("Complete").is_some());
+    assert!(job.true_condition(JobConditionType::Complete).is_some());
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn each_index_has_its_own_backoff_limit() {
     let fail_index_0 = |pods: &mut Vec<Arc<Pod>>| {
         for pod in pods
             .iter_mut()
-            .filter(|p| completion_index(p) == Some(0) && p.phase == "Pending")
+            .filter(|p| completion_index(p) == Some(0) && p.phase == PodPhase::Pending)
         {
             Arc::make_mut(pod).phase = "Failed".into();
         }
@@ -299,10 +299,10 @@ fn suspended_jobs_have_no_pods_and_their_deadline_is_paused() {
     reconcile(&mut job, &mut pods);
     assert!(pods.is_empty());
     assert_eq!((job.status.failed, &job.status.start_time), (0, &None));
-    assert!(job.true_condition("Suspended").is_some());
+    assert!(job.true_condition(JobConditionType::Suspended).is_some());
     job.spec.suspend = false;
     assert_eq!(reconcile(&mut job, &mut pods), 1);
-    assert!(job.true_condition("Suspended").is_none());
+    assert!(job.true_condition(JobConditionType::Suspended).is_none());
     job.status.start_time = Some("2026-12-21T11:59:00Z".into());
     reconcile(&mut job, &mut pods);
     assert_eq!(

@@ -79,7 +79,7 @@ pub(in crate::discovery::endpointslice) fn add_hints(
     }
     let mut results = HintResults::new();
     for (family, mut endpoints) in by_family {
-        let slices = slices.iter().filter(|s| s.address_type == family);
+        let slices = slices.iter().filter(|s| s.address_type.as_str() == family);
         let previous = slices
             .flat_map(|s| &s.endpoints)
             .filter_map(|e| {

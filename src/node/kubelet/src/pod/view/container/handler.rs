@@ -2,12 +2,13 @@
 
 #![allow(missing_docs, reason = "the fields are core/v1's")]
 
-use kontiki_api::view;
+use kontiki_api::core_v1::URIScheme;
+use kontiki_api::{OpenEnum, ViewOf, view};
 use serde::Deserialize;
 
 use crate::pod::view::Container;
 
-#[view(PartialEq)]
+#[view(of = core_v1::Probe, PartialEq)]
 pub struct Probe {
     pub exec: Option<ExecAction>,
     pub http_get: Option<HttpGetAction>,
@@ -21,13 +22,13 @@ pub struct Probe {
     pub termination_grace_period_seconds: Option<i64>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::Lifecycle, PartialEq)]
 pub struct Lifecycle {
     pub post_start: Option<LifecycleHandler>,
     pub pre_stop: Option<LifecycleHandler>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::LifecycleHandler, PartialEq)]
 pub struct LifecycleHandler {
     pub exec: Option<ExecAction>,
     pub http_get: Option<HttpGetAction>,
@@ -35,38 +36,38 @@ pub struct LifecycleHandler {
     pub sleep: Option<SleepAction>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::SleepAction, PartialEq)]
 pub struct SleepAction {
     pub seconds: u64,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::ExecAction, PartialEq)]
 pub struct ExecAction {
     pub command: Vec<String>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::HTTPGetAction, PartialEq)]
 pub struct HttpGetAction {
     pub path: Option<String>,
     pub port: PortRef,
     pub host: Option<String>,
-    pub scheme: Option<String>,
+    pub scheme: OpenEnum<URIScheme>,
     pub http_headers: Vec<HttpHeader>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::HTTPHeader, PartialEq)]
 pub struct HttpHeader {
     pub name: String,
     pub value: String,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::TCPSocketAction, PartialEq)]
 pub struct TcpSocketAction {
     pub port: PortRef,
     pub host: Option<String>,
 }
 
-#[view(PartialEq)]
+#[view(of = core_v1::GRPCAction, PartialEq)]
 pub struct GrpcAction {
     pub port: u16,
     pub service: Option<String>,
@@ -86,6 +87,8 @@ impl Default for PortRef {
         PortRef::Number(0)
     }
 }
+
+impl ViewOf<kontiki_api::view_of::IntOrString> for PortRef {}
 
 impl PortRef {
     /// Returns the port number; `None` if the container has no port of this name.

@@ -1,15 +1,16 @@
 //! [`DriverOptions`]: reads the options for a driver's volumes from its CSIDriver object.
 
+use kontiki_api::core_v1::PersistentVolumeAccessMode;
 use kontiki_api::meta::null_is_default;
-use kontiki_api::{ObjectMeta, Resource, catalogue, view};
-use serde::Deserialize;
+use kontiki_api::storage_v1::{FSGroupPolicy, VolumeLifecycleMode};
+use kontiki_api::{ObjectMeta, OpenEnum, Resource, catalogue, view};
 
 use super::CsiPlugin;
 use super::volume::CsiVolume;
 use crate::volumes::VolumeError;
 
 /// `storage.k8s.io/v1` CSIDriver.
-#[view]
+#[view(of = storage_v1::CSIDriver)]
 pub(super) struct CsiDriver {
     metadata: ObjectMeta,
     pub(super) spec: DriverOptions,
@@ -23,15 +24,13 @@ pub(super) fn csi_drivers() -> &'static Resource {
 }
 
 /// The spec of a CSIDriver.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[view(of = storage_v1::CSIDriverSpec, !Default)]
 pub(super) struct DriverOptions {
     pub(super) attach_required: bool,
     pub(super) pod_info_on_mount: bool,
     pub(super) requires_republish: bool,
-    pub(super) fs_group_policy: String,
-    volume_lifecycle_modes: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
+    pub(super) fs_group_policy: OpenEnum<FSGroupPolicy>,
+    volume_lifecycle_modes: Vec<OpenEnum<VolumeLifecycleMode>>,
     pub(super) token_requests: Vec<TokenRequest>,
     #[serde(deserialize_with = "null_is_default")]
     pub(super) service_account_token_in_secrets: bool,
@@ -40,7 +39,7 @@ pub(super) struct DriverOptions {
 }
 
 /// A token of the pod's service account that the driver needs.
-#[view]
+#[view(of = storage_v1::TokenRequest)]
 pub(super) struct TokenRequest {
     pub(super) audience: String,
     pub(super) expiration_seconds: Option<i64>,
@@ -53,8 +52,8 @@ impl Default for DriverOptions {
             attach_required: true,
             pod_info_on_mount: false,
             requires_republish: false,
-            fs_group_policy: "ReadWriteOnceWithFSType".into(),
-            volume_lifecycle_modes: vec!["Persistent".into()],
+            fs_group_policy: FSGroupPolicy::ReadWriteOnceWithFSType.into(),
+            volume_lifecycle_modes: vec![VolumeLifecycleMode::Persistent.into()],
             token_requests: Vec::new(),
             service_account_token_in_secrets: false,
             node_allocatable_update_period_seconds: None,
@@ -72,6 +71,7 @@ impl CsiPlugin {
         let driver = &volume.source.driver;
         let mode = volume.lifecycle_mode();
         let unsupported = |why: String| {
+            let mode = mode.as_ref();
             let message = format!("volume mode {mode:?} not supported by driver {driver} ({why})");
             Err(VolumeError::Invalid(message))
         };
@@ -82,7 +82,7 @@ impl CsiPlugin {
         {
             Ok(CsiDriver { spec, .. }) => {
                 let modes = &spec.volume_lifecycle_modes;
-                if modes.iter().any(|m| m == mode) {
+                if modes.iter().any(|m| *m == mode) {
                     return Ok(spec);
                 }
                 let quoted: Vec<String> = modes.iter().map(|m| format!("{m:?}")).collect();
@@ -103,14 +103,20 @@ impl DriverOptions {
         if volume.read_only || volume.is_block {
             return false;
         }
-        match self.fs_group_policy.as_str() {
-            "File" => true,
-            "ReadWriteOnceWithFSType" => {
+        match self.fs_group_policy.variant() {
+            Some(FSGroupPolicy::File) => true,
+            Some(FSGroupPolicy::ReadWriteOnceWithFSType) => {
                 let modes = &volume.access_modes;
                 let is_single_node = volume.is_ephemeral
-                    || modes
-                        .iter()
-                        .any(|m| matches!(&**m, "ReadWriteOnce" | "ReadWriteOncePod"));
+                    || modes.iter().any(|m| {
+                        matches!(
+                            m.variant(),
+                            Some(
+                                PersistentVolumeAccessMode::ReadWriteOnce
+                                    | PersistentVolumeAccessMode::ReadWriteOncePod
+                            )
+                        )
+                    });
                 is_single_node && !volume.source.fs_type.is_empty()
             }
             _ => false,

@@ -31,7 +31,7 @@ pub(super) const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
 const DEVICES_DIR: &str = "volumeDevices";
 
 /// Describes a volume on disk: one that is staged for the node, or published to a pod.
-#[view(PartialEq, Eq, Serialize)]
+#[view(unchecked, PartialEq, Eq, Serialize)]
 pub(super) struct VolumeData {
     #[serde(rename = "specVolID")]
     pub(super) name: String,

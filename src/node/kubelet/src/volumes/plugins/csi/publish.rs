@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
+use kontiki_api::storage_v1::VolumeLifecycleMode;
 
 use super::client::{CsiDriverClient, CsiNodeCapabilities};
 use super::driver_object::DriverOptions;
@@ -127,7 +128,7 @@ impl CsiPlugin {
         let mut data = VolumeData {
             node_name: self.node_name.clone(),
             attachment: volume.attachment_name(&self.node_name),
-            volume_lifecycle_mode: volume.lifecycle_mode().into(),
+            volume_lifecycle_mode: volume.lifecycle_mode().as_ref().into(),
             ..VolumeData::of(volume)
         };
         let earlier = VolumeData::read(&paths.data_dir)?;
@@ -371,7 +372,7 @@ impl CsiPlugin {
                 volume_handle: data.volume_handle.clone(),
                 ..CsiSource::default()
             },
-            is_ephemeral: data.volume_lifecycle_mode == "Ephemeral",
+            is_ephemeral: data.volume_lifecycle_mode == VolumeLifecycleMode::Ephemeral.as_ref(),
             is_block,
             ..CsiVolume::default()
         };

@@ -34,20 +34,20 @@ const ATTACH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ATTACH_POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// `storage.k8s.io/v1` VolumeAttachment.
-#[view]
+#[view(of = storage_v1::VolumeAttachment)]
 struct VolumeAttachment {
     metadata: ObjectMeta,
     status: AttachmentStatus,
 }
 
-#[view]
+#[view(of = storage_v1::VolumeAttachmentStatus)]
 struct AttachmentStatus {
     attached: bool,
     attachment_metadata: HashMap<String, String>,
     attach_error: Option<AttachError>,
 }
 
-#[view]
+#[view(of = storage_v1::VolumeError)]
 struct AttachError {
     message: String,
     /// The gRPC code of the driver's error.

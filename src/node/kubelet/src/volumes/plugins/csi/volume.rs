@@ -2,6 +2,12 @@
 
 use sha2::{Digest, Sha256};
 
+use kontiki_api::OpenEnum;
+use kontiki_api::core_v1::PersistentVolumeAccessMode::{
+    self, ReadOnlyMany, ReadWriteMany, ReadWriteOnce, ReadWriteOncePod,
+};
+use kontiki_api::storage_v1::VolumeLifecycleMode;
+
 use super::v1;
 use crate::pod::view::volume::CsiSource;
 use v1::volume_capability::access_mode::Mode;
@@ -14,7 +20,7 @@ pub(in crate::volumes) struct CsiVolume {
     /// it.
     pub(in crate::volumes) name: String,
     pub(in crate::volumes) source: CsiSource,
-    pub(in crate::volumes) access_modes: Vec<String>,
+    pub(in crate::volumes) access_modes: Vec<OpenEnum<PersistentVolumeAccessMode>>,
     pub(in crate::volumes) mount_options: Vec<String>,
     pub(in crate::volumes) read_only: bool,
     /// Whether the volume is inline in a pod, and shares the pod's lifetime.
@@ -42,11 +48,11 @@ impl CsiVolume {
     }
 
     /// The volume's mode, as in `volumeLifecycleModes` of a CSIDriver.
-    pub(super) fn lifecycle_mode(&self) -> &'static str {
+    pub(super) fn lifecycle_mode(&self) -> VolumeLifecycleMode {
         if self.is_ephemeral {
-            "Ephemeral"
+            VolumeLifecycleMode::Ephemeral
         } else {
-            "Persistent"
+            VolumeLifecycleMode::Persistent
         }
     }
 
@@ -76,16 +82,15 @@ impl CsiVolume {
                 volume_mount_group: group.map(|g| g.to_string()).unwrap_or_default(),
             })
         };
-        let mode = match (
-            self.access_modes.first().map(String::as_str),
-            has_multi_writer,
-        ) {
-            (None | Some("ReadWriteOnce"), true) => Mode::SingleNodeMultiWriter,
-            (Some("ReadWriteOncePod"), true) => Mode::SingleNodeSingleWriter,
-            (None | Some("ReadWriteOnce" | "ReadWriteOncePod"), false) => Mode::SingleNodeWriter,
-            (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
-            (Some("ReadWriteMany"), _) => Mode::MultiNodeMultiWriter,
-            (Some(_), _) => Mode::Unknown,
+        let first = self.access_modes.first();
+        let first = first.map_or(Some(ReadWriteOnce), OpenEnum::variant);
+        let mode = match (first, has_multi_writer) {
+            (Some(ReadWriteOnce), true) => Mode::SingleNodeMultiWriter,
+            (Some(ReadWriteOncePod), true) => Mode::SingleNodeSingleWriter,
+            (Some(ReadWriteOnce | ReadWriteOncePod), false) => Mode::SingleNodeWriter,
+            (Some(ReadOnlyMany), _) => Mode::MultiNodeReaderOnly,
+            (Some(ReadWriteMany), _) => Mode::MultiNodeMultiWriter,
+            (None, _) => Mode::Unknown,
         };
         v1::VolumeCapability {
             access_mode: Some(AccessMode { mode: mode.into() }),
@@ -122,7 +127,7 @@ mod tests {
     fn access_modes_depend_on_the_capabilities_of_the_driver() {
         let mode = |name: &str, has_multi_writer| {
             let volume = CsiVolume {
-                access_modes: vec![name.to_owned()],
+                access_modes: vec![name.into()],
                 ..CsiVolume::default()
             };
             let capability = volume.capability(has_multi_writer, None);

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kontiki_api::core_v1::PullPolicy;
 use kontiki_api::go_duration;
 use kontiki_base::error_chain;
 use kontiki_reconcile::events::ObjectRef;
 use tokio::time::Instant;
 
 use crate::images::pulled_images::{NamedImage, PullCredentials, RecordedPull};
-use crate::images::reference::{ImageReference, PullPolicy, pull_failure_reason_and_message};
+use crate::images::reference::{ImageReference, pull_failure_reason_and_message, pull_policy};
 use crate::images::{registry_credentials, registry_mirrors};
 use crate::pod::config_cache::{ConfigObjects, ConfigReferences};
 use crate::pod::events;
@@ -39,7 +40,7 @@ impl PodExecutor {
         container: &Container,
     ) -> Result<ContainerImages, ContainerStartError> {
         let object_ref = events::container_ref(pod, &container.name);
-        let policy = PullPolicy::of(container.image_pull_policy.as_deref(), &container.image);
+        let policy = pull_policy(container.image_pull_policy.variant(), &container.image);
         let container_image = self
             .ensure_image(pod, &object_ref, &container.image, policy)
             .await?;
@@ -51,7 +52,7 @@ impl PodExecutor {
             if !container.volume_mounts.iter().any(|m| m.name == v.name) {
                 continue;
             }
-            let policy = PullPolicy::of(source.pull_policy.as_deref(), &source.reference);
+            let policy = pull_policy(source.pull_policy.variant(), &source.reference);
             let (object_ref, image) = (events::pod_ref(pod), &source.reference);
             let image = self.ensure_image(pod, &object_ref, image, policy).await?;
             volume_images.push((v.name.clone(), image));
