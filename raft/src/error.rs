@@ -315,7 +315,7 @@ pub enum OpenError {
     },
     /// The peer port cannot be used.
     #[error(
-        "cannot listen for the other masters at {address}: choose another --peer-port, or stop what listens there"
+        "cannot listen for the other masters at {address}: choose another --store-peer-port, or stop what listens there"
     )]
     PeerPort {
         /// The address.

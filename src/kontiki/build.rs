@@ -2,10 +2,7 @@
 //! crate depends on them, so a new commit compiles nothing else again.
 //!
 //! A build from an archive without git sets `KONTIKI_COMMIT` and `KONTIKI_BUILD_DATE` itself.
-//!
-//! Also lists the words of the sources, which a support bundle may keep of a message.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -38,45 +35,7 @@ fn fold_identical_code() -> Option<()> {
     has_lld.then(|| println!("cargo::rustc-link-arg-bins=-Wl,--icf=all"))
 }
 
-/// Adds the words of the Rust files below `dir`, without those of tests.
-fn collect_words(dir: &Path, words: &mut BTreeSet<String>) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        if ["tests", "tests.rs", "target", "node_modules"]
-            .iter()
-            .any(|name| path.ends_with(name))
-        {
-            continue;
-        }
-        if path.is_dir() {
-            collect_words(&path, words)?;
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = std::fs::read_to_string(&path)?.to_ascii_lowercase();
-            let code = text.split("mod tests {").next().unwrap_or_default();
-            let all = code.split(|c: char| !c.is_ascii_alphanumeric());
-            words.extend(
-                all.filter(|word| word.starts_with(char::is_alphabetic))
-                    .map(str::to_owned),
-            );
-        }
-    }
-    Ok(())
-}
-
-fn write_words() -> std::io::Result<()> {
-    let mut words = BTreeSet::new();
-    for dir in ["src", "raft"] {
-        collect_words(&Path::new(TOP).join(dir), &mut words)?;
-    }
-    let out = std::env::var_os("OUT_DIR").expect("cargo sets it");
-    std::fs::write(
-        Path::new(&out).join("words.txt"),
-        Vec::from_iter(words).join("\n"),
-    )
-}
-
 fn main() {
-    write_words().expect("the sources are readable");
     fold_identical_code();
     // The reflog grows with every commit and checkout.
     let heads = ["HEAD", "logs/HEAD"].map(|file| git(&["rev-parse", "--git-path", file]));

@@ -138,7 +138,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     let begun = Instant::now();
     let mut flags = vec!["--workers", &workers, "--disk-size", DISK_MIB];
     if options.set == SpecSet::Extended {
-        flags.extend(["--load-balancer-pool", LOAD_BALANCER_POOL]);
+        flags.extend(["--network-load-balancer-pool", LOAD_BALANCER_POOL]);
     }
     let lab = TestLab::start_with_masters(options.masters, &flags)?;
     let mut registries = Vec::new();

@@ -52,7 +52,7 @@ impl TestMachine {
         }
         machine.add_default_option("--node-name", name);
         machine.add_default_option("--node-ip", &address.to_string());
-        machine.add_default_option("--bind-address", &address.to_string());
+        machine.add_default_option("--node-bind-address", &address.to_string());
         Ok(machine)
     }
 

@@ -262,8 +262,8 @@ fn spawn(program: &Path, role: Role, launch: &Launch, dir: &Path) -> Result<Chil
             .arg("up")
             .args(cgroup_root(dir))
             // Disables disk eviction, because the test machine's disk may be nearly full.
-            .args(["--eviction-hard", "memory.available<100Mi"])
-            .args(["--image-gc-high-threshold", "100"]),
+            .args(["--kubelet-eviction-hard", "memory.available<100Mi"])
+            .args(["--kubelet-image-gc-high-threshold-percent", "100"]),
     };
     command
         .args(&launch.options)
@@ -287,5 +287,5 @@ fn cgroup_root(dir: &Path) -> [String; 2] {
         .file_name()
         .map(|n| n.to_string_lossy().to_lowercase())
         .unwrap_or_default();
-    ["--cgroup-root".to_owned(), format!("/{name}")]
+    ["--kubelet-cgroup-root".to_owned(), format!("/{name}")]
 }

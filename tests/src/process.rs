@@ -14,7 +14,7 @@ pub const DIRECTORY_OPTIONS: [(&str, &str); 4] = [
     ("--data-dir", "data"),
     ("--config-dir", "config"),
     ("--run-dir", "run"),
-    ("--pod-logs-dir", "pods"),
+    ("--kubelet-pod-logs-dir", "pods"),
 ];
 
 /// The command that removes everything that a node has created on the machine.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
-use kontiki_machine::options::DEFAULT_SERVICE_RANGES;
+use kontiki_config::{Layers, NetworkSettings};
 use kontiki_pki::{Ca, CertificateProfile};
 
 use crate::etcd::Member;
@@ -80,7 +80,7 @@ impl UpstreamServer {
             .arg("--service-account-issuer=https://kubernetes.default.svc.cluster.local")
             .arg(format!(
                 "--service-cluster-ip-range={}",
-                DEFAULT_SERVICE_RANGES[0]
+                Layers::default().get(NetworkSettings::service_cidr)
             ))
             .arg("--allow-privileged")
             .arg("--authorization-mode=Node,RBAC")

@@ -30,10 +30,10 @@ impl TestWorker {
         let address = Ipv4Addr::new(192, 0, 2, 150 + n);
         let mut machine = TestWorker(TestMachine::new(program, &format!("w{n}"), address)?);
         let cgroup_root = machine.cgroup_root();
-        machine.add_default_option("--cgroup-root", &cgroup_root);
+        machine.add_default_option("--kubelet-cgroup-root", &cgroup_root);
         // Disables disk eviction, because the test machine's disk may be nearly full.
-        machine.add_default_option("--eviction-hard", "memory.available<100Mi");
-        machine.add_default_option("--image-gc-high-threshold", "100");
+        machine.add_default_option("--kubelet-eviction-hard", "memory.available<100Mi");
+        machine.add_default_option("--kubelet-image-gc-high-threshold-percent", "100");
         Ok(machine)
     }
 

@@ -20,7 +20,7 @@ fn run_admin_command(master: &TestMaster, address: &str, args: &[&str]) -> Resul
         &paths[0],
         "--run-dir",
         &paths[1],
-        "--pod-logs-dir",
+        "--kubelet-pod-logs-dir",
         &paths[2],
     ]);
     all.extend([
@@ -28,7 +28,7 @@ fn run_admin_command(master: &TestMaster, address: &str, args: &[&str]) -> Resul
         master.name(),
         "--node-ip",
         address,
-        "--bind-address",
+        "--node-bind-address",
         address,
     ]);
     master.run_kontiki(&all)
@@ -235,8 +235,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     let e = refused_restore(&[&damaged.display().to_string()])?;
     ensure!(e.contains("was changed without its key"), "{e}");
     ensure!(!new.path("data/store").exists() && !new.path("config/pki").exists());
-    let e = refused_restore(&[&file, "--cluster-cidr", "10.50.0.0/16"])?;
-    ensure!(e.contains("clusterCidr is 10.244.0.0/16"), "{e}");
+    let e = refused_restore(&[&file, "--network-pod-cidr", "10.50.0.0/16"])?;
+    ensure!(e.contains("network.podCIDR is 10.244.0.0/16"), "{e}");
 
     old.wipe()?;
     let output = run_admin_command(&new, &address(2), &[&restore[..], &[&file]].concat())?;
@@ -382,7 +382,7 @@ fn a_master_starts_without_the_credentials_of_its_bucket_and_uses_them_later() -
         )
     };
     let line = format!(
-        "server --controllers * --snapshot-interval 1s --snapshot-destination s3://a/b --snapshot-s3-endpoint http://{endpoint} --snapshot-s3-credentials-file {}",
+        "server --controllers * --backups-interval 1s --backups-destination s3://a/b --backups-s3-endpoint http://{endpoint} --backups-s3-credentials-file {}",
         credentials.display()
     );
     let arguments = Vec::from_iter(line.split(' '));
@@ -418,9 +418,9 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&[
         "server",
-        "--snapshot-interval",
+        "--backups-interval",
         "1s",
-        "--snapshot-retention",
+        "--backups-retention",
         "2",
     ])?;
     let names = || -> Result<Vec<String>> {

@@ -87,14 +87,14 @@ impl KubeletFixture {
             Arc::new(tls::server(&identity, ca.cert_pem(), &[])?),
         );
         config.root_dir = self.dir.path().join("kubelet");
-        config.pod_logs_dir = self.dir.path().join("logs");
+        config.settings.pod_logs_dir = self.dir.path().join("logs");
         config.cri_socket.clone_from(&self.containerd_config.socket);
-        config.cgroup_root.clone_from(&self.cgroup);
+        config.settings.cgroup_root.clone_from(&self.cgroup);
         config.listen = (TEST_HOST_IP, 0).into();
         // Disables eviction, because the test machine's disk may be nearly full.
-        config.eviction.thresholds.clear();
-        config.pod_pids_max = Some(200);
-        config.image_gc.high_threshold_percent = 100;
+        config.settings.eviction_hard.clear();
+        config.settings.pod_pids_limit = Some(200);
+        config.settings.image_gc_high_threshold_percent = 100;
         let tasks = Tasks::default();
         self.tokio_runtime.block_on(Kubelet::start(
             config,

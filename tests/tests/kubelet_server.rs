@@ -103,9 +103,9 @@ impl KubeletServerFixture {
             let mut config = KubeletConfig::new(NODE_NAME, TEST_HOST_IP.into(), Arc::new(tls));
             config.listen = (TEST_HOST_IP, 0).into();
             config.root_dir = node.dir.path().to_owned();
-            config.pod_logs_dir = node.dir.path().join("logs");
+            config.settings.pod_logs_dir = node.dir.path().join("logs");
             config.log_bytes_max = LOG_BYTES_MAX;
-            config.cgroup_root.clone_from(&node.cgroup);
+            config.settings.cgroup_root.clone_from(&node.cgroup);
             config.cri_socket.clone_from(&node.containerd.socket);
             let sources = ServerSources {
                 pods: Arc::new(UnsyncedPods),

@@ -12,4 +12,5 @@ mod kubelet;
 mod kubelet_server;
 mod network;
 mod operator;
+mod settings;
 mod whole_node;

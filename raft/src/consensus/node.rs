@@ -300,7 +300,7 @@ impl RaftNode {
                 // a quorum is back.
                 tracing::warn!(
                     error,
-                    "waiting for the other masters; if they have new addresses, name one with --peers"
+                    "waiting for the other masters; if they have new addresses, name one with --store-peers"
                 );
                 return Ok(());
             }

@@ -1,11 +1,8 @@
 //! What a machine tells `kontiki doctor` and `kontiki support-bundle` about itself. A worker
 //! answers through its kubelet, and a master at `/kontiki/v1/machines/NAME/PART` of any master.
 
-pub(crate) mod host;
 mod peers;
 
-use std::collections::BTreeMap;
-use std::io::{Read, Seek, SeekFrom};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -16,58 +13,17 @@ use kontiki_apiserver::server::custom_endpoints::{
 };
 use kontiki_base::{Metrics, logging};
 use kontiki_client::{Kubeconfig, RestClient, percent_encode};
-use kontiki_host::command::HostProgram;
+use kontiki_config::machine::MachineRole;
+use kontiki_config::{InitSettings, Setting, Settings};
+use kontiki_installation::KontikiConfig;
+use kontiki_installation::certificates::ADMIN_KUBECONFIG;
+use kontiki_installation::checks::{host, host_files};
 use kontiki_json::{Value, json};
-use kontiki_machine::MachineRole;
-use serde::{Deserialize, Serialize};
 
-use crate::certificates::ADMIN_KUBECONFIG;
-use crate::config::{KontikiConfig, Options};
 use crate::declared_node::DeclaredNode;
 
-const LOG_BYTES_MAX: u64 = 2 << 20;
 /// The query of a request that a master has passed on.
 const FORWARDED: &str = "forwarded";
-
-/// How serious the result of a check is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    Ok,
-    Warning,
-    Failed,
-}
-
-/// The result of a check.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Check {
-    pub(crate) name: String,
-    pub(crate) result: Severity,
-    /// What was found, and what to do about a problem.
-    pub(crate) details: String,
-}
-
-/// What was found, or else how serious the problem is and what it is.
-pub(crate) type Found = Result<String, (Severity, String)>;
-
-pub(crate) fn warning(details: impl Into<String>) -> Found {
-    Err((Severity::Warning, details.into()))
-}
-
-pub(crate) fn failure(details: impl Into<String>) -> Found {
-    Err((Severity::Failed, details.into()))
-}
-
-impl Check {
-    pub(crate) fn new(name: &str, found: Found) -> Check {
-        let (result, details) = found.map_or_else(|problem| problem, |text| (Severity::Ok, text));
-        Check {
-            name: name.to_owned(),
-            result,
-            details,
-        }
-    }
-}
 
 /// A running machine.
 #[derive(Debug)]
@@ -75,7 +31,7 @@ pub(crate) struct MachineDiagnostics {
     role: MachineRole,
     config: KontikiConfig,
     /// Its flags and its configuration file.
-    options: Options,
+    local: Settings,
     /// A client for all masters, with the identity of the node.
     masters: RestClient,
     metrics: Metrics,
@@ -83,7 +39,7 @@ pub(crate) struct MachineDiagnostics {
 
 #[async_trait]
 impl kontiki_kubelet::config::Diagnostics for MachineDiagnostics {
-    /// `checks` is a list of [`Check`]; `files` has the texts for a support bundle by their names;
+    /// `checks` is a list of checks; `files` has the texts for a support bundle by their names;
     /// `traffic-to-NODE` is the problem of the pod network's path to that node, or null.
     async fn part(&self, name: &str) -> Result<Value, ApiError> {
         if let Some(node) = name.strip_prefix("traffic-to-") {
@@ -116,18 +72,15 @@ impl MachineDiagnostics {
         MachineDiagnostics {
             role: node.role,
             config: node.config.clone(),
-            options: node.local.clone(),
+            local: node.local.merged(),
             masters: masters.clone(),
             metrics: metrics.clone(),
         }
     }
 
     async fn files(&self) -> Value {
-        let options = Options {
-            initial_server_token: None,
-            initial_worker_token: None,
-            ..self.options.clone()
-        };
+        let is_token = |setting: &Setting| setting.section == InitSettings::master_token.section;
+        let options = self.local.filter(|setting| !is_token(setting));
         let mut files = json!({
             "kontiki.log": logging::recent(),
             "metrics.txt": self.metrics.encode(),
@@ -174,44 +127,6 @@ impl MachineDiagnostics {
     }
 }
 
-/// The texts that need no running node, by their names. The logs also have earlier runs.
-pub(crate) async fn host_files() -> BTreeMap<&'static str, String> {
-    let mut files = BTreeMap::new();
-    let log = tokio::task::spawn_blocking(|| read_end(kontiki_os::supervisor::LOG_FILE));
-    if let Ok(Some(log)) = log.await {
-        files.insert("kontiki-file.log", log);
-    }
-    for (file, name, arguments) in [
-        (
-            "journal.log",
-            "journalctl",
-            "--unit=kontiki --lines=5000 --no-pager",
-        ),
-        ("kernel.log", "dmesg", "--level=err,warn"),
-        ("addresses.txt", "ip", "-details address"),
-        ("routes.txt", "ip", "route show table all"),
-        ("disks.txt", "df", "--local --human-readable"),
-    ] {
-        let arguments = Vec::from_iter(arguments.split(' '));
-        if let Ok(mut output) = (HostProgram { name, package: "" })
-            .run(&arguments, b"")
-            .await
-        {
-            output.drain(..output.len().saturating_sub(LOG_BYTES_MAX as usize));
-            files.insert(file, String::from_utf8_lossy(&output).into_owned());
-        }
-    }
-    files
-}
-
-fn read_end(path: &str) -> Option<String> {
-    let (mut file, mut end) = (std::fs::File::open(path).ok()?, Vec::new());
-    let start = file.metadata().ok()?.len().saturating_sub(LOG_BYTES_MAX);
-    file.seek(SeekFrom::Start(start)).ok()?;
-    file.take(LOG_BYTES_MAX).read_to_end(&mut end).ok()?;
-    Some(String::from_utf8_lossy(&end).into_owned())
-}
-
 /// Answers `machines/NAME/PART`, and leaves other paths to the second field.
 pub(crate) struct DiagnosticsEndpoints(
     pub(crate) MachineDiagnostics,
@@ -228,7 +143,7 @@ impl CustomEndpoints for DiagnosticsEndpoints {
         else {
             return self.1.handle(call).await;
         };
-        let answer = match name == self.0.config.node_name {
+        let answer = match name == self.0.config.node.name {
             true => kontiki_kubelet::config::Diagnostics::part(&self.0, part).await?,
             false if call.query.iter().any(|(key, _)| key == FORWARDED) => {
                 return Err(ApiError::new(Reason::NotFound, "this is another master"));

@@ -7,6 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures::FutureExt;
 use kontiki_base::{CancellationToken, Tasks};
+use kontiki_installation::file_limit::raise_file_limit;
+use kontiki_installation::service::notify;
+use kontiki_installation::{HostRecord, KontikiConfig, RestartRequested, machine_stop};
 use kontiki_kubelet::Kubelet;
 use kontiki_kubelet::runtime::teardown;
 use kontiki_raft::Store;
@@ -14,15 +17,10 @@ use kontiki_updater::launcher;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::KontikiConfig;
-use crate::declared_node::{DeclaredNode, NodeParts, RestartRequested};
-use crate::file_limit::raise_file_limit;
-use crate::host_record::HostRecord;
-use crate::master;
-use crate::master::{GracefulShutdown, Master, StoreFailed};
+use crate::declared_node::{DeclaredNode, NodeParts};
+use crate::master::{self, GracefulShutdown, Master, StoreFailed};
 use crate::metrics::new_registry;
-use crate::service::notify;
-use crate::worker::{self, agent, machine_stop};
+use crate::worker::{self, agent};
 
 /// How long the store may take to close after a failure.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,7 +75,7 @@ async fn refuse_copy(node: &DeclaredNode) -> Result<()> {
         last.mark_as_duplicate(last.peer_address.ip(), config);
     }
     let checked = last.check(&current, config);
-    let socket = worker::containerd_config(config).socket;
+    let socket = kontiki_installation::runtime::containerd_config(config).socket;
     if checked.is_err()
         && node.role.runs_pods()
         && tokio::net::UnixStream::connect(&socket).await.is_ok()

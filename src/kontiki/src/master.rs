@@ -16,40 +16,38 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use kontiki_apiserver::storage::encryption::{EncryptedStore, EncryptionConfig};
-use kontiki_apiserver::storage::masters;
-use kontiki_apiserver::storage::masters::{MasterRegistration, Members};
+use kontiki_apiserver::storage::masters::{self, MasterRegistration, Members};
 use kontiki_apiserver::storage::service_account_keys::{
     ServiceAccountKeys, ServiceAccountKeysConfig,
 };
 use kontiki_apiserver::{
-    AdmissionConfiguration, AnonymousAccess, ApiServer, KubeletAccess, RunningApiServer, SizeLimit,
+    AdmissionConfiguration, ApiServer, KubeletAccess, RunningApiServer, SizeLimit, TokenIssuer,
 };
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_cloud::CloudWorkers;
+use kontiki_config::{DashboardMode, NodeAccess};
 use kontiki_controllers::apps::statefulset;
 use kontiki_controllers::certificates::csrapproving::FindMasters;
 use kontiki_controllers::core::cloud_node_lifecycle::IsInstanceDeleted;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::{KontikiHttpEndpoints, PushedImages};
+use kontiki_installation::certificates::{MasterCertificates, apiserver_names};
+use kontiki_installation::{KontikiConfig, version};
 use kontiki_membership::cluster_version;
 use kontiki_monitoring::Monitor;
 use kontiki_operator::{Operator, OperatorParts, RecordStore};
 use kontiki_pki::{Ca, ClusterKeys, EncryptionKey};
 use kontiki_pushedimages::{BlobDir, ImageClient};
-use kontiki_raft::MemberProblem;
-use kontiki_raft::{RaftStore, Store, StoreFailure};
+use kontiki_raft::{MemberProblem, RaftStore, Store, StoreFailure};
 use kontiki_reconcile::{Api, NodeEvents, SharedInformerFactory};
 use kontiki_snapshot::source::SnapshotSource;
 use kontiki_snapshot::{KeysAndSettingsSection, schedule};
 use tokio::time::Instant;
 
-use crate::certificates::{MasterCertificates, apiserver_names};
-use crate::config::documents::{Documents, read_file};
-use crate::config::{KontikiConfig, profile};
+use crate::declared_node::documents::Documents;
 use crate::declared_node::{self, DeclaredNode, MasterParts};
 use crate::diagnostics::{DiagnosticsEndpoints, MachineDiagnostics};
-use crate::version;
 use control_plane::{ControlLoops, ControlPlane};
 
 /// How long a transfer of the leadership may delay the shutdown.
@@ -157,8 +155,8 @@ fn admission_configuration(
             |set, _| statefulset::size::size_of_object(set),
         ),
     ];
-    admission.node_ports = config.node_port_range;
-    admission.are_pod_ranges_binding = config.pod_network.is_some();
+    admission.node_ports = config.network.node_port_range.into();
+    admission.are_pod_ranges_binding = config.network.built_in_mode().is_some();
     admission.check_own_kind = Some(declared_node::check_own_kind);
     admission
 }
@@ -200,7 +198,7 @@ pub(crate) async fn start(
     metrics: &Metrics,
     tasks: &Tasks,
 ) -> Result<Master> {
-    let documents = Documents::read(&node.config, &read_file)?;
+    let documents = Documents::of(&node.config)?;
     let opened = store::open(&node.config, &node.revocations, tasks.token()).await?;
     let store = opened.store.clone();
     duplicate::stop_if_displaced(node, &store, tasks);
@@ -274,7 +272,7 @@ async fn start_components(
     ));
     let dirs = config.updater_dirs();
     let operator = Operator::new(OperatorParts {
-        node_name: config.node_name.clone(),
+        node_name: config.node.name.clone(),
         metrics: metrics.clone(),
         records: records.clone(),
         keys: cluster_keys.clone(),
@@ -291,7 +289,7 @@ async fn start_components(
         membership: store.clone(),
         keys: cluster_keys.clone(),
         settings: config.cluster_settings(),
-        accepts_peers: config.peer_port != 0,
+        accepts_peers: config.store.peer_port != 0,
         snapshots: Some(snapshots.clone()),
         encryption: Some(encrypted.clone()),
         service_account_keys: Some(service_account_keys.clone()),
@@ -303,12 +301,14 @@ async fn start_components(
     };
     let ca = certificates.pki.ca();
     let ca_pin = ca.public_key_pin()?;
-    let instances = config.cloud.worker_identity.as_ref();
+    let instances = config.worker_identity.as_ref();
     let instances =
         instances.map(|i| Arc::new(CloudWorkers::new(i, &ca_pin, Arc::new(SystemClock), tasks)));
+    // The list always has the URL in the cluster's domain.
+    let issuers = &config.authentication.service_account_issuers;
     let apiserver_config = kontiki_apiserver::ApiServerConfig {
-        listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
-        advertise_address: config.advertise_address,
+        listen: vec![SocketAddr::new(config.node.bind_address, config.api.port)],
+        advertise_address: config.api.advertise_address,
         serving_certificate: certificates.apiserver.clone(),
         client_ca_pem: cluster_keys.trust().ca_pem,
         retired_cas_pem: cluster_keys.retired_cas_pem(),
@@ -316,12 +316,12 @@ async fn start_components(
         recent_clients: node.recent_clients.clone(),
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
         rotated_service_account_keys: Some(service_account_keys),
-        service_account_issuer: config.token_issuer.clone(),
-        anonymous_access: if config.has_cis_profile {
-            profile::cis_anonymous_access()
-        } else {
-            AnonymousAccess::Allowed
+        service_account_issuer: TokenIssuer {
+            url: issuers[0].clone(),
+            other_urls: issuers[1..].to_vec(),
+            jwks_uri: config.authentication.service_account_jwks_uri.clone(),
         },
+        anonymous_access: documents.anonymous_access,
         authentication_config: documents.authentication,
         instance_authenticator: instances.clone().map(|instances| instances as _),
         kubelet_credentials: Some(KubeletAccess {
@@ -332,15 +332,15 @@ async fn start_components(
         }),
         front_proxy_ca_pem: cluster_keys.derived_cas_pem(Ca::front_proxy_ca)?,
         front_proxy_certificate: certificates.front_proxy.clone(),
-        never_dials_tunnelled_nodes: config.tunnels_only,
-        service_cidr: config.service_cidr,
-        node_ports: config.node_port_range,
+        never_dials_tunnelled_nodes: config.api.node_access == NodeAccess::Tunnel,
+        service_cidr: config.network.service_cidr,
+        node_ports: config.network.node_port_range.into(),
         admission: admission_configuration(config, documents.admission),
         custom_endpoints: Some(Arc::new(endpoints)),
-        dashboard: config.has_dashboard.then_some(kontiki_dashboard::file),
+        dashboard: (config.api.dashboard == DashboardMode::On).then_some(kontiki_dashboard::file),
         explain: Some(|api, query| Box::pin(kontiki_why::answer(api, query))),
         audit: documents.audit,
-        build: version::BUILD,
+        build: version::build(),
     };
     stop_on_failure(&store, tasks);
     let apiserver = ApiServer::start(apiserver_config, encrypted.clone(), metrics, tasks)
@@ -350,10 +350,10 @@ async fn start_components(
     let api = apiserver.in_process.clone();
     apiserver.wait_ready().await;
     encrypted.initialize_keys().await;
-    let events = NodeEvents::start(schedule::COMPONENT, &config.node_name, &api, tasks);
+    let events = NodeEvents::start(schedule::COMPONENT, &config.node.name, &api, tasks);
     let leadership = store.leadership();
     let snapshots = schedule::start(
-        &config.snapshots,
+        &config.snapshots(),
         snapshots,
         leadership,
         events,
@@ -365,7 +365,7 @@ async fn start_components(
         store: store.clone(),
         events: NodeEvents::start(
             kontiki_apiserver::STORE_EVENT_SOURCE,
-            &config.node_name,
+            &config.node.name,
             &api,
             tasks,
         ),
@@ -377,7 +377,7 @@ async fn start_components(
     images.start_sync(ImageClient(peers), tasks)?;
     let control_plane = ControlPlane {
         cluster_id: store.cluster_id().to_owned(),
-        holder_identity: format!("{}_{:016x}", config.node_name, store.node_id()),
+        holder_identity: format!("{}_{:016x}", config.node.name, store.node_id()),
         apiserver: apiserver.clone(),
         informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
         members: Arc::new(RaftMembers(store.clone())),
@@ -401,9 +401,9 @@ async fn start_components(
         control_plane.start_informers()?;
         kontiki_leaderelection::run(store.leadership(), control_plane, tasks);
     }
-    if let Some(address) = config.api_virtual_ip {
+    if let Some(address) = config.api.virtual_ip {
         let (node, own_apiserver) = (
-            (&*config.node_name, config.node_ip),
+            (&*config.node.name, config.node.ip.primary()),
             certificates.node_client.clone(),
         );
         kontiki_virtualip::start(address, node, &store, &api, own_apiserver, metrics, tasks)
@@ -414,9 +414,9 @@ async fn start_components(
         .first()
         .map_or(0, SocketAddr::port);
     let this_master = masters::Master {
-        name: config.node_name.clone(),
+        name: config.node.name.clone(),
         member_id: Some(store.node_id()),
-        address: SocketAddr::new(config.advertise_address, port),
+        address: SocketAddr::new(config.api.advertise_address, port),
     };
     // Registers this master as an endpoint of the Service `kubernetes`.
     let registration = MasterRegistration::start(&this_master, &api, Arc::new(SystemClock), tasks);
@@ -488,7 +488,7 @@ fn control_loops(
     store: &Arc<RaftStore>,
     instances: Option<Arc<CloudWorkers>>,
 ) -> Result<Option<ControlLoops>> {
-    if config.controllers.iter().all(String::is_empty) {
+    if config.controllers.is_empty() {
         return Ok(None);
     }
     let signer = apiserver.clone();
@@ -498,25 +498,25 @@ fn control_loops(
     Ok(Some(ControlLoops {
         scheduler,
         controllers: kontiki_controllers::ControllersConfig {
-            cluster_cidr: config.cluster_cidr.to_string(),
+            cluster_cidr: config.network.pod_cidr.to_string(),
             root_ca_pem: keys.trust().ca_pem,
             signing_ca: Some(Arc::new(keys.ca()?)),
-            cluster_signing_duration: config.signing_duration,
+            cluster_signing_duration: config.authentication.signing_duration,
             token_signer: Some(token_signer),
             is_instance_deleted: instances.map(deleted_instances_of),
             apiserver_alt_names: apiserver_names(config),
             controllers: config.controllers.clone(),
             load_balancers: kontiki_controllers::core::service_lb::LoadBalancerConfig {
-                pool: config.load_balancer_pool,
+                pool: config.network.load_balancer_pool,
                 host_ports: config.listening_tcp_ports(),
-                node_ports: config.node_port_range,
+                node_ports: config.network.node_port_range.into(),
             },
             find_masters: Some(masters_of(store)),
             find_silent_nodes: Some(silent_nodes_of(apiserver)),
             ..kontiki_controllers::ControllersConfig::default()
         },
         bootstrap_objects: bootstrap_objects::objects(config, keys)?,
-        gateway: config.gateway,
+        gateway: config.network.ingress_ports(),
     }))
 }
 

@@ -5,11 +5,10 @@ use std::sync::LazyLock;
 use std::{fmt, fs};
 
 use kontiki_base::Metrics;
+use kontiki_installation::version;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
-
-use crate::version;
 
 /// The unit of times in `/proc` (`USER_HZ`), which is fixed.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -31,7 +30,7 @@ pub(crate) fn new_registry() -> Metrics {
     let metrics = Metrics::default();
     let panics = PANICS.clone();
     metrics.register("kontiki_panics", "Panics of tasks and threads", panics);
-    kontiki_apiserver::register_build_info(&metrics, version::BUILD);
+    kontiki_apiserver::register_build_info(&metrics, version::build());
     kontiki_reconcile::register_metrics(&metrics);
     kontiki_client::register_metrics(&metrics);
     metrics.register(

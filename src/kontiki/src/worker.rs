@@ -7,48 +7,41 @@ mod cloud;
 pub(crate) mod dns;
 pub(crate) mod gateway;
 mod health;
-pub(crate) mod kubelet_dir;
 mod listening_ports;
-pub(crate) mod machine_stop;
-
 pub(crate) mod network_policies;
-mod node_claim;
 mod pushed_images;
-mod wireguard_key;
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use kontiki_pki::RevocationList;
-use kontiki_reconcile::SharedInformerFactory;
-
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
-use kontiki_containerd::{Containerd, ContainerdConfig};
+use kontiki_config::{MetadataAccess, STANDARD_CNI_BIN_DIR};
+use kontiki_containerd::Containerd;
 use kontiki_host::HostNetwork;
+use kontiki_installation::certificate_metrics::KubeletCertificateMetrics;
+use kontiki_installation::certificates::MasterCertificates;
+use kontiki_installation::host_facts::packaged_cni_bin_dir;
+use kontiki_installation::network_probes::has_tunnel;
+use kontiki_installation::runtime::{containerd_config, pod_network_config};
+use kontiki_installation::version::VERSION;
+use kontiki_installation::{KontikiConfig, kubelet_dir, wireguard_key};
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
-use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork, cni};
+use kontiki_network::{NetworkConfig, PodNetwork, cni};
+use kontiki_pki::RevocationList;
 use kontiki_pki::tls::{self, ReloadableCertificate};
-use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
+use kontiki_proxy::{BgpConfig, Proxy, ProxyConfig, ProxyFamily};
 use kontiki_pushedimages::ImageClient;
-use kontiki_reconcile::{Api, Client, NodeComponents};
+use kontiki_reconcile::{Api, Client, NodeComponents, SharedInformerFactory};
 use kontiki_tunnel::AddressFilter;
-
-use crate::certificate_metrics::KubeletCertificateMetrics;
-use crate::certificates::MasterCertificates;
-use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
-use crate::network_probes::has_tunnel;
-use crate::version::VERSION;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
 const OOM_SCORE: &str = "-999";
-/// Where add-ons expect the configuration of the pod network, and put theirs.
-const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 
 /// The TLS configuration of the kubelet's server.
 pub(crate) struct KubeletTls {
@@ -76,52 +69,6 @@ impl KubeletTls {
     }
 }
 
-/// The configuration of containerd.
-pub(crate) fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
-    let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
-    runtime.cni_bin_dir.clone_from(&config.cni_bin_dir);
-    runtime.registries_dir = config.registries_dir();
-    runtime.uses_host_netns_dir = config.owns_host_paths();
-    if config.owns_host_paths() || config.pod_network.is_none() {
-        runtime.cni_conf_dir = STANDARD_CNI_CONF_DIR.into();
-    }
-    if let Some(binary) = &config.containerd {
-        runtime.binary.clone_from(binary);
-    }
-    if let Some(socket) = &config.runtime_endpoint {
-        runtime.socket.clone_from(socket);
-        runtime.is_externally_managed = true;
-    }
-    runtime
-}
-
-/// The configuration of Kontiki's pod network. With `--cni none` it is used to remove the network.
-pub(crate) fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
-    let families = config.by_family(|node_ip, service_cidr, cluster_cidr| NodeIpAndCidrs {
-        node_ip,
-        cluster_cidr,
-        service_cidr,
-    });
-    let defaults = NetworkConfig::new(&config.node_name, families);
-    NetworkConfig {
-        cni_conf_dir: match config.pod_network {
-            // The directory may have the file of the node that owns it.
-            None if !config.owns_host_paths() => {
-                ContainerdConfig::new(&config.data_dir, &config.run_dir).cni_conf_dir
-            }
-            _ => containerd_config(config).cni_conf_dir,
-        },
-        cni_bin_dir: config.cni_bin_dir.clone(),
-        ipam_dir: config.data_dir.join("cni/networks"),
-        wireguard_key_file: wireguard_key::path(&config.dirs()),
-        bridge: config.pod_bridge.clone(),
-
-        mode: config.pod_network.map_or(defaults.mode, |n| n.mode),
-        mtu_bytes: config.pod_network.and_then(|n| n.mtu_bytes),
-        ..defaults
-    }
-}
-
 /// What the components of the network are started with.
 #[derive(Clone)]
 struct NetworkContext {
@@ -141,7 +88,7 @@ impl NetworkContext {
     {
         let components = NodeComponents {
             api: self.informers.api(),
-            node: &self.config.node_name,
+            node: &self.config.node.name,
             tasks: &self.tasks,
         };
         let context = self.clone();
@@ -165,12 +112,12 @@ impl NetworkContext {
         let proxy = ProxyConfig {
             local_vips: dns::local_vips(config),
             node_component_ports: config.listening_tcp_ports(),
-            allows_metadata_access: config.metadata_access,
-            mode: config.proxy_mode,
-            bgp: config.bgp.clone(),
-            healthz_address: Some(config.proxy_healthz),
-            metrics_address: Some(config.proxy_metrics),
-            ..ProxyConfig::new(&config.node_name, families)
+            allows_metadata_access: config.network.metadata_access == MetadataAccess::Allow,
+            mode: config.proxy.mode,
+            bgp: BgpConfig::of(&config.bgp),
+            healthz_address: Some(config.proxy.healthz_bind_address),
+            metrics_address: Some(config.proxy.metrics_bind_address),
+            ..ProxyConfig::new(&config.node.name, families)
         };
         Proxy::start(
             proxy,
@@ -187,11 +134,11 @@ impl NetworkContext {
         dns::start(&self.config, &self.informers, &self.tasks, &self.metrics).await
     }
 
-    /// With `--cni none`, removes the network of an earlier run instead.
+    /// With `--network-cni none`, removes the network of an earlier run instead.
     async fn start_pod_network(self) -> Result<()> {
         wireguard_key::move_out_of_data_dir(&self.config.dirs());
         let (network, host) = (pod_network_config(&self.config), &self.host);
-        if self.config.pod_network.is_none() {
+        if self.config.network.built_in_mode().is_none() {
             let socket = containerd_config(&self.config).socket;
             attached_pods::stop(&socket, cni::sandbox_ids(&network.ipam_dir)).await;
             kontiki_network::cleanup(&network, host)
@@ -325,7 +272,7 @@ pub(crate) async fn start(
         config: network.config.clone(),
         client: Client::new(api.clone(), "kontiki"),
         runtime: kontiki_kubelet::runtime::cri::Runtime::new(&runtime.socket),
-        own_node: informers.own_node(&config.node_name, tasks),
+        own_node: informers.own_node(&config.node.name, tasks),
         peers: has_tunnel(config).then(|| informers.peer_nodes(tasks)),
         gateway_ports: network.gateway_ports.clone(),
         others: diagnostics,
@@ -336,7 +283,7 @@ pub(crate) async fn start(
         &tls.client_ca_pem,
         &["h2", "http/1.1"],
     )?;
-    let ids_per_pod = config.resources.ids_per_pod;
+    let ids_per_pod = config.kubelet.ids_per_pod;
     let (root_dir, root_dir_source) = match kubelet_dir::publish(config) {
         Some(mount) => (mount.target, Some(mount.source)),
         None => (kubelet_dir::in_data_dir(&config.data_dir), None),
@@ -344,11 +291,7 @@ pub(crate) async fn start(
     let mut kubelet = kontiki_kubelet::KubeletConfig {
         root_dir,
         root_dir_source,
-        pod_logs_dir: config.pod_logs_dir.clone(),
-        static_pods_path: Some(config.pod_manifest_path.clone()),
-        image_pulls_max: config.resources.image_pulls_max,
-        has_static_cpu_policy: config.resources.has_static_cpu_policy,
-        topology: config.resources.topology.clone(),
+        settings: config.kubelet.clone(),
         pinned_images_dir: Some(runtime.imports_dir()),
         image_source: Some(Arc::new(pushed_images::PushedImageSource {
             masters: ImageClient(masters.clone()),
@@ -357,26 +300,18 @@ pub(crate) async fn start(
             imports: Default::default(),
         })),
         cri_socket: runtime.socket,
-        secondary_node_ip: config.secondary_node_ip,
-        cluster_dns: vec![config.cluster_dns],
-        cluster_domain: config.cluster_domain.clone(),
-        resolv_conf: config.resolv_conf.clone(),
-        cgroup_root: config.cgroup_root.trim_end_matches('/').to_owned(),
-        pods_max: config.max_pods,
-        pod_pids_max: config.resources.pod_pids_max,
-        // The settings for swap space and the OOM killer.
-        memory: config.resources.memory,
-        sysctls: config.resources.sysctls.clone(),
-        user_namespace_id_pool: IdPool::detect("/etc".as_ref(), ids_per_pod, config.max_pods)
-            .context("the IDs for user namespaces of pods are not valid")?,
-        reserved: config.resources.reserved,
-        eviction: config.resources.eviction.clone(),
-        image_gc: config.resources.image_gc,
-        // The order and the grace periods in which pods are stopped at a graceful node shutdown.
-        shutdown_groups: config.resources.shutdown_groups.clone(),
+        secondary_node_ip: config.node.ip.secondary(),
+        cluster_dns: vec![config.network.dns_address],
+        cluster_domain: config.network.domain.clone(),
+        user_namespace_id_pool: IdPool::detect(
+            "/etc".as_ref(),
+            ids_per_pod,
+            config.kubelet.max_pods,
+        )
+        .context("the IDs for user namespaces of pods are not valid")?,
         pinned_images: vec![runtime.sandbox_image],
-        node_labels: config.node_labels.clone(),
-        node_taints: config.node_taints.clone(),
+        node_labels: config.node.labels.clone().into_iter().collect(),
+        node_taints: kontiki_json::from_value(kontiki_json::json!(config.node.taints))?,
         registries_dir: config.registries_dir(),
         registry_credentials: vec![
             config
@@ -386,11 +321,15 @@ pub(crate) async fn start(
         ],
         revocations: tls.revocations,
         diagnostics: Some(checks.clone()),
-        listen: SocketAddr::new(config.bind_address, config.kubelet_port),
+        listen: SocketAddr::new(config.node.bind_address, config.kubelet.port),
         version: (*VERSION).to_owned(),
         // Delays the start of a pod's containers until its NetworkPolicies are enforced.
         network_admission: network_policies,
-        ..kontiki_kubelet::KubeletConfig::new(&config.node_name, config.node_ip, Arc::new(server))
+        ..kontiki_kubelet::KubeletConfig::new(
+            &config.node.name,
+            config.node.ip.primary(),
+            Arc::new(server),
+        )
     };
     cloud::configure(&mut kubelet, config).await?;
     let kubelet = Kubelet::start(
@@ -402,7 +341,7 @@ pub(crate) async fn start(
     )
     .await
     .context("the kubelet does not start")?;
-    let (node_ips, pods) = (config.node_ips(), kubelet.clone());
+    let (node_ips, pods) = (config.node.ip, kubelet.clone());
     Ok(Worker {
         tunnel_destinations: Arc::new(move |ip| {
             node_ips.into_iter().any(|own| own == ip) || pods.has_pod_with_ip(ip)

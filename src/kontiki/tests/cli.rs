@@ -25,7 +25,7 @@ fn stderr_of_failure(args: &[&str]) -> String {
             "--run-dir",
             &run,
         ]);
-        args.extend(["--bind-address", "127.0.0.1", "--secure-port", "1"]);
+        args.extend(["--node-bind-address", "127.0.0.1", "--api-port", "1"]);
     }
     let out = kontiki(&args);
     assert!(!out.status.success(), "{args:?} was accepted");
@@ -105,15 +105,18 @@ fn wrong_options_are_refused_with_the_reason() {
     for (args, want) in [
         (
             &["up", "--kubelet-port", "70000"][..],
-            "70000 is not in 0..=65535",
+            "70000 is not between 0 and 65535",
         ),
-        (&["up", "--cluster-cidr", "10.0.0.0/99"], "--cluster-cidr"),
+        (
+            &["up", "--network-pod-cidr", "10.0.0.0/99"],
+            "--network-pod-cidr",
+        ),
         (
             &[
                 "server",
                 "--node-ip",
                 "192.0.2.1",
-                "--cluster-cidr",
+                "--network-pod-cidr",
                 "10.96.0.0/13",
             ],
             "overlap",
@@ -124,7 +127,7 @@ fn wrong_options_are_refused_with_the_reason() {
         ),
         (
             &["server", "--node-ip", "192.0.2.1", "--log-format", "xml"],
-            "use text or json",
+            "use one of text, json",
         ),
         (
             &["server", "--config", "/nowhere/config.yaml"],
@@ -134,6 +137,7 @@ fn wrong_options_are_refused_with_the_reason() {
             &["get", "--raw", "nodes", "--kubeconfig", "/nowhere/k"],
             "/nowhere/k",
         ),
+        (&["up", "--tls-san", "a"], "'--api-names'"),
         (&["stats"], "a similar subcommand exists: 'status'"),
     ] {
         let text = stderr_of_failure(args);
@@ -145,12 +149,36 @@ fn wrong_options_are_refused_with_the_reason() {
 fn an_unknown_field_of_the_file_is_refused_with_a_suggestion() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("config.yaml");
-    std::fs::write(&file, "clusterCIDR: 10.244.0.0/16\n").expect("written");
+    std::fs::write(&file, "network: {podCidr: 10.244.0.0/16}\n").expect("written");
     let text = stderr_of_failure(&["server", "--config", file.to_str().expect("text")]);
     assert!(
-        text.contains("clusterCIDR") && text.contains("did you mean `clusterCidr`?"),
+        text.contains("network.podCidr: unknown field; did you mean `podCIDR`?"),
         "{text}"
     );
+}
+
+#[test]
+fn config_show_names_the_origin_of_each_value_and_no_secret() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().to_str().expect("text");
+    let text = "kubelet: {maxPods: 5}\ncluster: {init: {workerToken: abcdef.0123456789abcdef}}";
+    std::fs::write(dir.path().join("config.yaml"), text).expect("written");
+    let line = format!("config show --config-dir {path} --data-dir {path} --node-ip 192.0.2.1");
+    let out = kontiki(&Vec::from_iter(line.split(' ')));
+    let text = String::from_utf8(out.stdout).expect("text");
+    let rows = text
+        .lines()
+        .map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
+    let rows = Vec::from_iter(rows);
+    for want in [
+        &format!("kubelet.maxPods {path}/config.yaml 5"),
+        &format!("cluster.init.workerToken {path}/config.yaml a secret"),
+        "node.ip flag 192.0.2.1",
+        "store.peerAddress computed 192.0.2.1",
+        "store.quota default 4Gi",
+    ] {
+        assert!(rows.iter().any(|row| row == want), "{want}: {text}");
+    }
 }
 
 #[test]

@@ -17,11 +17,9 @@ locals {
   # Machines connect to the masters directly: a load balancer does not forward to the machine that connects.
   endpoints = concat([for address in local.addresses : "${address}:6443"], ["${aws_lb.api.dns_name}:6443"])
   master    = var.workers == 0 ? "master-worker" : "master"
-  master_options = {
-    cloud               = "aws"
-    cloudWorkerIdentity = aws_iam_role.machines["workers"].arn
-    snapshotDestination = var.backup_bucket == "" ? "" : "s3://${var.backup_bucket}/${var.name}"
-    snapshotS3Region    = var.backup_bucket == "" ? "" : regex("^[a-z-]+[0-9]+", var.zones[0])
+  backups = {
+    destination = "s3://${var.backup_bucket}/${var.name}"
+    s3Region    = regex("^[a-z-]+[0-9]+", var.zones[0])
   }
   groups = {
     masters  = aws_security_group.masters.id
@@ -46,14 +44,17 @@ module "master" {
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config
-  options   = { for name, value in local.master_options : name => value if value != "" }
+  settings = {
+    cloud   = { name = "aws", workerIdentity = aws_iam_role.machines["workers"].arn }
+    backups = { for name, value in local.backups : name => value if var.backup_bucket != "" }
+  }
 }
 
 module "worker" {
   source    = "../machine"
   role      = "worker"
   has_token = false
-  options   = { cloud = "aws" }
+  settings  = { cloud = { name = "aws" } }
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config

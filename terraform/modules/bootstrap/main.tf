@@ -35,7 +35,7 @@ variable "settings" {
 
 locals {
   # Without a pod network no node becomes Ready.
-  has_network = lookup(lookup(var.config, "options", {}), "cni", "kontiki") != "none"
+  has_network = lookup(lookup(var.config, "network", {}), "cni", "kontiki") != "none"
   nodes       = local.has_network ? (var.workers == 0 ? var.masters : var.workers) : 0
 }
 

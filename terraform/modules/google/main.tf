@@ -34,14 +34,14 @@ module "master" {
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config
-  options   = { cloud = "google", cloudWorkerIdentity = google_service_account.machines["workers"].email }
+  settings  = { cloud = { name = "google", workerIdentity = google_service_account.machines["workers"].email } }
 }
 
 module "worker" {
   source    = "../machine"
   role      = "worker"
   has_token = false
-  options   = { cloud = "google" }
+  settings  = { cloud = { name = "google" } }
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config

@@ -33,8 +33,8 @@ module "master" {
   role      = local.master
   endpoints = local.endpoints
   secrets   = var.secrets
-  options   = { cloud = "hetzner" }
-  node      = { address = local.masters[count.index] }
+  settings  = { cloud = { name = "hetzner" } }
+  node      = { ip = local.masters[count.index] }
   config    = var.config
 }
 
@@ -44,8 +44,8 @@ module "worker" {
   role      = "worker"
   endpoints = local.endpoints
   secrets   = var.secrets
-  options   = { cloud = "hetzner" }
-  node      = { address = local.workers[count.index] }
+  settings  = { cloud = { name = "hetzner" } }
+  node      = { ip = local.workers[count.index] }
   config    = var.config
 }
 

@@ -32,8 +32,8 @@ variable "node" {
   default     = {}
 }
 
-variable "options" {
-  description = "Options of the machine config; those of `config` take precedence"
+variable "settings" {
+  description = "Sections of the machine config; the fields of `config` take precedence"
   type        = any
   default     = {}
 }
@@ -56,13 +56,13 @@ locals {
     caPin     = var.secrets.ca_pin
     token     = var.role == "worker" ? var.secrets.worker_token : var.secrets.master_token
   }
-  document = merge(var.config, {
+  sections = { for name, section in var.settings : name => merge(section, lookup(var.config, name, {})) }
+  document = merge(var.config, local.sections, {
     apiVersion = "kontiki.dev/v1"
     kind       = "MachineConfig"
     role       = var.role
     cluster    = { for name, value in local.cluster : name => value if var.has_token || name != "token" }
-    options    = merge(var.options, lookup(var.config, "options", {}))
-    api = {
+    machineAPI = {
       ca          = var.secrets.ca_certificate
       certificate = var.role == "worker" ? var.secrets.api_certificate : var.secrets.master_api_certificate
       key         = var.role == "worker" ? var.secrets.api_key : var.secrets.master_api_key

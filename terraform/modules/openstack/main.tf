@@ -38,7 +38,7 @@ module "master" {
   role      = local.master
   endpoints = local.endpoints
   secrets   = var.secrets
-  options   = { cloud = "openstack" }
+  settings  = { cloud = { name = "openstack" } }
   config    = var.config
 }
 
@@ -47,7 +47,7 @@ module "worker" {
   role      = "worker"
   endpoints = local.endpoints
   secrets   = var.secrets
-  options   = { cloud = "openstack" }
+  settings  = { cloud = { name = "openstack" } }
   config    = var.config
 }
 

@@ -304,7 +304,7 @@ impl Masters {
         }
         let ip = address(n).to_string();
         command
-            .args(["--node-ip", &ip, "--bind-address", &ip])
+            .args(["--node-ip", &ip, "--node-bind-address", &ip])
             .args(["--node-name", &name(n)])
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
+use kontiki_config::NetworkMode;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_json::json;
-use kontiki_network::{NetworkConfig, NetworkMode, PodNetwork};
+use kontiki_network::{NetworkConfig, PodNetwork};
 use kontiki_reconcile::fake::FakeApi;
 
 /// Rounds for each mode, in turn, so that other load on the machine affects both.

@@ -104,7 +104,7 @@ impl ServiceProxy {
         });
         let host = HostNetwork::open_in_current_namespace(&self.tasks)?;
         let config = ProxyConfig {
-            mode: mode.parse()?,
+            mode: kontiki_config::ProxyMode::from_name(mode).context("no mode")?,
             ..ProxyConfig::new(node_name(0), ProxyFamily::ipv4(node_ip).into())
         };
         let begun = Instant::now();

@@ -24,15 +24,15 @@ pub(super) const UPGRADE_REFUSALS: [&str; 7] = [
 pub(super) fn set_max_pods(cluster: &Cluster<'_>, choice: usize) -> Result<()> {
     let max_pods = 30 + choice % 70;
     cluster.expected.lock().max_pods = Some(max_pods);
-    cluster.patch_spec(&json!({"machineDefaults": {"maxPods": max_pods}}))
+    cluster.patch_spec(&json!({"kubelet": {"maxPods": max_pods}}))
 }
 
 pub(super) fn set_harmful(cluster: &Cluster<'_>, choice: usize) -> Result<()> {
     let all = [
-        json!({"machineDefaults": {"proxyMode": "none"}}),
-        json!({"machineDefaults": {
-            "evictionSoft": ["memory.available<500Gi"],
-            "evictionSoftGracePeriod": ["memory.available=1m"],
+        json!({"proxy": {"mode": "none"}}),
+        json!({"kubelet": {
+            "evictionSoft": {"memory.available": "500Gi"},
+            "evictionSoftGracePeriod": {"memory.available": "1m"},
         }}),
         json!({"scheduler": {"configuration": {
             "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
@@ -43,14 +43,14 @@ pub(super) fn set_harmful(cluster: &Cluster<'_>, choice: usize) -> Result<()> {
 }
 
 pub(super) fn is_harmful(spec: &Value) -> bool {
-    text(&spec["machineDefaults"]["proxyMode"]) == "none"
-        || !spec["machineDefaults"]["evictionSoft"].is_null()
+    text(&spec["proxy"]["mode"]) == "none"
+        || !spec["kubelet"]["evictionSoft"].is_null()
         || !spec["scheduler"]["configuration"].is_null()
 }
 
 pub(super) fn remove_harmful(cluster: &Cluster<'_>) -> Result<()> {
-    let options = json!({"proxyMode": null, "evictionSoft": null, "evictionSoftGracePeriod": null});
-    cluster.patch_spec(&json!({"machineDefaults": options, "scheduler": null}))
+    let options = json!({"evictionSoft": null, "evictionSoftGracePeriod": null});
+    cluster.patch_spec(&json!({"proxy": null, "kubelet": options, "scheduler": null}))
 }
 
 pub(super) fn push_release(cluster: &Cluster<'_>, version: &str) -> Result<()> {

@@ -165,7 +165,7 @@ fn check_spec(cluster: &Cluster<'_>) -> Result<()> {
         machines,
     )?;
     let acknowledged = cluster.expected.lock().max_pods.map(|n| n as u64);
-    if let Some(max_pods) = acknowledged.or(config["spec"]["machineDefaults"]["maxPods"].as_u64()) {
+    if let Some(max_pods) = acknowledged.or(config["spec"]["kubelet"]["maxPods"].as_u64()) {
         all_have(
             "nodes",
             "capacity.pods",

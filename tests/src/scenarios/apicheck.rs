@@ -33,8 +33,8 @@ pub fn run(recordings: &str, only: &str) -> Result<()> {
     )
     .arg(pki.join("sa.key"))
     .read()?;
-    let options = "server --bind-address 127.0.0.1 --node-ip 127.0.0.1 --peer-port 0 \
-        --secure-port 16443 --service-cluster-ip-range 10.96.0.0/16 --controllers";
+    let options = "server --node-bind-address 127.0.0.1 --node-ip 127.0.0.1 --store-peer-port 0 \
+        --api-port 16443 --network-service-cidr 10.96.0.0/16 --controllers";
     master.start(&Vec::from_iter(options.split(' ').chain([""])))?;
 
     let mut replay = command("python3", "-B tests/scripts/apicheck_replay.py");

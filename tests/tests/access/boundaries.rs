@@ -275,7 +275,7 @@ fn the_cis_profile_restricts_and_logs_and_workers_still_join() -> Result<()> {
         "*",
         "--profile",
         "cis",
-        "--audit-log-path",
+        "--audit-path",
         &log,
     ])?;
     let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;

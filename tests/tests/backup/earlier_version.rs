@@ -6,6 +6,7 @@ use kontiki_tests::master::TestMaster;
 use kontiki_tests::{process, wait};
 
 use super::{address, run_admin_command};
+use crate::settings::wait_for_setting;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
@@ -35,6 +36,8 @@ fn check_objects(master: &TestMaster) -> Result<()> {
             Ok(())
         })?;
     }
+    // The ClusterConfig has this as `machineDefaults.maxPods`.
+    wait_for_setting(master, "kubelet.maxPods ClusterConfig 77")?;
     master
         .kubectl(&["-n", "shop", "create", "secret", "generic", "later"])
         .map(drop)
@@ -50,7 +53,7 @@ fn the_data_directory_and_the_snapshot_of_an_earlier_version_are_read() -> Resul
     let dir = old.path("").display().to_string();
     process::run(
         "tar",
-        &["xf", &format!("{FIXTURES}/ed9b1446.tar.gz"), "-C", &dir],
+        &["xf", &format!("{FIXTURES}/c1700b48.tar.gz"), "-C", &dir],
     )?;
     process::run(
         &format!("{FIXTURES}/generate-keys"),
@@ -58,12 +61,13 @@ fn the_data_directory_and_the_snapshot_of_an_earlier_version_are_read() -> Resul
     )?;
     old.start(&["server", "--controllers", "*"])?;
     check_objects(&old)?;
+    wait_for_setting(&old, "log.level Machine warn")?;
     old.stop()?;
 
     let mut new = TestMaster::new(&program, 2)?;
     let (snapshot, key) = (
         format!("{dir}/saved.snapshot"),
-        format!("{dir}/config/pki/encryption.key"),
+        format!("{dir}/config/pki/recovery.key"),
     );
     run_admin_command(
         &new,

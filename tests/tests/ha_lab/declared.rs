@@ -56,7 +56,7 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
     )?;
 
     let pod_security = json!({"defaults": {"enforce": "baseline"}});
-    admin.patch_spec(CONFIG, &json!({"admission": {"podSecurity": pod_security}, "machineDefaults": {"maxPods": 42}, "rollout": {"trialSeconds": 20}}))?;
+    admin.patch_spec(CONFIG, &json!({"admission": {"podSecurity": pod_security}, "kubelet": {"maxPods": 42}, "rollout": {"trialSeconds": 20}}))?;
     admin.wait_for_state("UpToDate")?;
     for master in lab.masters()? {
         let run = ["run", "a", "--image=a", "--privileged", "--dry-run=server"];
@@ -64,7 +64,7 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
     }
     let pods = "get node worker-1 -o jsonpath={.status.capacity.pods}";
     admin.wait_for(pods, "42")?;
-    admin.patch_spec("machine/worker-1", &json!({"options": {"maxPods": 43}}))?;
+    admin.patch_spec("machine/worker-1", &json!({"kubelet": {"maxPods": 43}}))?;
     admin.wait_for(pods, "43")?;
     admin.wait_for_state("UpToDate")?;
 
@@ -80,7 +80,7 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
         "get clusterconfig cluster",
         "get addons",
         "get --raw /kontiki/v1/upgrade-plan/1.0.0",
-        r#"patch machine worker-1 --type=merge -p {"spec":{"options":{"maxPods":1}}}"#,
+        r#"patch machine worker-1 --type=merge -p {"spec":{"kubelet":{"maxPods":1}}}"#,
     ] {
         refused(as_node(line), "orbidden").context(line)?;
     }

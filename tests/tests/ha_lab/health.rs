@@ -50,12 +50,8 @@ fn a_pod_starts(admin: &Administrator<'_>) -> Result<()> {
 fn a_threshold_that_keeps_pods_away_is_undone() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
-    let options = json!({"evictionSoft": ["memory.available<500Gi"], "evictionSoftGracePeriod": ["memory.available=1m"]});
-    is_undone(
-        &admin,
-        &json!({"machineDefaults": options}),
-        "MemoryPressure",
-    )?;
+    let options = json!({"evictionSoft": {"memory.available": "500Gi"}, "evictionSoftGracePeriod": {"memory.available": "1m"}});
+    is_undone(&admin, &json!({"kubelet": options}), "MemoryPressure")?;
     a_pod_starts(&admin)
 }
 
@@ -63,8 +59,8 @@ fn a_threshold_that_keeps_pods_away_is_undone() -> Result<()> {
 fn a_limit_that_leaves_no_room_for_pods_is_undone() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
-    let spec = json!({"machineDefaults": {"maxPods": 1}});
-    is_undone(&admin, &spec, "raise maxPods")?;
+    let spec = json!({"kubelet": {"maxPods": 1}});
+    is_undone(&admin, &spec, "raise kubelet.maxPods")?;
     a_pod_starts(&admin)
 }
 
@@ -98,7 +94,7 @@ fn a_dead_webhook_for_pods_is_named_and_stops_no_rollout() -> Result<()> {
     admin.apply(&object.to_string())?;
     reports(&admin, HEALTHY, "False")?;
     refused(admin.kontiki("status"), "dead.example.com")?;
-    admin.patch_spec(CONFIG, &json!({"machineDefaults": {"maxPods": 42}}))?;
+    admin.patch_spec(CONFIG, &json!({"kubelet": {"maxPods": 42}}))?;
     admin.wait_for_state("UpToDate")?;
     admin.kubectl("delete validatingwebhookconfiguration dead")?;
     reports(&admin, HEALTHY, "True")
@@ -121,7 +117,7 @@ fn an_ingress_port_that_is_in_use_is_undone() -> Result<()> {
 fn the_loss_of_services_is_undone_unless_it_is_intended() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
-    let spec = json!({"machineDefaults": {"proxyMode": "none"}});
+    let spec = json!({"proxy": {"mode": "none"}});
     is_undone(&admin, &spec, "the check Services fails")?;
     admin.until("a Service answers", || on_worker(&lab, CALL_SERVICE))?;
     admin.patch_spec(CONFIG, &json!({"rollout": {"ignoredChecks": ["Services"]}}))?;
@@ -129,7 +125,7 @@ fn the_loss_of_services_is_undone_unless_it_is_intended() -> Result<()> {
     ensure!(on_worker(&lab, CALL_SERVICE).is_err());
 
     // The repair of a broken cluster passes the gate.
-    let spec = json!({"machineDefaults": null, "rollout": {"ignoredChecks": null}});
+    let spec = json!({"proxy": null, "rollout": {"ignoredChecks": null}});
     admin.patch_spec(CONFIG, &spec)?;
     admin.wait_for_state("UpToDate")?;
     on_worker(&lab, CALL_SERVICE).map(drop)
@@ -139,10 +135,7 @@ fn the_loss_of_services_is_undone_unless_it_is_intended() -> Result<()> {
 fn a_machine_undoes_own_options_that_fail_a_check() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
-    admin.patch_spec(
-        "machine/worker-1",
-        &json!({"options": {"proxyMode": "none"}}),
-    )?;
+    admin.patch_spec("machine/worker-1", &json!({"proxy": {"mode": "none"}}))?;
     reports(
         &admin,
         &format!("get machine worker-1 {STATE}"),

@@ -54,7 +54,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     let program = process::kontiki_path()?;
     let _host = TestHost::enter_new_network_namespace()?;
     let mut m1 = TestMaster::new(&program, 1)?;
-    m1.start(&["server", "--cluster-domain", "example.test"])?;
+    m1.start(&["server", "--network-domain", "example.test"])?;
     let text = m1.kontiki_failing(&["members", "remove", "--yes", "m1"])?;
     assert!(text.contains("it is the only master"), "{text}");
 
@@ -125,7 +125,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     m2.start(&["server"])?;
     m1.wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
     m2.stop()?;
-    let text = m2.run_failing(&["server", "--cluster-domain", "other.test"])?;
+    let text = m2.run_failing(&["server", "--network-domain", "other.test"])?;
     assert!(
         text.contains("clusterDomain is example.test and not other.test"),
         "{text}"
@@ -206,7 +206,7 @@ fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
 fn a_master_whose_store_or_record_is_lost_repairs_itself_unless_it_was_removed() -> Result<()> {
     let program = process::kontiki_path()?;
     let _host = TestHost::enter_new_network_namespace()?;
-    let m1 = start_master(1, &["--cluster-domain", "example.test"])?;
+    let m1 = start_master(1, &["--network-domain", "example.test"])?;
     let mut m2 = TestMaster::new(&program, 2)?;
     let mut m3 = TestMaster::new(&program, 3)?;
     m2.start(&as_strs(&join_args(&m1, "server")?))?;
@@ -293,7 +293,7 @@ fn a_master_reaches_the_pods_of_another_master_through_a_tunnel() -> Result<()> 
     let line = run_with_kubeconfig(&[&create[..], &["--print-join-command"]].concat())?;
     let mut second = TestMaster::new(&program, 2)?;
     let join: Vec<&str> = line.split_whitespace().skip(1).collect();
-    second.start(&[&join[..], &["--node-access", "tunnel"]].concat())?;
+    second.start(&[&join[..], &["--api-node-access", "tunnel"]].concat())?;
     let image = format!("--image={}", pause::IMAGE);
     second.kubectl(&["run", "pause", &image, "--image-pull-policy=Never"])?;
     wait::until("the log of the pod at the other master", DEADLINE, || {

@@ -36,7 +36,7 @@ fn check_refusals(
     specific: &[OptionsAndReason<'_>],
 ) -> Result<()> {
     let pin = format!("sha256:{}", "0".repeat(64));
-    let range = "clusterCidr is 10.244.0.0/16 and not 10.50.0.0/16";
+    let range = "network.podCIDR is 10.244.0.0/16 and not 10.50.0.0/16";
     let common: [OptionsAndReason<'_>; 5] = [
         (
             &["--token", "abcdef.0123456789abcdef"],
@@ -51,7 +51,7 @@ fn check_refusals(
             &[CA_HASH_FLAG, &pin],
             "either this is another cluster, or the pin is mistyped",
         ),
-        (&["--cluster-cidr", "10.50.0.0/16"], range),
+        (&["--network-pod-cidr", "10.50.0.0/16"], range),
     ];
     for (options, want) in common.iter().chain(specific) {
         let text = machine.run_failing(&as_strs(&with_options(line, options)))?;
@@ -94,7 +94,7 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
         (&["--node-name", "m1"], "node m1 already exists"),
         (&["--node-name", "w1"], "node w1 already exists"),
         (
-            &["--bind-address", &address, "--kubelet-port", "10250"],
+            &["--node-bind-address", &address, "--kubelet-port", "10250"],
             "cannot listen on port 10250",
         ),
     ];
@@ -108,7 +108,7 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     let in_use_reason = "is a running member";
     let specific: [OptionsAndReason<'_>; 2] = [
         (&["--node-name", "m1"], in_use_reason),
-        (&["--peer-address", "192.0.2.101"], in_use_reason),
+        (&["--store-peer-address", "192.0.2.101"], in_use_reason),
     ];
     let wrong_role_hint = "make one for masters with `kontiki token create --role server`";
     check_refusals(&new, &server, (token(&worker), wrong_role_hint), &specific)?;

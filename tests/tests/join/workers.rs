@@ -63,7 +63,7 @@ fn run_static_pod(master: &TestMaster, worker: &TestWorker) -> Result<()> {
 #[test]
 fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
-    let server = start_master(1, &["--cluster-domain", "example.test"])?;
+    let server = start_master(1, &["--network-domain", "example.test"])?;
     let before = links_and_nft_tables()?;
     let line = join_args(&server, "worker")?;
     let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
@@ -174,7 +174,7 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
 #[test]
 fn certificates_are_renewed_while_everything_runs() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
-    let server = start_master(1, &["--cluster-signing-duration", "20s"])?;
+    let server = start_master(1, &["--authentication-signing-duration", "20s"])?;
     let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
     worker.start(&as_strs(&join_args(&server, "worker")?), &server)?;
     run_pod(&server, "w1", "pause")?;
@@ -245,7 +245,7 @@ fn a_worker_leaves_its_addresses_to_a_cloud_controller_and_asks_credential_provi
     )?;
     let mut line = join_args(&server, "worker")?;
     let options = format!(
-        "--cloud-provider=external --provider-id=test://1 --image-credential-provider-bin-dir=/bin --image-credential-provider-config={}",
+        "--cloud-provider=external --cloud-provider-id=test://1 --kubelet-image-credential-provider-bin-dir=/bin --kubelet-image-credential-provider-config={}",
         providers.path().display()
     );
     line.extend(options.split(' ').map(str::to_owned));

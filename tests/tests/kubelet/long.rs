@@ -58,7 +58,7 @@ fn wait_for_jsonpath(lab: &TestLab, object: &str, fields: &str, expected: &str) 
 fn a_node_whose_disk_fills_evicts_the_right_pod_and_recovers() -> Result<()> {
     // One master and one worker, with disks of 256 MiB.
     let lab = TestLab::start_with_masters(1, &["--workers", "1", "--disk-size", "256"])?;
-    let setting = "evictionPressureTransitionPeriod: 1s";
+    let setting = "kubelet: {evictionPressureTransitionPeriod: 1s}";
     run_in_worker(&lab, &format!("echo {setting} > /etc/kontiki/config.yaml"))?;
     lab.run_subcommand("restart", &["worker-1"])?;
     lab.wait_ready()?;

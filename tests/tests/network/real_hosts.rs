@@ -301,7 +301,7 @@ fn the_kubelets_directory_is_at_its_usual_path_until_the_node_is_down() -> Resul
     on_worker("! grep kontiki/kubelet/ /proc/mounts")?;
     // The lab starts the agent of a member again. Its nodes share the machine's cgroups.
     on_worker("rm /var/lib/kontiki/cluster.json")?;
-    on_worker("kontiki down --cgroup-root /unused --node-ip 192.0.2.51")?;
+    on_worker("kontiki down --kubelet-cgroup-root /unused --node-ip 192.0.2.51")?;
     on_worker(&format!(
         "test ! -e /var/lib/kubelet; test -z \"$(ls /var/run/netns)\"; ! {processes}"
     ))?;
@@ -341,7 +341,7 @@ fn programs_of_the_host_keep_their_ports_and_stop_no_other_component() -> Result
     let lab = start_with_pod(&json!({}))?;
     lab.kubectl(&["expose", "pod", "web", "--port=80"])?;
     let on_worker = |script: &str| on(&lab, "worker-1", script);
-    on_worker("echo '{proxyHealthzBindAddress: 0.0.0.0:9100}' >/etc/kontiki/config.yaml")?;
+    on_worker("echo 'proxy: {healthzBindAddress: 0.0.0.0:9100}' >/etc/kontiki/config.yaml")?;
     on_worker("busybox httpd -p 9100 -h /etc/kontiki </dev/null >/dev/null 2>&1")?;
     lab.run_subcommand("restart", &["worker-1"])?;
     let node = || lab.kubectl(&["get", "node/worker-1", "-o=json"]);
@@ -368,7 +368,7 @@ fn programs_of_the_host_keep_their_ports_and_stop_no_other_component() -> Result
     expect_text("a program of a host", || lab.kubectl(&["get", "events"]))?;
 
     // Without its own proxy, the node needs no port, rejects Services, and still resolves names.
-    on_worker("echo '{proxyMode: none}' >/etc/kontiki/config.yaml")?;
+    on_worker("echo 'proxy: {mode: none}' >/etc/kontiki/config.yaml")?;
     lab.run_subcommand("restart", &["worker-1"])?;
     wait::until("the Service is refused", DEADLINE, || {
         let refused = lab.kubectl(&get).err().map(|e| format!("{e:#}"));

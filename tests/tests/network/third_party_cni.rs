@@ -1,5 +1,5 @@
-//! Cluster tests of third-party CNI plugins: in place of the built-in pod network (`--cni none`),
-//! and on top of it. They run in a lab (a local cluster of `kontiki lab`).
+//! Cluster tests of third-party CNI plugins: in place of the built-in pod network (`--network-cni
+//! none`), and on top of it. They run in a lab (a local cluster of `kontiki lab`).
 
 use std::time::Duration;
 

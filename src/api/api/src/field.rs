@@ -9,6 +9,7 @@ use kontiki_json::Value;
 pub use linked::{FieldPath, PathStep};
 
 mod linked;
+pub mod selector;
 
 /// A response shows at most this many errors or conflicts.
 pub const ERRORS_MAX: usize = 1000;

@@ -163,7 +163,7 @@ impl Selector {
                 SelectorToken::End if requirements.is_empty() => break,
                 SelectorToken::Word(_) | SelectorToken::Not => {
                     requirements.push(parser.requirement()?);
-                    check_count(requirements.len()).map_err(|e| e.to_string())?;
+                    check_count(requirements.len())?;
                     match parser.next() {
                         SelectorToken::End => break,
                         SelectorToken::Comma => {
@@ -405,16 +405,34 @@ impl SelectorParser<'_> {
     }
 }
 
-/// Why a [`LabelSelector`] cannot be matched with.
+/// Why a label selector is invalid, in upstream's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
 pub enum SelectorError {
-    /// An expression has this unknown operator.
+    #[error("found '{found}', expected: {expected}")]
+    Unexpected {
+        found: String,
+        expected: &'static str,
+    },
+    #[error("found '{0}' expected: '('")]
+    NoList(String),
+    #[error("key: Invalid value: {0:?}: {1}")]
+    Key(String, String),
+    #[error("values[{index}][{key}]: Invalid value: {value:?}: {why}")]
+    Value {
+        index: usize,
+        key: String,
+        value: String,
+        why: String,
+    },
+    #[error(
+        "values[0]: Invalid value: {0:?}: for 'Gt', 'Lt' operators, the value must be an integer"
+    )]
+    NotAnInteger(String),
     #[error("{0:?} is not a valid label selector operator")]
     Operator(String),
-    /// There are more than [`REQUIREMENTS_MAX`].
     #[error("a selector may have at most {REQUIREMENTS_MAX} requirements")]
     TooManyRequirements,
-    /// The JSON is no selector. The text is the decoder's.
     #[error("{0}")]
     Malformed(String),
 }

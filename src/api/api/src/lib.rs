@@ -13,7 +13,6 @@ pub mod conditions;
 pub mod cron;
 mod enums;
 pub mod field;
-pub mod field_selector;
 pub mod go_duration;
 pub mod go_url;
 pub mod host_claims;

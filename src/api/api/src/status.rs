@@ -416,8 +416,8 @@ impl From<crate::labels::SelectorError> for ApiError {
     }
 }
 
-impl From<crate::field_selector::SelectorError> for ApiError {
-    fn from(error: crate::field_selector::SelectorError) -> ApiError {
+impl From<field::selector::SelectorError> for ApiError {
+    fn from(error: field::selector::SelectorError) -> ApiError {
         ApiError::bad_request(error.to_string())
     }
 }

@@ -15,7 +15,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use kontiki_api::{ApiError, Reason, Resource, field_selector, labels, object as read};
+use kontiki_api::field::selector;
+use kontiki_api::{ApiError, Reason, Resource, labels, object as read};
 use kontiki_base::{Clock, SystemClock};
 use kontiki_json::Value;
 use parking_lot::Mutex;
@@ -475,7 +476,7 @@ impl FakeState {
 struct FakeSelectors {
     namespace: String,
     labels: labels::Selector,
-    fields: field_selector::Selector,
+    fields: selector::Selector,
 }
 
 impl FakeSelectors {
@@ -488,7 +489,7 @@ impl FakeSelectors {
             namespace: namespace.to_owned(),
             labels: labels::Selector::parse(label_text)
                 .map_err(|e| CallError::Refused(e.into()))?,
-            fields: field_selector::Selector::parse(field_text)
+            fields: selector::Selector::parse(field_text)
                 .map_err(|e| CallError::Refused(e.into()))?,
         })
     }

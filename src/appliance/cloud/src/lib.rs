@@ -22,8 +22,8 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_auth::authenticator::TokenAuthenticator;
 use kontiki_auth::expiring_cache::{CacheKey, ExpiringCache, cache_key};
 use kontiki_base::{Clock, Tasks, error_chain};
+use kontiki_config::Cloud;
 use kontiki_machine::metadata::Instance;
-use kontiki_machine::options::Cloud;
 use kontiki_pki::bootstrap::{BOOTSTRAPPERS_GROUP, INSTANCE_USER_PREFIX, WORKER_JOIN_GROUP};
 use tokio::sync::Semaphore;
 
@@ -61,7 +61,7 @@ pub async fn identity_token(cloud: Cloud, ca_pin: &str) -> Result<String, CloudE
 }
 
 fn no_identities() -> CloudError {
-    CloudError::Refused("instances have identities only with --cloud aws or google".into())
+    CloudError::Refused("instances have identities only with --cloud-name aws or google".into())
 }
 
 /// The instances that may join as workers.

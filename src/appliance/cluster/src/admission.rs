@@ -5,24 +5,32 @@ use std::collections::HashSet;
 use kontiki_api::conditions;
 use kontiki_api::object::{name, namespace, text};
 use kontiki_api::own_kinds::{GROUP, OwnKindWrite};
-use kontiki_json::{Map, Value};
+use kontiki_config::{FieldErrors, Layers, schema};
+use kontiki_json::Value;
 use kontiki_schema::yaml;
 use serde::Deserialize;
 
 use crate::addon::Addon;
 use crate::config::ClusterConfig;
 use crate::machine::Machine;
-use crate::settings::{self, Settings};
 use crate::{CLUSTER_NAME, REMOVE_ANNOTATION, is_older};
+use kontiki_config::Settings;
 
-/// Checks that a node could start with these settings and own options.
-pub type CheckOptions = fn(&Settings, &Map) -> Result<(), String>;
+/// Checks that a node could start with these settings.
+pub type CheckSettings = fn(&Layers) -> Result<(), FieldErrors>;
+
+fn in_spec(errors: FieldErrors) -> String {
+    errors.below("spec").to_string().replace('\n', "; ")
+}
 
 /// Returns the warnings for a write.
 ///
 /// # Errors
 /// Why the write is refused, and what to do instead.
-pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Vec<String>, String> {
+pub fn check(
+    write: &OwnKindWrite<'_>,
+    check_settings: CheckSettings,
+) -> Result<Vec<String>, String> {
     // Finalizers and labels can be changed whatever the spec is.
     if write
         .old
@@ -32,16 +40,20 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
         return Ok(Vec::new());
     }
     let view = |object: &Value| ClusterConfig::deserialize(object).map_err(|e| e.to_string());
-    let check_options =
-        |s: &Settings, own: &Map| check_options(s, own).map_err(|e| settings::with_field_names(&e));
+    let check_settings = |cluster: &Settings, machine: &Settings| {
+        check_settings(&Layers::default().in_cluster(cluster, machine)).map_err(in_spec)
+    };
+    let [old_spec, new_spec] = [write.old, write.new].map(|o| o.and_then(|o| o.get("spec")));
+    schema::check_form(old_spec.unwrap_or_default(), new_spec.unwrap_or_default())
+        .map_err(in_spec)?;
     match (write.plural, write.old, write.new) {
         ("clusterconfigs", _, None) => Err("it describes this cluster, and cannot be deleted; to return a setting to its default, remove its field".into()),
         ("clusterconfigs", None, Some(_)) => Err("the leader creates it from the settings of the cluster; try again in a moment".into()),
         ("clusterconfigs", Some(old), Some(new)) => {
             let (old, new) = (view(old)?, view(new)?);
             let mut warnings = check_change(&old, &new)?;
-            let settings = new.spec.settings.with_fixed_fields_of(&old.status.fixed);
-            check_options(&settings, &Map::new())?;
+            let settings = new.spec.settings.or(&old.status.fixed);
+            check_settings(&settings, &Settings::default())?;
             let is_missing = |name: &String| write.objects.get("", "secrets", "kube-system", name).is_none();
             let missing = settings.secrets().into_iter().filter(is_missing);
             warnings.extend(missing.map(|name| format!("the change waits for the Secret kube-system/{name}")));
@@ -52,9 +64,9 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
         ("machines", _, Some(machine)) => {
             let config = write.objects.get(GROUP, "clusterconfigs", "", CLUSTER_NAME);
             let settings = config.as_ref().map(view).transpose()?.unwrap_or_default().spec.settings;
-            let own = machine["spec"]["options"].as_object().cloned().unwrap_or_default();
+            let own = Machine::deserialize(machine).map_err(|e| e.to_string())?.spec.options;
             if !own.is_empty() {
-                check_options(&settings, &own)?;
+                check_settings(&settings, &own)?;
             }
             Ok(Vec::new())
         }
@@ -106,30 +118,7 @@ pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<Stri
         ));
     }
     let (before, after) = (&old.spec.settings, &new.spec.settings);
-    old.status.fixed.check_fixed_fields(after)?;
-    for name in after
-        .get("api.names")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-    {
-        let is_name = kontiki_api::names::dns1123_subdomain_errors(
-            &name.trim_start_matches("*.").to_lowercase(),
-        )
-        .is_empty();
-        if !is_name
-            && name.parse::<std::net::IpAddr>().is_err()
-            && before.get("api.names") != after.get("api.names")
-        {
-            return Err(format!(
-                "spec.api.names: {name:?} is neither a DNS name nor an address"
-            ));
-        }
-    }
-    for (name, (registry, _)) in after.registries() {
-        kontiki_machine::check_registry(&name, &registry).map_err(|e| format!("spec.{e}"))?;
-    }
+    old.status.fixed.check_fixed(after).map_err(in_spec)?;
     let warning = format!(
         "this change could lock you out. It is undone unless you send a request within {} s after the masters have it, as `kontiki upgrade status --wait` or `kubectl wait --for=condition=UpToDate clusterconfig/cluster` do",
         new.spec.rollout.trial_seconds
@@ -161,7 +150,7 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
     let node = name(machine);
     if is_master(machine) || write.objects.get("", "nodes", "", node).is_some() {
         return Err(format!(
-            "this would drain the machine, remove it from the cluster and revoke its certificates. To allow that, run `kubectl annotate machine.kontiki.dev {node} {REMOVE_ANNOTATION}=true` first. To reset only its options, remove spec.options"
+            "this would drain the machine, remove it from the cluster and revoke its certificates. To allow that, run `kubectl annotate machine.kontiki.dev {node} {REMOVE_ANNOTATION}=true` first. To reset only its settings, remove its spec"
         ));
     }
     Ok(vec![format!(
@@ -246,8 +235,6 @@ mod tests {
                 json!({"network": {"podCIDR": "10.0.0.0/15"}}),
                 "lifetime of the cluster",
             ),
-            (json!({"api": {"names": ["a b"]}}), "neither a DNS name"),
-            (json!({"registries": {"../x": {}}}), "spec.registries"),
         ] {
             let found = change(spec.clone()).err().unwrap_or_default();
             assert!(

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use kontiki_config::HealthCheck;
 use serde::{Deserialize, Serialize};
 
 /// The time in which a node finishes its checks. A master waits three seconds for a kubelet.
@@ -10,42 +11,6 @@ pub const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 const PART: &str = "health";
 /// No name of a node contains it.
 const SEPARATOR: &str = "_";
-
-/// A check of one node. Causes are ordered before their consequences.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum HealthCheck {
-    /// The leader reaches the kubelet, as `exec` and `logs` do.
-    Kubelet,
-    /// The node's watch has the same Node as the API.
-    Watch,
-    /// All of its components run, and the container runtime answers.
-    Components,
-    /// It is ready, has no pressure, and has resources for pods.
-    Capacity,
-    /// Full packets reach the pod range of another node, and its pods answer.
-    PodNetwork,
-    /// The Service `kubernetes` accepts a connection.
-    Services,
-    /// The cluster's DNS resolves that Service.
-    #[serde(rename = "DNS")]
-    Dns,
-    /// The gateway serves the ports of Ingresses.
-    Gateway,
-    /// A probe pod is scheduled to the node, and starts.
-    PodStart,
-    /// A check of a later release.
-    #[serde(other)]
-    Unknown,
-}
-
-impl fmt::Display for HealthCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HealthCheck::Dns => f.write_str("DNS"),
-            other => write!(f, "{other:?}"),
-        }
-    }
-}
 
 /// A check that has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

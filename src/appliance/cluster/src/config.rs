@@ -2,18 +2,14 @@
 
 #![allow(missing_docs, reason = "the fields are those of the definition")]
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
-use kontiki_json::Value;
 use kontiki_pki::RotationPhase;
 use serde::{Deserialize, Serialize};
 
-use crate::checks::HealthCheck;
-use crate::settings::Settings;
+use kontiki_config::RolloutSettings;
+use kontiki_config::Settings;
 
 /// The condition that says whether the machines run what the spec says.
 pub const UP_TO_DATE: &str = "UpToDate";
@@ -49,60 +45,9 @@ pub struct ClusterSpec {
     pub finalized_version: Option<String>,
     #[serde(rename = "releaseURL")]
     pub release_url: Option<String>,
-    pub rollout: RolloutSpec,
+    pub rollout: RolloutSettings,
     #[serde(flatten)]
     pub settings: Settings,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct RolloutSpec {
-    pub paused: bool,
-    pub max_unavailable: Value,
-    pub trial_seconds: u32,
-    pub soak_seconds: u32,
-    pub ignored_checks: BTreeSet<HealthCheck>,
-    pub drain_timeout_seconds: u32,
-}
-
-impl Default for RolloutSpec {
-    fn default() -> RolloutSpec {
-        RolloutSpec {
-            paused: false,
-            max_unavailable: "10%".into(),
-            trial_seconds: 60,
-            soak_seconds: 30,
-            ignored_checks: BTreeSet::new(),
-            drain_timeout_seconds: 600,
-        }
-    }
-}
-
-impl RolloutSpec {
-    /// How many of so many workers change at a time; at least one.
-    pub fn wave_size(&self, workers: usize) -> usize {
-        let percent = self
-            .max_unavailable
-            .as_str()
-            .and_then(|text| text.strip_suffix('%')?.parse::<usize>().ok());
-        let number = self
-            .max_unavailable
-            .as_u64()
-            .and_then(|n| usize::try_from(n).ok());
-        percent
-            .map(|p| workers * p / 100)
-            .or(number)
-            .unwrap_or(1)
-            .max(1)
-    }
-
-    pub fn soak_time(&self) -> Duration {
-        Duration::from_secs(self.soak_seconds.into())
-    }
-
-    pub fn trial_time(&self) -> Duration {
-        Duration::from_secs(self.trial_seconds.into())
-    }
 }
 
 #[view(unchecked, PartialEq, Serialize)]

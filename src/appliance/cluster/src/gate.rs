@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::HealthCheck;
 use crate::health::{ClusterHealth, NodeHealth, ProbeResult};
 use crate::machine::Observed;
 use crate::reasons::{Hold, Regression, RolloutFailure, Wait};
 use crate::rollout::{self, Goal, MachinePlan, MachineState, Outcome, Progress};
+use kontiki_config::HealthCheck;
 
 /// How long a baseline waits for a failure to end, such as one from the restart before.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);

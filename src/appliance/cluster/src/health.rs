@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::checks::{CheckFailure, HealthCheck, HealthReport};
+use crate::checks::{CheckFailure, HealthReport};
 use crate::untrusted::clean_text;
+use kontiki_config::HealthCheck;
 
 /// The time between two checks of a node that works, and of one that does not.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(20);

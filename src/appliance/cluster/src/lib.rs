@@ -2,9 +2,8 @@
 //! its machines.
 //!
 //! Entry points: [`ClusterConfig`], [`Machine`], [`Addon`] and [`RevocationObject`] are views of
-//! the kinds, and [`definitions::bundle`] has their schemas. [`Settings`] turns a spec into the
-//! options of a node. [`rollout::plan`] decides which machine changes next, and [`gate`] whether
-//! the measured [`health`] allows that.
+//! the kinds, and [`definitions::bundle`] has their schemas. [`rollout::plan`] decides which
+//! machine changes next, and [`gate`] whether the measured [`health`] allows that.
 //!
 //! Invariants: this crate does no I/O. A new version, a new setting and a phase of a CA rotation
 //! reach a machine in the same way: as an [`Assignment`], which the machine tries and confirms.
@@ -21,15 +20,14 @@ mod profile;
 pub mod reasons;
 mod revocation;
 pub mod rollout;
-pub mod settings;
 pub mod untrusted;
 
 use kontiki_api::{Resource, interned};
 
 pub use addon::{Addon, AddonManifest, AddonObject};
 pub use config::{
-    CaStatus, ClusterConfig, ClusterSpec, ClusterStatus, RolloutSpec, UP_TO_DATE, UpgradeCheck,
-    UpgradePlan, reason,
+    CaStatus, ClusterConfig, ClusterSpec, ClusterStatus, UP_TO_DATE, UpgradeCheck, UpgradePlan,
+    reason,
 };
 pub use machine::{
     Assignment, AssignmentFailure, BackupReport, DiskReport, Machine, MachineCertificate,
@@ -38,7 +36,6 @@ pub use machine::{
 };
 pub use profile::{Login, Profile};
 pub use revocation::RevocationObject;
-pub use settings::Settings;
 
 /// The `apiVersion` of the kinds.
 pub const API_VERSION: &str = "kontiki.dev/v1";

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Map, Value};
-use kontiki_machine::MachineRole;
+use kontiki_config::Settings;
+use kontiki_config::machine::MachineRole;
+use kontiki_json::Value;
 use kontiki_pki::CertificateSummary;
 use serde::{Deserialize, Serialize};
 
-use crate::checks::HealthCheck;
 use crate::untrusted::clean_field;
+use kontiki_config::HealthCheck;
 
 /// The deletion of a Machine removes its machine only if this annotation is `true`.
 pub const REMOVE_ANNOTATION: &str = "kontiki.dev/remove";
@@ -31,7 +32,8 @@ kontiki_reconcile::impl_view!(Machine);
 
 #[view(unchecked)]
 pub struct MachineSpec {
-    pub options: Map,
+    #[serde(flatten)]
+    pub options: Settings,
 }
 
 /// The machine writes `observed`, and the leader all other fields.
@@ -58,7 +60,7 @@ fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Ob
 pub struct Assignment {
     pub profile: String,
     pub version: String,
-    pub options: Map,
+    pub options: Settings,
     pub attempt: String,
     pub trial_seconds: u32,
     pub awaited_user: Option<String>,
@@ -93,7 +95,7 @@ pub struct Observed {
     pub version: String,
     pub other_versions: Vec<String>,
     pub profile: String,
-    pub options: Map,
+    pub options: Settings,
     pub is_on_trial: bool,
     pub has_seen_awaited_user: bool,
     pub failure: Option<AssignmentFailure>,

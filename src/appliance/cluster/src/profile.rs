@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::view;
-use kontiki_machine::SecretString;
+use kontiki_config::SecretString;
 use kontiki_pki::{ClusterKeys, ClusterTrust};
 use serde::{Deserialize, Serialize};
 
-use crate::settings::Settings;
+use kontiki_config::Settings;
 
 /// The content of a Secret that the settings name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,12 +11,12 @@ mod tests;
 
 use std::time::Duration;
 
-use kontiki_json::Map;
+use kontiki_config::Settings;
 
-use crate::config::RolloutSpec;
 use crate::is_older;
 use crate::machine::{Assignment, Observed, StageRequest};
 use crate::reasons::{MachineFailure, RemainingPods, RolloutFailure, StagingMachine, Wait};
+use kontiki_config::RolloutSettings;
 
 /// How long a machine has to stay available after it has confirmed a change.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub struct Goal {
     /// The rollout fails unless a changed master receives a request with this user name.
     pub awaited_user: Option<String>,
     /// The limits of time and number.
-    pub limits: RolloutSpec,
+    pub limits: RolloutSettings,
 }
 
 impl Goal {
@@ -138,7 +138,7 @@ pub struct MachineState {
     /// Its last assignment.
     pub assigned: Option<Assignment>,
     /// The options in its spec.
-    pub own_options: Map,
+    pub own_options: Settings,
     /// The value of its [`crate::RETRY_ANNOTATION`].
     pub retry: String,
     /// The progress of its drain.

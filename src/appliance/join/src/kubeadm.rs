@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_api::view;
 use kontiki_base::DualStack;
+use kontiki_config::{Cni, NetworkMode, PortRange, ProxyMode};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::rbac_v1::PolicyRule;
@@ -40,7 +41,7 @@ pub struct ClusterConfiguration {
     /// The ranges of pods.
     pub pod_subnet: DualStack<IpNet>,
     /// The range of node ports, as in `30000-32767`, if the cluster publishes it.
-    pub node_ports: Option<String>,
+    pub node_ports: Option<PortRange>,
     /// The address of the cluster's DNS.
     pub cluster_dns: IpAddr,
     /// The cluster's domain.
@@ -49,18 +50,18 @@ pub struct ClusterConfiguration {
     pub pod_network: PodNetworkOptions,
 }
 
-/// The values of `--cni`, `--pod-network-mode` and `--proxy-mode`; clusters of kubeadm do not
+/// The values of `network.cni`, `network.mode` and `proxy.mode`; clusters of kubeadm do not
 /// publish them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the options are documented")]
 pub struct PodNetworkOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cni: Option<String>,
+    pub cni: Option<Cni>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mode: Option<String>,
+    pub mode: Option<NetworkMode>,
     /// `none` if another proxy serves the Services. Each node chooses among the other modes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proxy: Option<String>,
+    pub proxy: Option<ProxyMode>,
 }
 
 /// All objects for a cluster of this version, as in `v1.36.2+kontiki0.1.0`.
@@ -292,7 +293,9 @@ pub fn parse_config_maps(
     Ok(ClusterConfiguration {
         service_subnet: range("serviceSubnet", &cluster.networking.service_subnet)?,
         pod_subnet: range("podSubnet", &cluster.networking.pod_subnet)?,
-        node_ports: node_ports.and_then(Value::as_str).map(str::to_owned),
+        node_ports: node_ports
+            .and_then(Value::as_str)
+            .and_then(PortRange::parse),
         cluster_dns: *kubelet
             .cluster_dns
             .first()
@@ -322,12 +325,12 @@ pub(crate) mod tests {
         ClusterConfiguration {
             service_subnet: "10.96.0.0/12".parse().expect("a range"),
             pod_subnet: "10.244.0.0/16".parse().expect("a range"),
-            node_ports: Some("30000-32767".into()),
+            node_ports: Some(PortRange(30000, 32767)),
             cluster_dns: "10.96.0.10".parse().expect("an address"),
             domain: "cluster.local".into(),
             pod_network: PodNetworkOptions {
                 cni: None,
-                mode: Some("host-gw".into()),
+                mode: Some(NetworkMode::HostGw),
                 proxy: None,
             },
         }
@@ -365,7 +368,7 @@ pub(crate) mod tests {
         };
         let s = read(cluster, kubelet).expect("valid");
         assert_eq!(s.pod_subnet.to_string(), "fd00::/48,10.1.0.0/16");
-        assert_eq!(s.node_ports.as_deref(), Some("31000-32000"));
+        assert_eq!(s.node_ports, Some(PortRange(31000, 32000)));
         assert_eq!(s.domain, "example.test");
         assert_eq!(s.pod_network, PodNetworkOptions::default());
         let e = read("networking: {serviceSubnet: 10.2.0.0/16}", kubelet).expect_err("no pods");

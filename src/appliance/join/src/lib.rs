@@ -17,6 +17,7 @@ pub mod certificate;
 pub mod drain;
 pub mod kubeadm;
 pub mod node_agent_rbac;
+pub mod node_claim;
 pub mod preflight;
 // Builders of roles and bindings.
 mod rbac;

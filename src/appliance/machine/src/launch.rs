@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use kontiki_json::json;
 use kontiki_schema::yaml;
 
-use crate::config::{InitConfig, MachineConfig, MachineRole, ProxyConfig, RegistryConfig};
-use crate::options::Options;
-use crate::secret::SecretString;
-use crate::validation;
+use kontiki_config::RegistryConfig;
+use kontiki_config::SecretString;
+use kontiki_config::machine::{InitConfig, MachineConfig, MachineRole, ProxyConfig};
 
 /// The kernel arguments of every machine: messages go to the screen and to the first serial port, a
 /// panic reboots, and `no_timer_check` keeps the timer of a virtual machine working on a busy host.
 pub const KERNEL_ARGUMENTS: &str = "console=tty0 console=ttyS0 quiet panic=10 no_timer_check";
-/// The directory of the program's options and keys.
+/// The variable that the node image sets for the programs that it runs.
+pub const NODE_IMAGE_VARIABLE: &str = "KONTIKI_SERVES_MACHINE_API";
+/// The directory of the program's settings and keys.
 const CONFIG_DIR: &str = "/etc/kontiki";
 /// The subdirectory of [`CONFIG_DIR`] with the registry configuration.
 pub const REGISTRIES_DIR: &str = "registries";
@@ -69,29 +70,29 @@ impl FileSpec {
     }
 }
 
-impl MachineConfig {
+impl LaunchSpec {
     /// The launch specification of the machine on which a cluster of several machines is
     /// bootstrapped, with the cluster's initial secrets.
-    pub fn bootstrap_launch_spec(&self, init: &InitConfig) -> LaunchSpec {
-        let mut config = self.clone();
+    pub fn bootstrap(config: &MachineConfig, init: &InitConfig) -> LaunchSpec {
+        let mut config = config.clone();
         config.cluster.init = Some(init.clone());
         // Without a CA pin (the hash that identifies an existing cluster's CA) the machine cannot
         // join, and bootstraps a cluster instead.
         config.cluster.ca_pin = None;
-        config.launch_spec()
+        LaunchSpec::of(&config)
     }
 
     /// The launch specification of the machine.
-    pub fn launch_spec(&self) -> LaunchSpec {
+    pub fn of(config: &MachineConfig) -> LaunchSpec {
         let config_dir = Path::new(CONFIG_DIR);
         let (registries, addons) = (config_dir.join(REGISTRIES_DIR), config_dir.join(ADDONS_DIR));
-        let options = yaml::encode(&self.program_options());
+        let settings = yaml::encode(&config.process_settings());
         let mut files = vec![FileSpec::new(
             config_dir.join("config.yaml"),
             MODE_SECRET,
-            options,
+            settings,
         )];
-        if let Some(ca) = self.cluster.init.as_ref().and_then(|i| i.ca.as_ref()) {
+        if let Some(ca) = config.cluster.init.as_ref().and_then(|i| i.ca.as_ref()) {
             for (name, mode, content) in [
                 ("ca.key", MODE_SECRET, ca.key.clone()),
                 ("ca.crt", MODE_PUBLIC, ca.certificate.as_str().into()),
@@ -102,8 +103,8 @@ impl MachineConfig {
                 });
             }
         }
-        files.extend(registry_files(&registries, &self.registries));
-        files.extend(self.addons.iter().map(|(name, text)| {
+        files.extend(registry_files(&registries, &config.registries));
+        files.extend(config.addons.iter().map(|(name, text)| {
             FileSpec::new(
                 addons.join(format!("{name}.yaml")),
                 MODE_SECRET,
@@ -111,13 +112,14 @@ impl MachineConfig {
             )
         }));
         files.extend(
-            self.files
+            config
+                .files
                 .iter()
                 .map(|f| FileSpec::new(&f.path, f.mode, f.content.as_str())),
         );
-        let (arguments, token) = self.command();
+        let (arguments, token) = LaunchSpec::command(config);
         let token = token.map(|t| ("KONTIKI_TOKEN", t));
-        let proxy = self.network.proxy.iter().flat_map(proxy_variables);
+        let proxy = config.network.proxy.iter().flat_map(proxy_variables);
         LaunchSpec {
             arguments,
             environment: token.into_iter().chain(proxy).collect(),
@@ -128,17 +130,17 @@ impl MachineConfig {
 
     /// The arguments of the program, and the token with which it joins. `up` runs a master and a
     /// worker, `server` only a master.
-    fn command(&self) -> (Vec<String>, Option<SecretString>) {
-        let cluster = &self.cluster;
+    fn command(config: &MachineConfig) -> (Vec<String>, Option<SecretString>) {
+        let cluster = &config.cluster;
         let token = match &cluster.init {
             Some(init) => init.master_token.clone(),
             None => cluster.token.clone(),
         };
         let strings = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
-        let can_join = token.is_some() || self.joins_as_instance();
+        let can_join = token.is_some() || config.joins_as_instance();
         let (true, Some(pin), false) = (can_join, &cluster.ca_pin, cluster.endpoints.is_empty())
         else {
-            let command = if self.role.runs_pods() {
+            let command = if config.role.runs_pods() {
                 "up"
             } else {
                 "server"
@@ -148,47 +150,13 @@ impl MachineConfig {
         let mut arguments = strings(&["join"]);
         arguments.extend(cluster.endpoints.iter().cloned());
         arguments.extend(strings(&["--discovery-token-ca-cert-hash", pin]));
-        if self.role.is_master() {
+        if config.role.is_master() {
             arguments.extend(strings(&["--server", "--wait"]));
         }
-        if self.role == MachineRole::MasterWorker {
+        if config.role == MachineRole::MasterWorker {
             arguments.push("--worker".to_owned());
         }
         (arguments, token)
-    }
-
-    /// Returns the program's options: the config's `options`, plus the options that other fields
-    /// imply.
-    pub fn program_options(&self) -> Options {
-        let node = &self.node;
-        let non_empty = |list: Vec<String>| (!list.is_empty()).then_some(list);
-        let labels = node.labels.iter().map(|(k, v)| format!("{k}={v}"));
-        let taints = node
-            .taints
-            .iter()
-            .map(|t| format!("{}={}:{:?}", t.key, t.value, t.effect));
-        let init = self.cluster.init.clone().unwrap_or_default();
-        let mut names = self.options.tls_san.clone().unwrap_or_default();
-        if self.role.is_master() {
-            let hosts = self.cluster.endpoints.iter();
-            names.extend(
-                hosts
-                    .filter_map(|e| validation::host_of(e))
-                    .map(str::to_owned),
-            );
-            names.sort();
-            names.dedup();
-        }
-        Options {
-            node_name: node.name.clone(),
-            node_ip: node.address,
-            node_labels: non_empty(labels.collect()),
-            register_with_taints: non_empty(taints.collect()),
-            initial_server_token: init.master_token,
-            initial_worker_token: init.worker_token,
-            tls_san: non_empty(names),
-            ..self.options.clone()
-        }
     }
 }
 

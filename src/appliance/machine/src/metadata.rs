@@ -9,8 +9,8 @@ use std::time::Duration;
 use kontiki_api::object::text;
 use kontiki_json::Value;
 
-use crate::options::Cloud;
 use crate::sources::{ConfigCandidate, ConfigSource, DOCUMENT_BYTES_MAX, short_host_name};
+use kontiki_config::Cloud;
 
 /// The address of all metadata services.
 const ADDRESS: SocketAddr =

@@ -25,9 +25,9 @@ use kontiki_base::files::if_exists;
 use kontiki_json::Value;
 use kontiki_schema::yaml;
 
-use crate::config::MachineConfig;
-use crate::field_error::{FieldError, FieldErrors, closest_name};
-use crate::{decode, versions};
+use kontiki_config::NodeSettings;
+use kontiki_config::machine::{self, KERNEL_ARGUMENT_PREFIX, MachineConfig, diff};
+use kontiki_config::{FieldErrors, closest_name};
 
 /// The largest accepted document; clouds allow 16 to 64 KiB of user data.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
@@ -41,7 +41,6 @@ pub const FIELD_ARGUMENTS: [(&str, &[&str]); 4] = [
 ];
 const ENDPOINTS_ARGUMENT: &str = "kontiki.endpoints";
 const CONFIG_ARGUMENT: &str = "kontiki.config";
-pub(crate) const KONTIKI_KERNEL_ARGUMENT_PREFIX: &str = "kontiki.";
 /// The file with the machine config on the ESP.
 pub const ESP_FILE: &str = "kontiki.yaml";
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -261,7 +260,8 @@ pub fn resolve(
         match &first {
             None => first = Some((candidate.source, value)),
             Some((source, known)) => {
-                let paths = crate::diff::changed_paths(known, &value);
+                let changes = diff::between_documents(known, &value);
+                let paths = Vec::from_iter(changes.into_iter().map(|change| change.path));
                 if !paths.is_empty() {
                     return Err(SourceError::Conflict {
                         first: *source,
@@ -283,9 +283,12 @@ pub fn resolve(
     for (path, value) in arguments.fields {
         set_field(&mut document, path, value);
     }
-    let mut config = crate::decode_and_validate(document).map_err(invalid(source))?;
-    if config.node.name.is_none() && !config.joins_as_instance() {
-        config.node.name = candidates.into_iter().find_map(|c| c.host_name);
+    let mut config = machine::decode_and_validate(document).map_err(invalid(source))?;
+    if config.settings.get(NodeSettings::name).is_none()
+        && !config.joins_as_instance()
+        && let Some(name) = candidates.into_iter().find_map(|c| c.host_name)
+    {
+        config.settings.set(NodeSettings::name, &name);
     }
     Ok(ResolvedConfig { source, config })
 }
@@ -294,23 +297,22 @@ pub fn resolve(
 fn parse_document(text: &[u8]) -> Result<Value, FieldErrors> {
     if text.len() > DOCUMENT_BYTES_MAX {
         let message = format!("longer than {DOCUMENT_BYTES_MAX} bytes");
-        return Err(FieldErrors::single_at_path("", message));
+        return Err(FieldErrors::at("", message));
     }
     let text = std::str::from_utf8(text).map_err(|_| {
         let message = "not UTF-8 text; provide the document without compression";
-        FieldErrors::single_at_path("", message)
+        FieldErrors::at("", message)
     })?;
-    versions::upgrade(decode::parse_yaml(text)?)
+    machine::parse_document(text)
 }
 
 fn refuse_secrets(document: &Value) -> Result<(), FieldErrors> {
     let message = "every pod can read the kernel's command line; provide this document on a volume, or without its secrets";
-    let errors = decode::secret_paths(document).into_iter();
-    let errors = errors.map(|path| FieldError {
-        path,
-        message: message.to_owned(),
-    });
-    FieldErrors::ok_if_empty(errors.collect(), ())
+    let mut errors = FieldErrors::default();
+    for path in machine::secret_paths(document) {
+        errors.add(path, message);
+    }
+    errors.or(())
 }
 
 /// Sets a field and replaces parents that are not objects.
@@ -337,7 +339,7 @@ impl KernelArguments {
         let mut arguments = KernelArguments::default();
         for argument in command_line.split_whitespace() {
             let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
-            if !name.starts_with(KONTIKI_KERNEL_ARGUMENT_PREFIX) {
+            if !name.starts_with(KERNEL_ARGUMENT_PREFIX) {
                 continue;
             }
             let value = value.trim_matches('"');
@@ -347,13 +349,13 @@ impl KernelArguments {
                 let text = BASE64.decode(text).map_err(|e| {
                     let message =
                         format!("not base64 ({e}); the kernel may have truncated the line");
-                    FieldErrors::single_at_path(CONFIG_ARGUMENT, message)
+                    FieldErrors::at(CONFIG_ARGUMENT, message)
                 })?;
                 arguments.document = Some(text);
                 continue;
             }
             let Some((_, path)) = FIELD_ARGUMENTS.iter().find(|(known, _)| *known == name) else {
-                return Err(FieldErrors::single_at_path(name, unknown_argument(name)));
+                return Err(FieldErrors::at(name, unknown_argument(name)));
             };
             let value = if name == ENDPOINTS_ARGUMENT {
                 value.split(',').map(Value::from).collect()
@@ -370,12 +372,10 @@ fn unknown_argument(name: &str) -> String {
     let known = FIELD_ARGUMENTS.iter().map(|(known, _)| *known);
     let known = known.chain([CONFIG_ARGUMENT]);
     // The common prefix would make all names similar.
-    let suffixes = known
-        .clone()
-        .map(|k| &k[KONTIKI_KERNEL_ARGUMENT_PREFIX.len()..]);
-    match closest_name(&name[KONTIKI_KERNEL_ARGUMENT_PREFIX.len()..], suffixes) {
+    let suffixes = known.clone().map(|k| &k[KERNEL_ARGUMENT_PREFIX.len()..]);
+    match closest_name(&name[KERNEL_ARGUMENT_PREFIX.len()..], suffixes) {
         Some(suggestion) => {
-            format!("unknown argument; did you mean {KONTIKI_KERNEL_ARGUMENT_PREFIX}{suggestion}?")
+            format!("unknown argument; did you mean {KERNEL_ARGUMENT_PREFIX}{suggestion}?")
         }
         None => format!(
             "unknown argument; known arguments are {}",

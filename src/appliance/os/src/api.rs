@@ -15,10 +15,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{Stream, StreamExt};
 use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
+use kontiki_config::machine::{InitConfig, KeyPair};
 use kontiki_listener::{
     ConnectionLimits, HttpListener, HttpPeer, HttpRequest, HttpTransport, call_grpc,
 };
-use kontiki_machine::config::{InitConfig, KeyPair};
 use kontiki_pki::CertificateSubject;
 use kontiki_pki::rotation::Validity;
 use kontiki_pki::{Identity, RevocationList};

@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn files_are_rewritten_and_those_of_the_previous_config_removed() {
         let dir = tempfile::tempdir().expect("a directory");
-        let config = kontiki_machine::parse(DOCUMENT).expect("valid");
-        let mut launch = config.launch_spec();
+        let config = kontiki_config::machine::parse(DOCUMENT).expect("valid");
+        let mut launch = LaunchSpec::of(&config);
         let old = dir.path().join("etc/kontiki/registries/old/hosts.toml");
         write_atomically(&old, b"x", 0o644).expect("written");
         let motto = dir.path().join("run/motto");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::private_dir;
-use kontiki_machine::MachineConfig;
+use kontiki_config::machine::MachineConfig;
 use kontiki_pki::files as secrets;
 use kontiki_pki::files::ReadableBy;
 
@@ -77,7 +77,7 @@ impl ConfigStore {
                 write_error(&self.current, io::Error::other(why))
             })?;
             let overridden = secrets::read(&self.overridden_path)?;
-            let overridden = overridden.and_then(|text| kontiki_machine::parse(&text).ok());
+            let overridden = overridden.and_then(|text| kontiki_config::machine::parse(&text).ok());
             if overridden.as_ref().unwrap_or(&stored).network != source_config.network {
                 stored.network = source_config.network.clone();
                 self.write(&self.current, &stored.to_yaml())?;
@@ -131,7 +131,7 @@ impl ConfigStore {
     /// The config of the last boot, if the state disk is mounted and has one.
     pub fn current(&self) -> Option<MachineConfig> {
         let text = fs::read_to_string(&self.current).ok()?;
-        kontiki_machine::parse(&text).ok()
+        kontiki_config::machine::parse(&text).ok()
     }
 }
 
@@ -148,10 +148,13 @@ mod tests {
     fn an_applied_config_is_used_until_the_source_changes() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = ConfigStore::in_dir(&dir.path().join("machine-config"));
-        let source_config = kontiki_machine::parse(CONFIG).expect("valid");
+        let source_config = kontiki_config::machine::parse(CONFIG).expect("valid");
         let with_label = |value: &str| {
             let mut config = source_config.clone();
-            config.node.labels.insert("rack".into(), value.into());
+            let labels = [("rack".into(), value.into())].into();
+            config
+                .settings
+                .set(kontiki_config::NodeSettings::labels, &labels);
             config
         };
         let resolve =
@@ -183,8 +186,8 @@ mod tests {
             .choose_and_store(repaired.clone(), true)
             .expect("read");
         assert_eq!(
-            (pinned.network, pinned.node),
-            (repaired.network, second.node.clone())
+            (pinned.network, pinned.settings),
+            (repaired.network, second.settings.clone())
         );
         assert_eq!(resolve(&other), other);
         assert_eq!(resolve(&source_config), source_config);

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use kontiki_base::{Tasks, error_chain};
+use kontiki_config::machine::IscsiConfig;
 use kontiki_host::command::HostProgram;
-use kontiki_machine::config::IscsiConfig;
 use tokio::process::Command;
 
 use crate::pid1::KERNEL_LOG;

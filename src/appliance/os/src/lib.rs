@@ -5,7 +5,7 @@
 //! child loads [`kernel_modules`], finds the machine config on its [`config_volumes`], mounts the
 //! [`state_disk`], sets the machine's [`identity`], [`network`] and [`clock`], runs the node's
 //! `kontiki` process under a [`supervisor`], and serves the machine's [`api`]. The [`bootloader`]
-//! selects the version that boots next. `kontiki init` composes them.
+//! selects the version that boots next. [`init`] composes them.
 //!
 //! Invariants: this crate does not depend on pods or on the Kubernetes API.
 
@@ -23,6 +23,7 @@ pub mod dhcp;
 pub mod encryption;
 mod file_system;
 pub mod identity;
+pub mod init;
 pub mod installer;
 pub mod kernel_modules;
 pub mod network;

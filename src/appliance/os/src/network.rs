@@ -9,8 +9,8 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
 use kontiki_base::{Tasks, error_chain};
+use kontiki_config::machine::{BondMode, LinkConfig, NetworkConfig};
 use kontiki_host::{KernelRoute, LinkError, Links, Mac};
-use kontiki_machine::config::{BondMode, LinkConfig, NetworkConfig};
 use tokio::sync::watch;
 
 use crate::dhcp::{DhcpClient, DhcpLease};

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::private_dir;
+use kontiki_config::machine::DisksConfig;
 use kontiki_host::mounts::{KernelMounts, MountError, Mounts};
-use kontiki_machine::config::DisksConfig;
 
 use crate::encryption::{self, EncryptionError};
 use crate::file_system::{self, DiskContent};

@@ -12,8 +12,8 @@ use kontiki_cluster::{
     API_VERSION, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
     StageFailure, machines, revocations,
 };
+use kontiki_config::machine::MachineRole;
 use kontiki_json::json;
-use kontiki_machine::MachineRole;
 use kontiki_machine::release::{ReleaseManifest, program_version};
 use kontiki_pki::RevocationList;
 use kontiki_pushedimages::ImageClient;
@@ -54,6 +54,9 @@ pub trait RunningNode: Send + Sync + 'static {
     /// # Errors
     /// It would not start.
     async fn needs_restart(&self, applied: &Applied) -> Result<bool, String>;
+
+    /// Applies the settings that need no restart, from an assignment that has just been adopted.
+    fn apply_live_settings(&self);
 
     /// The flags and files that disagree with a profile.
     fn disagreements(&self, profile: &Profile) -> Vec<String>;
@@ -305,20 +308,20 @@ impl Agent {
             assignment: assigned.clone(),
             ..Applied::of(node.profile(&assigned.profile).await?)
         };
-        let own_flags = match state.dirs.predates_cluster_config() {
-            true => node.disagreements(&applied.profile),
-            false => Vec::new(),
-        };
         let unsaved = |error: std::io::Error| Refusal::NotSaved {
             error: error.to_string(),
         };
         let needs_restart = node.needs_restart(&applied).await;
         let acceptance = state
             .facts(&state.running())
-            .accept(assigned, own_flags, needs_restart);
+            .accept(assigned, needs_restart);
         let (reboots, compares_checks) = match acceptance {
             Acceptance::Refuse(why) => return Ok(Err(why)),
-            Acceptance::Adopt => return Ok(state.adopt(applied).map_err(unsaved)),
+            Acceptance::Adopt => {
+                let adopted = state.adopt(applied).map_err(unsaved);
+                node.apply_live_settings();
+                return Ok(adopted);
+            }
             Acceptance::Try {
                 reboots,
                 compares_checks,

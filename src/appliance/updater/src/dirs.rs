@@ -19,8 +19,6 @@ pub(crate) const PREVIOUS: &str = "previous.json";
 pub(crate) const FAILURE: &str = "failure.json";
 /// The release in each slot of the node image.
 pub(crate) const SLOTS: &str = "slots.json";
-/// Exists unless the machine has joined with a release that had no ClusterConfig.
-pub(crate) const JOINED: &str = "joined";
 /// The release of a restored master, until it has an assignment.
 pub(crate) const RESTORED_RELEASE: &str = "restored-release.json";
 
@@ -43,9 +41,14 @@ impl UpdaterDirs {
         self.config.join("cluster")
     }
 
-    /// The directory of the files that the settings contain.
-    pub fn documents(&self) -> PathBuf {
+    /// The directory of the files with the Secrets that the settings name.
+    pub(crate) fn documents(&self) -> PathBuf {
         self.cluster().join("settings")
+    }
+
+    /// The cluster's credentials for the bucket of its snapshots.
+    pub(crate) fn bucket_credentials(&self) -> PathBuf {
+        self.documents().join("backups.s3CredentialsSecret")
     }
 
     /// The copy of the cluster's revocations.
@@ -73,8 +76,7 @@ impl UpdaterDirs {
     /// # Errors
     /// The directory cannot be written.
     pub fn begin_membership(&self) -> io::Result<()> {
-        files::ignore_not_found(std::fs::remove_dir_all(self.cluster()))?;
-        self.write(JOINED, &true)
+        files::ignore_not_found(std::fs::remove_dir_all(self.cluster()))
     }
 
     /// The CAs of the machine's assignment, if it has one.
@@ -83,16 +85,19 @@ impl UpdaterDirs {
         kontiki_json::from_value(stored["profile"]["trust"].clone()).ok()
     }
 
+    /// Opens the machine's assignment.
+    ///
+    /// # Errors
+    /// It has none, or this user may not read it.
+    pub fn check_is_readable(&self) -> io::Result<()> {
+        std::fs::File::open(self.cluster().join(ACTIVE)).map(drop)
+    }
+
     /// Whether the machine has had an assignment.
     pub fn has_assignment(&self) -> bool {
         [TRIAL, ACTIVE]
             .iter()
             .any(|name| self.cluster().join(name).exists())
-    }
-
-    /// Whether the flags of this machine were its only settings until now.
-    pub fn predates_cluster_config(&self) -> bool {
-        !self.has_assignment() && !self.cluster().join(JOINED).exists()
     }
 
     /// `None` if the file does not exist, or this user may not read it. A damaged one is logged.

@@ -8,7 +8,7 @@ use kontiki_machine::release::program_version;
 use kontiki_pki::ClusterKeys;
 use serde::{Deserialize, Serialize};
 
-use crate::dirs::{ACTIVE, FAILURE, JOINED, PREVIOUS, RESTORED_RELEASE, TRIAL, UpdaterDirs};
+use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, RESTORED_RELEASE, TRIAL, UpdaterDirs};
 
 const PENDING_EPOCH: &str = "pending-epoch.json";
 
@@ -75,7 +75,6 @@ impl UpdaterDirs {
     /// # Errors
     /// The directory cannot be written.
     pub fn discard_assignments(&self, release: &str) -> io::Result<()> {
-        self.write(JOINED, &true)?;
         self.write(
             RESTORED_RELEASE,
             &json!({"assignment": {"version": release}}),

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use kontiki_cluster::checks::{CheckFailure, HealthCheck};
-use kontiki_cluster::settings::with_field_names;
+use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{Assignment, AssignmentFailure, MachineStatus, is_older};
+use kontiki_config::HealthCheck;
 
 /// A release that was just confirmed is undone after this many crashes.
 const CRASHES_MAX: u32 = 3;
@@ -23,7 +23,6 @@ const PROBATION_TIME: Duration = Duration::from_mins(10);
 /// Why a machine does not try an assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    OwnFlags { flags: Vec<String> },
     InvalidOptions { error: String },
     SlotNotWritten { error: String },
     NotSaved { error: String },
@@ -32,12 +31,7 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OwnFlags { flags } => write!(
-                f,
-                "it has run with {} since before the cluster had a ClusterConfig; put these values there, or restart it without them",
-                flags.join(", ")
-            ),
-            Self::InvalidOptions { error } => f.write_str(&with_field_names(error)),
+            Self::InvalidOptions { error } => f.write_str(error),
             Self::SlotNotWritten { error } => f.write_str(error),
             Self::NotSaved { error } => write!(f, "the change cannot be saved: {error}"),
         }
@@ -175,19 +169,10 @@ pub enum Acceptance {
 }
 
 impl Running<'_> {
-    /// `own_flags` disagree with the assignment and are older than the ClusterConfig.
     /// `needs_restart` is an error if this program would not start with it.
-    pub fn accept(
-        &self,
-        assigned: &Assignment,
-        own_flags: Vec<String>,
-        needs_restart: Result<bool, String>,
-    ) -> Acceptance {
+    pub fn accept(&self, assigned: &Assignment, needs_restart: Result<bool, String>) -> Acceptance {
         let is_new_program = assigned.version != self.program;
         match needs_restart {
-            _ if !own_flags.is_empty() => {
-                Acceptance::Refuse(Refusal::OwnFlags { flags: own_flags })
-            }
             Err(error) if !is_new_program => Acceptance::Refuse(Refusal::InvalidOptions { error }),
             Ok(false) if !is_new_program => Acceptance::Adopt,
             _ => Acceptance::Try {

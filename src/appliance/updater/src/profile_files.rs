@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_base::{error_chain, files};
 use kontiki_cluster::Profile;
+use kontiki_config::{BackupSettings, Config};
 use kontiki_machine::launch::{self, REGISTRIES_DIR, REGISTRY_CREDENTIALS_FILE};
 use kontiki_pki::ClusterKeys;
 use kontiki_pki::files::ReadableBy;
@@ -29,13 +30,13 @@ pub(crate) fn locally_configured_registries(profile: &Profile, dirs: &UpdaterDir
     };
     profile
         .settings
-        .registries()
+        .get_or_default(Config::registries)
         .into_keys()
         .filter(is_local)
         .collect()
 }
 
-/// Writes the CAs, the documents, the credentials and the registries. Files that have their content
+/// Writes the CAs, the credentials and the registries. Files that have their content
 /// are left alone, so a start needs no room on the disk.
 pub(crate) fn write(profile: &Profile, dirs: &UpdaterDirs) -> io::Result<()> {
     let failed = |e: kontiki_pki::Error| io::Error::other(error_chain(&e));
@@ -55,25 +56,22 @@ pub(crate) fn write(profile: &Profile, dirs: &UpdaterDirs) -> io::Result<()> {
         }
         _ => {}
     }
-    let documents = profile.settings.documents().into_iter();
-    let mut wanted: BTreeMap<PathBuf, String> = documents
-        .map(|(name, text)| (dirs.documents().join(name), text))
-        .collect();
-    if let Some(login) = profile
+    let mut wanted: BTreeMap<PathBuf, String> = BTreeMap::new();
+    let secret = profile
         .settings
-        .s3_secret()
-        .and_then(|name| profile.logins.get(name))
-    {
+        .get_or_default(BackupSettings::s3_credentials_secret);
+    if let Some(login) = secret.and_then(|name| profile.logins.get(&name)) {
         let text = format!(
             "[default]\naws_access_key_id = {}\naws_secret_access_key = {}\n",
             login.username,
             login.password.expose()
         );
-        wanted.insert(dirs.documents().join("backups.s3CredentialsSecret"), text);
+        wanted.insert(dirs.bucket_credentials(), text);
     }
     let local = locally_configured_registries(profile, dirs);
     let mut registries = BTreeMap::new();
-    for (name, (mut registry, secret)) in profile.settings.registries() {
+    for (name, mut registry) in profile.settings.get_or_default(Config::registries) {
+        let secret = registry.credentials_secret.take();
         if let Some(login) = secret.and_then(|name| profile.logins.get(&name)) {
             (registry.username, registry.password) =
                 (Some(login.username.clone()), Some(login.password.clone()));

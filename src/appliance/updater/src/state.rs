@@ -5,8 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use kontiki_base::CancellationToken;
-use kontiki_cluster::checks::HealthCheck;
 use kontiki_cluster::{Assignment, Profile};
+use kontiki_config::HealthCheck;
+use kontiki_config::{BackupSettings, Layers, Origin, Settings};
 use kontiki_machine::release::program_version;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,23 @@ impl Applied {
     /// What a start would run with; `None` until the machine has had an assignment.
     pub fn read(dirs: &UpdaterDirs) -> Option<Applied> {
         dirs.read(TRIAL).or_else(|| dirs.read(ACTIVE))
+    }
+
+    /// The settings of a machine that has these flags and this file, and runs with the assignment.
+    pub fn layers(&self, local: &Layers, dirs: &UpdaterDirs) -> Layers {
+        let cluster = &self.profile.settings;
+        let mut files = Settings::default();
+        if cluster
+            .value(&BackupSettings::s3_credentials_secret)
+            .is_some()
+        {
+            files.set(
+                BackupSettings::s3_credentials_file,
+                &Some(dirs.bucket_credentials()),
+            );
+        }
+        let layers = local.in_cluster(cluster, &self.assignment.options);
+        layers.overridden_by(Origin::Cluster, files)
     }
 
     /// Writes the files that the profile contains.

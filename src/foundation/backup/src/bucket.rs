@@ -98,7 +98,7 @@ impl Bucket {
             None if options.endpoint.is_some() => {
                 return Err(invalid(
                     "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a file that holds \
-                     them with --snapshot-s3-credentials-file"
+                     them with --backups-s3-credentials-file"
                         .into(),
                 ));
             }

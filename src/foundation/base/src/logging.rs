@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io::Write;
+use std::sync::OnceLock;
 
 use parking_lot::Mutex;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 pub use span::LogSpan;
 use span::WithSpans;
@@ -14,6 +16,7 @@ mod span;
 
 const RECENT_BYTES_MAX: usize = 256 << 10;
 
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 static RECENT: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
 
 /// The end of what this process has logged.
@@ -92,22 +95,39 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, FilterError> {
 /// # Errors
 /// The filter cannot be parsed.
 pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
-    let parsed = parse_filter(filter)?;
-    let writer = BoxMakeWriter::new(|| LogWriter);
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(parsed)
-        .with_writer(writer);
-    // A process can install only one subscriber. Tests start several nodes in one process.
-    let _already_installed = match format {
-        LogFormat::Text => builder
-            .with_ansi(false)
-            .map_event_format(|e| WithSpans(e, format))
+    let (filter, handle) = reload::Layer::new(parse_filter(filter)?);
+    let registry = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer().with_writer(BoxMakeWriter::new(|| LogWriter));
+    let installed = match format {
+        LogFormat::Text => registry
+            .with(
+                lines
+                    .with_ansi(false)
+                    .map_event_format(|e| WithSpans(e, format)),
+            )
             .try_init(),
-        LogFormat::Json => builder
-            .json()
-            .map_event_format(|e| WithSpans(e, format))
+        LogFormat::Json => registry
+            .with(lines.json().map_event_format(|e| WithSpans(e, format)))
             .try_init(),
     };
+    // A process can install only one subscriber. Tests start several nodes in one process.
+    if installed.is_ok() {
+        FILTER.get_or_init(|| handle);
+    }
+    Ok(())
+}
+
+/// Replaces the filter of [`init`] while the process runs.
+///
+/// # Errors
+/// The filter cannot be parsed.
+pub fn set_level(filter: &str) -> Result<(), FilterError> {
+    let parsed = parse_filter(filter)?;
+    if let Some(handle) = FILTER.get() {
+        handle
+            .reload(parsed)
+            .expect("the subscriber lives as long as the process");
+    }
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use kontiki_cli::raw;
 use kontiki_client::RestClient;
 use kontiki_cluster::checks::{CheckFailure, HealthReport};
 use kontiki_cluster::{BackupReport, MachineCertificate, Observed, Profile, SeenClient};
+use kontiki_installation::host_facts;
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_operator::RecordStore;
 use kontiki_pki::{CertificateSummary, files};
@@ -22,8 +23,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::DeclaredNode;
-use crate::config::documents::read_file;
-use crate::config::host_facts::HostFacts;
 
 const MASTER_CERTIFICATES: [&str; 8] = [
     "apiserver.crt",
@@ -89,7 +88,7 @@ impl DeclaredNode {
             return;
         }
         let updater = Updater {
-            name: self.config.node_name.clone(),
+            name: self.config.node.name.clone(),
             role: self.role,
             state: self.state.clone(),
             api: parts.api.clone(),
@@ -132,8 +131,8 @@ impl DeclaredNode {
         let is_node = |c: &SeenClient| c.certificate.user.starts_with("system:node:");
         // This master has replaced its own kubeconfigs.
         let own = [
-            Some(self.config.advertise_address),
-            self.config.api_virtual_ip,
+            Some(self.config.api.advertise_address),
+            self.config.api.virtual_ip,
         ]
         .map(|ip| ip.map(|ip| ip.to_string()));
         let is_replaced = |c: &SeenClient| {
@@ -166,23 +165,27 @@ impl RunningNode for ReportingNode {
 
     async fn needs_restart(&self, applied: &Applied) -> Result<bool, String> {
         // The machine may have got addresses for this change.
-        let host = HostFacts::read(self.0.local.pod_bridge.as_deref()).await;
+        let host = host_facts::read_for(&self.0.local).await;
         self.0
             .needs_restart(applied, &host)
             .map_err(|e| format!("{e:#}"))
     }
 
+    fn apply_live_settings(&self) {
+        self.0.apply_live_settings();
+    }
+
     fn disagreements(&self, profile: &Profile) -> Vec<String> {
         profile
             .settings
-            .disagreements(&self.0.local, self.0.role.is_master(), &read_file)
+            .disagreements(&self.0.local.merged(), self.0.role.is_master())
     }
 
     async fn check_health(&self) -> Result<Option<String>, CallError> {
         let (node, config) = (&self.0, &self.0.config);
         raw::get(&self.1.own_client, "/readyz").await?;
         // A master that reaches only itself is cut off from workers and administrators.
-        let address = SocketAddr::new(config.advertise_address, config.secure_port);
+        let address = SocketAddr::new(config.api.advertise_address, config.api.port);
         if node.role.is_master()
             && !matches!(
                 timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
@@ -196,8 +199,12 @@ impl RunningNode for ReportingNode {
         }
         // A node without the built-in network is not ready until its CNI plugin is installed.
         let client = Client::new(self.1.api.clone(), "kontiki");
-        kontiki_cli::status::node_problem(&client, &config.node_name, config.pod_network.is_some())
-            .await
+        kontiki_cli::node_problem(
+            &client,
+            &config.node.name,
+            config.network.built_in_mode().is_some(),
+        )
+        .await
     }
 
     async fn failed_checks(&self) -> Result<Vec<CheckFailure>, CallError> {
@@ -232,7 +239,7 @@ impl RunningNode for ReportingNode {
         report.backup = Some(BackupReport {
             snapshot: snapshots.newest.as_ref().map(ToString::to_string),
             time: snapshots.newest.map(|name| name.time),
-            interval_seconds: node.config.snapshots.interval.unwrap_or_default().as_secs(),
+            interval_seconds: node.config.backups.interval.as_secs(),
             problem: snapshots.problem,
         });
     }

@@ -6,13 +6,12 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_cli::raw;
 use kontiki_client::RestClient;
-use kontiki_machine::MachineRole;
+use kontiki_config::machine::MachineRole;
+use kontiki_installation::KontikiConfig;
+use kontiki_installation::checks::Severity::Failed;
+use kontiki_installation::checks::{Check, Found, failure, warning};
+use kontiki_installation::network_probes::{PacketLoss, cluster_dns, has_tunnel, ping_nodes};
 use kontiki_reconcile::views::PeerNodeView;
-
-use super::Severity::Failed;
-use super::{Check, Found, failure, warning};
-use crate::config::KontikiConfig;
-use crate::network_probes::{PacketLoss, cluster_dns, has_tunnel, ping_nodes};
 
 /// The header `Date` has whole seconds.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 3;
@@ -25,7 +24,9 @@ pub(super) async fn check(
     let mut checks = vec![Check::new("clock skew", clock_skew(masters).await)];
     if role.runs_pods() {
         let (dns, traffic) = tokio::join!(cluster_dns(config), traffic(config, masters, None));
-        let dns = dns.map_or_else(failure, |()| Ok(format!("{} answers", config.cluster_dns)));
+        let dns = dns.map_or_else(failure, |()| {
+            Ok(format!("{} answers", config.network.dns_address))
+        });
         checks.extend([
             Check::new("cluster DNS", dns),
             Check::new("traffic", traffic),
@@ -64,7 +65,7 @@ pub(super) async fn traffic(
     let nodes = nodes.map_err(|e| (Failed, format!("the nodes cannot be listed: {e}")))?;
     let (own, mut others): (Vec<_>, Vec<_>) = nodes
         .into_iter()
-        .partition(|node| node.metadata.name == config.node_name);
+        .partition(|node| node.metadata.name == config.node.name);
     others.retain(|node| only.is_none_or(|name| name == node.metadata.name));
     let others = Vec::from_iter(others.into_iter().map(Arc::new));
     let losses = ping_nodes(config, own.first(), &others).await;

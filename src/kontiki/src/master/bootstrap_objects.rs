@@ -2,29 +2,22 @@
 //! defaults: the cluster DNS Service, bootstrap tokens, and the objects that workers need to join
 //! ([`kontiki_join`]). No I/O.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
-use kontiki_cli::token::{self, TokenSpec};
+use kontiki_cli::{INITIAL_TOKEN_TTL, JoinRole, TokenSpec, token_secret};
+use kontiki_installation::version::VERSION;
+use kontiki_installation::{KontikiConfig, certificates};
 use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
 use kontiki_join::kubeadm::{self, ClusterConfiguration};
 use kontiki_join::node_agent_rbac;
 use kontiki_json::{Value, json};
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
-use kontiki_pki::{Ca, ClusterKeys, kubeconfig};
+use kontiki_pki::{BootstrapToken, Ca, ClusterKeys, kubeconfig};
 use kontiki_proxy::views::{PROXY_NAME, PROXY_NAME_LABEL};
 
-use crate::certificates;
-use crate::config::KontikiConfig;
-use crate::version::VERSION;
-
 const NAMESPACE: &str = "kube-system";
-/// The lifetime of the initial tokens. It is limited because they are stored in machine configs and
-/// cloud user data.
-pub(crate) const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// The objects of a cluster with this configuration.
 ///
@@ -38,16 +31,24 @@ pub(crate) fn objects(
     let mut objects = kubeadm::objects(&configuration, *VERSION);
     objects.extend(node_agent_rbac::objects());
     objects.push(cluster_viewer_role());
-    objects.extend(config.initial_tokens.iter().map(|(role, token)| {
+    let init = &config.cluster.init;
+    let tokens = [
+        (JoinRole::Server, &init.master_token),
+        (JoinRole::Worker, &init.worker_token),
+    ];
+    let tokens = tokens.into_iter();
+    let tokens =
+        tokens.filter_map(|(role, t)| Some((role, BootstrapToken::parse(t.as_ref()?.expose())?)));
+    objects.extend(tokens.map(|(role, token)| {
         let spec = TokenSpec {
-            role: *role,
+            role,
             ttl: Some(INITIAL_TOKEN_TTL),
             description: "from the cluster's beginning".to_owned(),
         };
         BootstrapObject {
             resource: known::secrets(),
             namespace: NAMESPACE,
-            object: token::token_secret(token, &spec, Timestamp::now()),
+            object: token_secret(&token, &spec, Timestamp::now()),
             // A deleted token must not become valid again.
             mode: ApplyMode::CreateOnce,
         }
@@ -155,7 +156,7 @@ fn dns_service(config: &KontikiConfig) -> Value {
             },
         },
         "spec": {
-            "clusterIP": config.cluster_dns.to_string(),
+            "clusterIP": config.network.dns_address.to_string(),
             "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")],
         },
     })
@@ -164,17 +165,12 @@ fn dns_service(config: &KontikiConfig) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Options;
-    use crate::config::host_facts::HostFacts;
 
     #[test]
     fn cluster_info_does_not_keep_a_removed_virtual_ip() {
-        let server = |ip: Option<&str>| {
-            let options = Options {
-                api_virtual_ip: ip.map(|ip| ip.parse().expect("an address")),
-                ..Options::default()
-            };
-            let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
+        let server = |yaml: &str, is_removed| {
+            let mut config = KontikiConfig::fake(yaml);
+            config.removes_api_virtual_ip = is_removed;
             let own = certificates::local_url(&config);
             let objects = objects(&config, &ClusterKeys::create().expect("keys"));
             let objects = objects.expect("built");
@@ -186,10 +182,12 @@ mod tests {
                 text.contains(&own),
             ))
         };
-        assert_eq!(server(Some("192.0.2.100")), Some((true, false)));
-        // The unspecified address in the options removes the virtual IP.
-        assert_eq!(server(Some("0.0.0.0")), Some((false, true)));
+        assert_eq!(
+            server("api: {virtualIP: 192.0.2.100}", false),
+            Some((true, false))
+        );
+        assert_eq!(server("", true), Some((false, true)));
         // The API server has created the ConfigMap, and an administrator may have changed it.
-        assert_eq!(server(None), None);
+        assert_eq!(server("", false), None);
     }
 }

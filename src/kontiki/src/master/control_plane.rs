@@ -21,8 +21,6 @@ use kontiki_reconcile::{Api, SharedInformerFactory};
 use kontiki_scheduler::Scheduler;
 use kontiki_updater::NodeState;
 
-use crate::config::GatewaySettings;
-
 /// The control plane of a master.
 pub(crate) struct ControlPlane {
     /// The id of the store's cluster.
@@ -47,8 +45,8 @@ pub(crate) struct ControlLoops {
     pub(crate) controllers: kontiki_controllers::ControllersConfig,
     /// The API objects that a cluster has from its first start.
     pub(crate) bootstrap_objects: Vec<BootstrapObject>,
-    /// `None` if Ingresses are left to an add-on.
-    pub(crate) gateway: Option<GatewaySettings>,
+    /// The ports for HTTP and HTTPS; `None` if Ingresses are left to an add-on.
+    pub(crate) gateway: Option<(u16, u16)>,
 }
 
 impl ControlPlane {
@@ -88,13 +86,7 @@ impl LeaderCallbacks for ControlPlane {
             let clock: Arc<dyn Clock> = Arc::new(SystemClock);
             leases::start_renewal(&self.holder_identity, &api, &clock, metrics, group);
             if let Some(ports) = loops.gateway {
-                GatewayControllers::start(
-                    (ports.http_port, ports.https_port),
-                    &api,
-                    informers,
-                    &clock,
-                    group,
-                )?;
+                GatewayControllers::start(ports, &api, informers, &clock, group)?;
             } else {
                 GatewayControllers::start_cleanup_of_disabled_gateway(&api, group);
             }

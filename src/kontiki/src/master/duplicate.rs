@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_base::Tasks;
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_installation::KontikiConfig;
+use kontiki_installation::certificates::ADMIN_KUBECONFIG;
 use kontiki_pki::ca::public_key_pin_of_der;
 use kontiki_pki::{ClusterKeys, PeerKey, tls};
 use kontiki_raft::RaftStore;
@@ -14,8 +16,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::certificates::ADMIN_KUBECONFIG;
-use crate::config::KontikiConfig;
 use crate::declared_node::DeclaredNode;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,17 +67,17 @@ async fn find_replacement(config: &KontikiConfig, store: &RaftStore) -> Result<O
         Ok(members) => {
             let mut members = members.into_iter().map(|status| status.member);
             members
-                .find(|m| m.name == config.node_name)
+                .find(|m| m.name == config.node.name)
                 .map(|m| m.address)
         }
         // A displaced member gets no heartbeats, so it may not know the leader.
         Err(_) => {
             let others = client_of_others(config, store).await?;
-            kontiki_cli::members::peer_address(&others, &config.node_name).await?
+            kontiki_cli::peer_address(&others, &config.node.name).await?
         }
     };
     let listed: SocketAddr = listed.context("this master is not listed")?.parse()?;
-    let is_replaced = listed.ip() != config.peer_address && runs_at(config, listed).await;
+    let is_replaced = listed.ip() != config.store.peer_address && runs_at(config, listed).await;
     Ok(is_replaced.then_some(listed))
 }
 
@@ -88,7 +88,7 @@ async fn client_of_others(config: &KontikiConfig, store: &RaftStore) -> Result<R
         .iter()
         .filter(|m| m.healthy && m.id != store.node_id())
         .filter_map(|m| m.member.address.parse::<SocketAddr>().ok())
-        .map(|peer| format!("https://{}", SocketAddr::new(peer.ip(), config.secure_port)))
+        .map(|peer| format!("https://{}", SocketAddr::new(peer.ip(), config.api.port)))
         .collect();
     anyhow::ensure!(!masters.is_empty(), "no other master responds");
     let admin = Kubeconfig::read(&config.config_dir.join(ADMIN_KUBECONFIG))?;

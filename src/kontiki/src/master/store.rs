@@ -1,11 +1,14 @@
 //! Opens the store of a master, with the keys and certificates that it needs.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::TryFutureExt;
 use kontiki_base::{CancellationToken, error_chain};
+use kontiki_installation::certificates::{MasterCertificates, peer_config};
+use kontiki_installation::{KontikiConfig, config};
 use kontiki_membership::{
     ClusterSettings, DiskState, MembershipError, MembershipRecord, MembershipStage, OpenMode,
 };
@@ -14,9 +17,6 @@ use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, StoreConfig};
 use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
-
-use crate::certificates::{MasterCertificates, peer_config};
-use crate::config::{self, KontikiConfig};
 
 /// How long the search for a snapshot may delay the report of a damaged store.
 const SNAPSHOT_SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
@@ -69,7 +69,7 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
         ),
         Ok(None) => anyhow!(
             "{error:#}. There is no whole snapshot of this cluster in {}",
-            config.snapshots.destination
+            config.backups.destination
         ),
         Err(e) => anyhow!("{error:#}. The snapshots cannot be read ({e:#})"),
     }
@@ -80,7 +80,7 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
 /// changes it.
 async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>> {
     let keys = ClusterKeys::load(&config.dirs().pki())?;
-    let destination = config.snapshots.open_destination()?;
+    let destination = config.snapshots().open_destination()?;
     let recovery_keys = RecoveryKeys::read(&config.dirs().recovery_file())?;
     let is_own = |snapshot: &VerifiedSnapshot| {
         keys.as_ref()
@@ -123,20 +123,27 @@ async fn open_undiagnosed(
         OpenMode::Join { cluster, seeds } => (Some(cluster), Bootstrap::Join(seeds)),
         OpenMode::Existing => (None, Bootstrap::RefuseEmptyDirectory),
     };
+    let port = config.store.peer_port;
+    let with_port = |peer: &String| match peer.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, port).to_string(),
+        Err(_) if peer.contains(':') => peer.clone(),
+        Err(_) => format!("{peer}:{port}"),
+    };
     let opening = RaftStore::open(StoreConfig {
         cluster,
         bootstrap,
         member: Member::new(
-            config.node_name.clone(),
+            config.node.name.clone(),
             config.peer_socket_address().to_string(),
         ),
-        peers: (config.peer_port != 0).then_some(peer_config(config, &certificates.pki)?),
+        peers: (config.store.peer_port != 0).then_some(peer_config(config, &certificates.pki)?),
         peers_copy: Some(config.dirs().store_peers()),
+        heartbeat: config.store.heartbeat_interval,
+        election_timeout_max: config.store.election_timeout_max,
+        quota_bytes: config.store.quota.0.unsigned_abs(),
+        peer_hints: config.store.peers.iter().map(with_port).collect(),
         // The empty cluster id is a placeholder, which the field `cluster` above replaces.
-        ..config.store.apply(
-            StoreConfig::new(config.dirs().store(), ""),
-            config.peer_port,
-        )
+        ..StoreConfig::new(config.dirs().store(), "")
     });
     let store = tokio::select! {
         opened = opening => opened.context("cannot open the store")?,
@@ -154,7 +161,7 @@ async fn open_undiagnosed(
     let copied = certificates.pki.keys().save_copy(&pki_dir);
     if let Err(e) = copied.and(kontiki_membership::save_master_name(
         &config.data_dir,
-        &config.node_name,
+        &config.node.name,
     )) {
         tracing::warn!(
             error = error_chain(&e),

@@ -6,12 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use kontiki_api::taints::Taint;
 use kontiki_base::error_chain;
+use kontiki_config::Cloud;
+use kontiki_installation::KontikiConfig;
 use kontiki_kubelet::KubeletConfig;
 use kontiki_kubelet::images::credential_providers::CredentialProviders;
 use kontiki_machine::metadata::Instance;
-use kontiki_machine::options::Cloud;
-
-use crate::config::KontikiConfig;
 
 const ATTEMPTS_MAX: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -20,7 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The configuration of the credential providers is not valid.
 pub(super) async fn configure(kubelet: &mut KubeletConfig, config: &KontikiConfig) -> Result<()> {
     let options = &config.cloud;
-    if let Some((file, bin_dir)) = &options.credential_providers {
+    let providers = config.kubelet.image_credential_provider_config.as_ref();
+    let bin_dir = config.kubelet.image_credential_provider_bin_dir.as_ref();
+    if let Some((file, bin_dir)) = providers.zip(bin_dir) {
         let text = std::fs::read_to_string(file)
             .with_context(|| format!("cannot read {}", file.display()))?;
         let providers = CredentialProviders::parse(&text, bin_dir);
@@ -44,7 +45,7 @@ pub(super) async fn configure(kubelet: &mut KubeletConfig, config: &KontikiConfi
             kubelet.node_labels.insert(0, (key.to_owned(), value));
         }
     }
-    if options.has_external_provider {
+    if options.provider.is_some() {
         kubelet.has_external_cloud_provider = true;
         kubelet.node_taints.push(Taint {
             key: "node.cloudprovider.kubernetes.io/uninitialized".into(),
@@ -52,7 +53,7 @@ pub(super) async fn configure(kubelet: &mut KubeletConfig, config: &KontikiConfi
             effect: "NoSchedule".into(),
             ..Taint::default()
         });
-        let addresses = config.node_ips().to_string();
+        let addresses = config.node.ip.to_string();
         kubelet
             .node_annotations
             .push(("alpha.kubernetes.io/provided-node-ip".into(), addresses));

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use anyhow::Result;
 use async_trait::async_trait;
 use kontiki_base::Tasks;
+use kontiki_config::GatewayMode;
 use kontiki_gateway::config::ListenerProtocol;
+use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::{
     ConfigReceiver, Gateway, GatewayConfig, GatewayOptions, GatewayProxy, GatewayProxyOptions,
 };
+use kontiki_installation::KontikiConfig;
 use kontiki_reconcile::SharedInformerFactory;
 use parking_lot::Mutex;
-
-use crate::config::KontikiConfig;
 
 /// Where the proxy's process serves its metrics.
 const METRICS_ADDRESS: SocketAddr =
@@ -55,24 +56,27 @@ pub(super) fn start(
     ports: GatewayPorts,
     tasks: &Tasks,
 ) -> Result<()> {
-    let Some(gateway) = config.gateway else {
+    let Some((http_port, https_port)) = config.network.ingress_ports() else {
         GatewayProxy::kill_process(&config.run_dir);
         // This annotation of the Node lists the ports that its gateway serves. The addresses of
         // Ingresses are derived from it.
-        Gateway::remove_ports_annotation(&config.node_name, informers.api(), tasks);
+        Gateway::remove_ports_annotation(&config.node.name, informers.api(), tasks);
         return Ok(());
     };
     let mut options = GatewayProxyOptions::new(&config.run_dir)
         .with_metrics_address(METRICS_ADDRESS)
-        .with_trusted_proxies(&config.trusted_proxies);
-    if gateway.has_access_log {
+        .with_trusted_proxies(&TrustedProxies {
+            ranges: config.network.gateway_trusted_proxies.clone(),
+            use_proxy_protocol: config.network.gateway_proxy_protocol,
+        });
+    if config.network.gateway == GatewayMode::Log {
         options = options.with_access_log();
     }
     let proxy = RecordingProxy(GatewayProxy::start(options, tasks), ports);
     let options = GatewayOptions {
-        node_name: config.node_name.clone(),
-        http_port: gateway.http_port,
-        https_port: gateway.https_port,
+        node_name: config.node.name.clone(),
+        http_port,
+        https_port,
     };
     Gateway::start(&options, informers, Arc::new(proxy), tasks)?;
     Ok(())

@@ -11,13 +11,15 @@ use futures::future::{BoxFuture, join_all, select_ok};
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::HasIpFamily;
-use kontiki_cluster::checks::{CHECK_TIME_MAX, CheckFailure, HealthCheck, HealthReport};
+use kontiki_cluster::checks::{CHECK_TIME_MAX, CheckFailure, HealthReport};
 use kontiki_cluster::health::{PEERS_MAX, PODS_PER_PEER_MAX};
+use kontiki_config::{HealthCheck, ProxyMode};
 use kontiki_host::neighbours::ping::ping;
+use kontiki_installation::{KontikiConfig, network_probes};
 use kontiki_json::{Value, json};
 use kontiki_kubelet::config::Diagnostics;
-use kontiki_kubelet::runtime::cri::{Runtime, v1::VersionRequest};
-use kontiki_proxy::ProxyMode;
+use kontiki_kubelet::runtime::cri::Runtime;
+use kontiki_kubelet::runtime::cri::v1::VersionRequest;
 use kontiki_reconcile::pod::resources::Resources;
 use kontiki_reconcile::views::{NodeView, PeerNodeView};
 use kontiki_reconcile::{COMPONENT_FAILED, Client, Informer, OwnershipView};
@@ -26,8 +28,6 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::gateway::GatewayPorts;
-use crate::config::KontikiConfig;
-use crate::network_probes;
 
 const API_SERVICE_PORT: u16 = 443;
 /// The Service may still have the endpoint of a dead master, so further attempts follow.
@@ -112,7 +112,10 @@ impl NodeChecks {
         .await;
         let mut failures = Vec::from_iter(results.into_iter().flatten());
         if let Some(node) = self.node() {
-            failures.extend(failures_in_status(&node, self.config.pod_network.is_some()));
+            failures.extend(failures_in_status(
+                &node,
+                self.config.network.built_in_mode().is_some(),
+            ));
         }
         HealthReport {
             failures,
@@ -121,7 +124,7 @@ impl NodeChecks {
     }
 
     fn node(&self) -> Option<Arc<NodeView>> {
-        self.own_node.get("", &self.config.node_name)
+        self.own_node.get("", &self.config.node.name)
     }
 
     fn watched_version(&self) -> Option<String> {
@@ -129,7 +132,7 @@ impl NodeChecks {
     }
 
     async fn watch(&self) -> Checked {
-        let name = &self.config.node_name;
+        let name = &self.config.node.name;
         let before = self.watched_version();
         let stored = self
             .client
@@ -161,7 +164,7 @@ impl NodeChecks {
         let Some(nodes) = &self.peers else {
             return Ok(());
         };
-        let own = nodes.get("", &self.config.node_name);
+        let own = nodes.get("", &self.config.node.name);
         let mut peers = Vec::new();
         for name in names.iter().take(PEERS_MAX) {
             peers.extend(nodes.get("", name));
@@ -192,8 +195,8 @@ impl NodeChecks {
             }
             .boxed()
         }));
-        let remedy = match self.config.proxy_mode {
-            ProxyMode::None => "with proxyMode none, another service proxy has to run",
+        let remedy = match self.config.proxy.mode {
+            ProxyMode::None => "with proxy.mode none, another service proxy has to run",
             _ => "`kontiki doctor` checks the machine",
         };
         let connected = select_ok(attempts).await.map(drop);
@@ -203,7 +206,7 @@ impl NodeChecks {
 
     async fn dns(&self) -> Checked {
         // Another proxy may drop the requests of the host, and pass those of pods.
-        if self.config.proxy_mode == ProxyMode::None {
+        if self.config.proxy.mode == ProxyMode::None {
             return Ok(());
         }
         network_probes::cluster_dns(&self.config).await
@@ -213,17 +216,18 @@ impl NodeChecks {
     async fn gateway(&self) -> Checked {
         // Without Ingresses and the definitions of the Gateway API, nothing is ever applied.
         let ports = self.gateway_ports.lock().clone();
-        let Some((settings, ports)) = self.config.gateway.zip(ports) else {
+        let Some(((http_port, https_port), ports)) = self.config.network.ingress_ports().zip(ports)
+        else {
             return Ok(());
         };
-        for port in [settings.http_port, settings.https_port] {
+        for port in [http_port, https_port] {
             if ports.unbound.contains(&port) {
                 return Err(format!(
                     "port {port} is in use by another process; stop that, or give Ingresses another port in spec.network"
                 ));
             }
         }
-        let port = settings.http_port;
+        let port = http_port;
         if !ports.http.contains(&port) {
             return Ok(());
         }
@@ -256,14 +260,14 @@ fn failures_in_status(node: &NodeView, has_network: bool) -> Vec<CheckFailure> {
     if allocatable.milli_cpu < MILLI_CPU_MIN || allocatable.memory_bytes < MEMORY_BYTES_MIN {
         failures.push(CheckFailure {
             check: HealthCheck::Capacity,
-            message: "too little CPU or memory is left for pods; lower kubeReserved, systemReserved or evictionHard".into(),
+            message: "too little CPU or memory is left for pods; lower kubeReserved, systemReserved or evictionHard of the kubelet".into(),
         });
     }
     let pods = node.status.allocatable.get("pods");
     if pods.is_some_and(|pods| pods.parse::<usize>().is_ok_and(|pods| pods < PODS_MIN)) {
         failures.push(CheckFailure {
             check: HealthCheck::Capacity,
-            message: format!("it takes fewer than {PODS_MIN} pods; raise maxPods"),
+            message: format!("it takes fewer than {PODS_MIN} pods; raise kubelet.maxPods"),
         });
     }
     failures

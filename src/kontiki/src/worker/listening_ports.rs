@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use kontiki_api::reserved_ports::{self, LISTENING_PORTS_ANNOTATION};
 use kontiki_base::Tasks;
+use kontiki_installation::KontikiConfig;
 use kontiki_reconcile::{Api, NodeField, NodePatcher};
-
-use crate::config::KontikiConfig;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const PORTS_MAX: usize = 512;
@@ -25,8 +24,8 @@ const UDP_UNCONNECTED: &str = "07";
 /// Keeps the annotation of the Node current.
 pub(super) fn start(config: &KontikiConfig, api: &Arc<dyn Api>, tasks: &Tasks) {
     let field = NodeField::Annotation(LISTENING_PORTS_ANNOTATION);
-    let annotation = NodePatcher::start(field, api, &config.node_name, tasks);
-    let node_ips = Vec::from_iter(config.node_ips());
+    let annotation = NodePatcher::start(field, api, &config.node.name, tasks);
+    let node_ips = Vec::from_iter(config.node.ip);
     tasks.spawn_until_cancelled("listening-ports", async move {
         loop {
             let node_ips = node_ips.clone();

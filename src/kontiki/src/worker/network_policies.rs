@@ -8,13 +8,13 @@ use anyhow::{Context, Result};
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_base::Tasks;
+use kontiki_config::NetworkPolicyMode;
 use kontiki_host::HostNetwork;
+use kontiki_installation::KontikiConfig;
 use kontiki_kubelet::NetworkAdmission;
 use kontiki_network::SourceFilter;
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
 use kontiki_reconcile::SharedInformerFactory;
-
-use crate::config::{KontikiConfig, NetworkPolicyMode};
 
 #[derive(Debug)]
 struct PolicyAdmission {
@@ -45,22 +45,22 @@ pub(crate) async fn start(
     host: &HostNetwork,
     tasks: &Tasks,
 ) -> Result<Option<Arc<dyn NetworkAdmission>>> {
-    // `pod_network` is `None` with `--cni none`, where the administrator installs a CNI plugin.
-    if config.pod_network.is_none() || config.network_policies == NetworkPolicyMode::Off {
+    if config.network.built_in_mode().is_none() || config.network.policies == NetworkPolicyMode::Off
+    {
         kontiki_networkpolicy::cleanup(&*host.nft)
             .await
             .context("the network policies of an earlier configuration cannot be removed")?;
         return Ok(None);
     }
     let policies = NetworkPolicyConfig {
-        families: config.cluster_cidr.families(),
-        bridge: config.pod_bridge.clone(),
-        log_dropped: config.network_policies == NetworkPolicyMode::EnforceAndLog,
-        ..NetworkPolicyConfig::new(&config.node_name)
+        families: config.network.pod_cidr.families(),
+        bridge: config.network.bridge.clone(),
+        log_dropped: config.network.policies == NetworkPolicyMode::Log,
+        ..NetworkPolicyConfig::new(&config.node.name)
     };
     let policies = NetworkPolicies::start(policies, informers, &host.nft, tasks);
     let sources = SourceFilter::start(
-        super::pod_network_config(config).ipam_dir,
+        kontiki_installation::runtime::pod_network_config(config).ipam_dir,
         host.nft.clone(),
         tasks,
     );

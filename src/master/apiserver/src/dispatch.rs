@@ -597,7 +597,7 @@ impl AuthorizedOperation<'_> {
             options
                 .fields
                 .terms
-                .push(kontiki_api::field_selector::Term {
+                .push(kontiki_api::field::selector::Term {
                     field: "metadata.name".into(),
                     value: self.path.name.clone(),
                     negated: false,

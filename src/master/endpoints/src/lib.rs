@@ -258,7 +258,7 @@ impl KontikiHttpEndpoints {
         })?;
         if !self.accepts_peers {
             return Err(ApiError::bad_request(
-                "this master was started with --peer-port 0: no other master can reach it",
+                "this master was started with --store-peer-port 0: no other master can reach it",
             ));
         }
         let members = self.members().await?;

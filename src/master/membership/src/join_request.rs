@@ -4,7 +4,8 @@
 use std::net::SocketAddr;
 
 use kontiki_api::{ApiError, Reason};
-use kontiki_json::{Map, Value};
+use kontiki_config::Settings;
+use kontiki_json::Value;
 use kontiki_raft::MemberStatus;
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +35,7 @@ pub struct JoinRequest {
     pub node_id: Option<String>,
     /// The cluster settings that the machine's options set explicitly.
     #[serde(default)]
-    pub settings: Map,
+    pub settings: Settings,
     /// The features that the machine supports, as [`Feature::name`]. Earlier versions do not send
     /// this field.
     #[serde(default)]
@@ -187,7 +188,7 @@ pub fn check_and_list_peer_addresses(
                 if same_name {
                     "--node-name"
                 } else {
-                    "--peer-address"
+                    "--store-peer-address"
                 },
             ),
         );
@@ -257,7 +258,8 @@ mod tests {
         renamed.name = "m9".into();
         let e = seeds(&renamed, &members).expect_err("its address is taken");
         assert!(
-            e.to_string().contains("choose another --peer-address"),
+            e.to_string()
+                .contains("choose another --store-peer-address"),
             "{e}"
         );
         let mut moved = request(2);
@@ -327,11 +329,10 @@ mod tests {
             "{e}"
         );
         let e = error_after(&|r| {
-            r.settings
-                .insert("clusterCidr".into(), "10.1.0.0/16".into());
+            r.settings = Settings::parse("network: {podCIDR: 10.1.0.0/16}").expect("valid");
         });
         assert!(
-            e.contains("clusterCidr is 10.244.0.0/16 and not 10.1.0.0/16"),
+            e.contains("network.podCIDR is 10.244.0.0/16 and not 10.1.0.0/16"),
             "{e}"
         );
         assert!(error_after(&|r| r.name = "a_b".into()).contains("\"a_b\""));

@@ -18,4 +18,4 @@ pub mod testing;
 pub use disk::{DiskState, NodeDirs, OpenMode};
 pub use error::MembershipError;
 pub use record::{MembershipRecord, MembershipStage, master_name, save_master_name};
-pub use settings::{ClusterSettings, NODE_PORT_RANGE_DEFAULT};
+pub use settings::ClusterSettings;

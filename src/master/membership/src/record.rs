@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki_machine::Options;
+use kontiki_config::Settings;
 use kontiki_pki::files::{self, ReadableBy};
 use serde::{Deserialize, Serialize};
 
@@ -174,16 +174,14 @@ impl MembershipRecord {
     /// Options and settings differ; the message lists the differences.
     pub fn check_options_match_cluster_settings(
         &self,
-        options: &Options,
+        options: &Settings,
         configured: &ClusterSettings,
         data_dir: &Path,
     ) -> Result<(), MembershipError> {
         let Some(settings) = self.immutable_settings() else {
             return Ok(());
         };
-        let conflicts = settings
-            .with_added_ip_family(configured)
-            .conflicts(&configured.explicitly_set(options));
+        let conflicts = settings.with_added_ip_family(configured).conflicts(options);
         if !conflicts.is_empty() {
             let data_dir = data_dir.to_owned();
             return Err(MembershipError::ConflictingOptions {
@@ -210,10 +208,7 @@ mod tests {
             MembershipRecord::read(dir.path()).expect("there"),
             Some(record.clone())
         );
-        let other = Options {
-            cluster_domain: Some("other.test".into()),
-            ..Options::default()
-        };
+        let other = Settings::parse("network: {domain: other.test}").expect("valid");
         let other_config = ClusterSettings {
             cluster_domain: "other.test".into(),
             ..ClusterSettings::fake()
@@ -229,7 +224,7 @@ mod tests {
             .expect_err("it differs");
         assert!(
             e.to_string()
-                .contains("clusterDomain is cluster.local and not other.test"),
+                .contains("network.domain is cluster.local and not other.test"),
             "{e}"
         );
         let newer = std::fs::read_to_string(path(dir.path()))

@@ -5,15 +5,14 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, IpFamily};
+use kontiki_config::{
+    ApiSettings, Cni, Config, NetworkSettings, PortRange, ProxyMode, ProxySettings, Setting,
+    Settings,
+};
 use kontiki_join::kubeadm::{ClusterConfiguration, PodNetworkOptions};
-use kontiki_json::{Map, Value};
-use kontiki_machine::Options;
 use serde::{Deserialize, Serialize};
 
-/// The default of `--service-node-port-range`.
-pub const NODE_PORT_RANGE_DEFAULT: &str = "30000-32767";
-
-/// The settings, with the names of the options in the configuration file.
+/// The settings as `cluster.json`, snapshots and the answer to a join have them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSettings {
@@ -22,7 +21,7 @@ pub struct ClusterSettings {
     /// The ranges of the addresses of pods.
     pub cluster_cidr: DualStack<IpNet>,
     /// The node ports, as `FIRST-LAST`.
-    pub service_node_port_range: String,
+    pub service_node_port_range: PortRange,
     /// The address of the Service for DNS.
     #[serde(rename = "clusterDns")]
     pub cluster_dns: IpAddr,
@@ -43,9 +42,9 @@ impl From<ClusterConfiguration> for ClusterSettings {
         ClusterSettings {
             service_cluster_ip_range: config.service_subnet,
             cluster_cidr: config.pod_subnet,
-            service_node_port_range: config
-                .node_ports
-                .unwrap_or_else(|| NODE_PORT_RANGE_DEFAULT.to_owned()),
+            service_node_port_range: config.node_ports.unwrap_or_else(|| {
+                Settings::default().get_or_default(NetworkSettings::node_port_range)
+            }),
             cluster_dns: config.cluster_dns,
             cluster_domain: config.domain,
             pod_network: config.pod_network,
@@ -60,7 +59,7 @@ impl From<&ClusterSettings> for ClusterConfiguration {
         ClusterConfiguration {
             service_subnet: settings.service_cluster_ip_range,
             pod_subnet: settings.cluster_cidr,
-            node_ports: Some(settings.service_node_port_range.clone()),
+            node_ports: Some(settings.service_node_port_range),
             cluster_dns: settings.cluster_dns,
             domain: settings.cluster_domain.clone(),
             pod_network: settings.pod_network.clone(),
@@ -69,6 +68,24 @@ impl From<&ClusterSettings> for ClusterConfiguration {
 }
 
 impl ClusterSettings {
+    /// The settings that a configuration gives to a new cluster.
+    pub fn of(config: &Config) -> ClusterSettings {
+        let network = &config.network;
+        ClusterSettings {
+            service_cluster_ip_range: network.service_cidr,
+            cluster_cidr: network.pod_cidr,
+            service_node_port_range: network.node_port_range,
+            cluster_dns: network.dns_address,
+            cluster_domain: network.domain.clone(),
+            pod_network: PodNetworkOptions {
+                cni: Some(network.cni).filter(|cni| *cni == Cni::None),
+                mode: network.built_in_mode(),
+                proxy: Some(config.proxy.mode).filter(|mode| *mode == ProxyMode::None),
+            },
+            api_virtual_ip: config.api.virtual_ip,
+        }
+    }
+
     /// The address families of the cluster.
     pub fn families(&self) -> DualStack<IpFamily> {
         self.cluster_cidr.families()
@@ -98,67 +115,54 @@ impl ClusterSettings {
         }
     }
 
-    /// The part of these settings that the options, from which they were resolved, set explicitly.
-    pub fn explicitly_set(&self, options: &Options) -> Map {
-        let is_set = [
-            (
-                "serviceClusterIpRange",
-                options.service_cluster_ip_range.is_some(),
-            ),
-            ("clusterCidr", options.cluster_cidr.is_some()),
-            (
-                "serviceNodePortRange",
-                options.service_node_port_range.is_some(),
-            ),
-            ("clusterDns", options.cluster_dns.is_some()),
-            ("clusterDomain", options.cluster_domain.is_some()),
-        ];
-        let mut settings = self.to_map();
-        settings.retain(|key, _| is_set.iter().any(|(name, is_set)| name == key && *is_set));
-        settings
+    /// The settings that never change.
+    pub fn fixed(&self) -> Settings {
+        let mut all = Settings::default();
+        all.set(
+            NetworkSettings::service_cidr,
+            &self.service_cluster_ip_range,
+        );
+        all.set(NetworkSettings::pod_cidr, &self.cluster_cidr);
+        all.set(
+            NetworkSettings::node_port_range,
+            &self.service_node_port_range,
+        );
+        all.set(NetworkSettings::dns_address, &self.cluster_dns);
+        all.set(NetworkSettings::domain, &self.cluster_domain);
+        all
     }
 
-    fn to_map(&self) -> Map {
-        match kontiki_json::to_value(self) {
-            Ok(Value::Object(m)) => m,
-            other => unreachable!("settings are an object: {other:?}"),
+    /// The fixed settings among `given` that differ, as `network.domain is a and not b`.
+    pub fn conflicts(&self, given: &Settings) -> Vec<String> {
+        let own = self.fixed();
+        let conflict = |setting: &Setting| {
+            let [own, given] = [&own, given].map(|all| all.value(setting)?.as_str());
+            Some(format!("{setting} is {} and not {}", own?, given?))
+        };
+        own.differences(given).filter_map(conflict).collect()
+    }
+
+    /// The settings as defaults for a node that has `given` itself.
+    pub fn as_defaults(&self, given: &Settings) -> Settings {
+        let (mut all, network) = (self.fixed(), &self.pod_network);
+        // A mode conflicts with `cni: none`.
+        if let Some(mode) = network
+            .mode
+            .filter(|_| given.get(NetworkSettings::cni) != Some(Cni::None))
+        {
+            all.set(NetworkSettings::mode, &mode);
         }
-    }
-
-    /// The requested settings that differ, as `clusterCidr is 10.1.0.0/16 and not 10.2.0.0/16`.
-    pub fn conflicts(&self, requested: &Map) -> Vec<String> {
-        let text = |v: &Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
-        let actual = self.to_map();
-        requested
-            .iter()
-            .filter_map(|(key, value)| match actual.get(key) {
-                Some(actual) if actual == value => None,
-                Some(actual) => Some(format!("{key} is {} and not {}", text(actual), text(value))),
-                None => Some(format!("{key} is not known here")),
-            })
-            .collect()
-    }
-
-    /// Adds these settings to options that do not set them.
-    pub fn apply_as_defaults(&self, options: Options) -> Options {
-        // `podNetworkMode` conflicts with `cni: none`.
-        let mode = self.pod_network.mode.clone();
-        let mode = mode.filter(|_| options.cni.as_deref() != Some("none"));
-        let cni = self.pod_network.cni.clone();
-        let cni =
-            cni.filter(|_| options.pod_network_mode.is_none() && options.pod_network_mtu.is_none());
-        options.with_fallback(Options {
-            cni,
-            pod_network_mode: mode,
-            proxy_mode: self.pod_network.proxy.clone(),
-            service_cluster_ip_range: Some(self.service_cluster_ip_range),
-            cluster_cidr: Some(self.cluster_cidr),
-            service_node_port_range: Some(self.service_node_port_range.clone()),
-            cluster_dns: Some(self.cluster_dns),
-            cluster_domain: Some(self.cluster_domain.clone()),
-            api_virtual_ip: self.api_virtual_ip,
-            ..Options::default()
-        })
+        let is_built_in = given
+            .value(&NetworkSettings::mode)
+            .or(given.value(&NetworkSettings::mtu));
+        if let Some(cni) = network.cni.filter(|_| is_built_in.is_none()) {
+            all.set(NetworkSettings::cni, &cni);
+        }
+        if let Some(mode) = network.proxy {
+            all.set(ProxySettings::mode, &mode);
+        }
+        all.set(ApiSettings::virtual_ip, &self.api_virtual_ip);
+        all
     }
 }
 
@@ -170,5 +174,93 @@ impl ClusterSettings {
             "clusterDomain": "cluster.local", "serviceNodePortRange": "30000-32767",
         }))
         .expect("settings")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_config::{HostFacts, Layers, NetworkMode, Origin};
+
+    use super::*;
+
+    fn parse(yaml: &str) -> Settings {
+        Settings::parse(yaml).expect("valid")
+    }
+
+    fn resolve(settings: Settings) -> Config {
+        let resolved = Layers::of(Origin::Flag, settings).resolve(&HostFacts::fake());
+        resolved.expect("valid").config
+    }
+
+    fn cluster(yaml: &str) -> ClusterSettings {
+        ClusterSettings::of(&resolve(parse(yaml)))
+    }
+
+    fn joined(cluster: &ClusterSettings, own: &str) -> Config {
+        resolve(parse(own).or(&cluster.as_defaults(&parse(own))))
+    }
+
+    #[test]
+    fn only_given_settings_can_conflict() {
+        let own = "network: {podCIDR: 10.50.0.0/16, domain: cluster.local., cni: none}";
+        let conflict = "network.podCIDR is 10.244.0.0/16 and not 10.50.0.0/16";
+        assert_eq!(cluster("").conflicts(&parse(own)), [conflict]);
+        assert_eq!(cluster(own).conflicts(&parse("")), [""; 0]);
+        assert_eq!(
+            ClusterSettings::of(&joined(&cluster(own), "")),
+            cluster(own)
+        );
+    }
+
+    #[test]
+    fn masters_inherit_the_virtual_ip_until_it_is_changed_or_removed() {
+        let first = cluster("api: {virtualIP: 192.0.2.100}");
+        let inherited = |settings, own| joined(settings, own).api.virtual_ip;
+        assert_eq!(inherited(&first, ""), Some([192, 0, 2, 100].into()));
+        assert_eq!(
+            inherited(&first, "api: {virtualIP: 192.0.2.9}"),
+            Some([192, 0, 2, 9].into())
+        );
+        assert_eq!(inherited(&first, "api: {virtualIP: 0.0.0.0}"), None);
+        assert_eq!(inherited(&first.for_snapshot(), ""), None);
+    }
+
+    #[test]
+    fn nodes_inherit_the_pod_network_unless_they_set_it() {
+        let mode = |first, own| joined(&cluster(first), own).network.built_in_mode();
+        let (direct, none) = ("network: {mode: host-gw}", "network: {cni: none}");
+        assert_eq!(mode(direct, ""), Some(NetworkMode::HostGw));
+        assert_eq!(
+            mode(direct, "network: {mode: vxlan}"),
+            Some(NetworkMode::Vxlan)
+        );
+        assert_eq!((mode(direct, none), mode(none, "")), (None, None));
+        assert_eq!(mode(none, direct), Some(NetworkMode::HostGw));
+    }
+
+    #[test]
+    fn of_the_proxy_modes_nodes_inherit_only_none() {
+        let inherited = |first| joined(&cluster(first), "").proxy.mode;
+        assert_eq!(inherited("proxy: {mode: none}"), ProxyMode::None);
+        assert_eq!(inherited("proxy: {mode: ipvs}"), ProxyMode::Auto);
+    }
+
+    #[test]
+    fn a_second_family_can_be_added_and_no_range_changed() {
+        let conflicts = |settings: &ClusterSettings, pods: &str| {
+            let own =
+                format!("node: {{ip: '192.0.2.1,2001:db8::1'}}\nnetwork: {{podCIDR: '{pods}'}}");
+            let extended = settings.with_added_ip_family(&cluster(&own));
+            (extended.conflicts(&parse(&own)).len(), extended)
+        };
+        let (count, dual) = conflicts(&cluster(""), "10.244.0.0/16,fd01::/56");
+        assert_eq!(
+            (count, dual.families().to_string()),
+            (0, "IPv4,IPv6".into())
+        );
+        assert_eq!(conflicts(&cluster(""), "10.1.0.0/16,fd01::/56").0, 1);
+        assert_eq!(conflicts(&cluster(""), "fd01::/56,10.244.0.0/16").0, 1);
+        assert_eq!(conflicts(&dual, "10.244.0.0/16").0, 1);
+        assert_eq!(conflicts(&dual, "10.244.0.0/16,fd02::/56").0, 1);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kontiki_json::Map;
 use kontiki_raft::{Member, MemberRole, MemberStatus};
 
 use crate::join_request::{Feature, JoinRequest};
@@ -32,7 +31,7 @@ pub fn request(n: u8) -> JoinRequest {
         version: VERSION.into(),
         peer_address: format!("192.0.2.{n}:2380"),
         node_id: None,
-        settings: Map::new(),
+        settings: Default::default(),
         features: Feature::all(),
     }
 }

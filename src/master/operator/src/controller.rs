@@ -4,7 +4,6 @@
 mod executor;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +14,10 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
 use kontiki_cluster::reasons::MissingVirtualIp;
 use kontiki_cluster::{
-    API_VERSION, CLUSTER_NAME, ClusterConfig, Login, Machine, RevocationObject, Settings,
-    cluster_configs, definitions, is_older,
+    API_VERSION, CLUSTER_NAME, ClusterConfig, Login, Machine, RevocationObject, cluster_configs,
+    definitions, is_older,
 };
+use kontiki_config::Settings;
 use kontiki_json::{Value, json};
 use kontiki_machine::release::program_version;
 use kontiki_model::core_v1::Secret;
@@ -366,8 +366,7 @@ impl ClusterController {
 
 /// `None` if this master, which leads, has the virtual IP that it should have.
 fn missing_virtual_ip(record: &Record) -> Option<MissingVirtualIp> {
-    let address = record.target().settings.get("api.virtualIP")?;
-    let address: IpAddr = address.as_str()?.parse().ok()?;
+    let address = record.target().settings.virtual_ip()?;
     std::net::UdpSocket::bind((address, 0)).err()?;
     Some(MissingVirtualIp(address))
 }

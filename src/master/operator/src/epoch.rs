@@ -12,9 +12,11 @@ use kontiki_api::Resource;
 use kontiki_api::object::time_text;
 use kontiki_apiserver::storage::direct;
 use kontiki_cluster::{
-    API_VERSION, CLUSTER_NAME, ClusterConfig, Machine, RevocationObject, Settings, cluster_configs,
-    is_older, machines, revocations,
+    API_VERSION, CLUSTER_NAME, ClusterConfig, Machine, RevocationObject, cluster_configs, is_older,
+    machines, revocations,
 };
+use kontiki_config::ApiSettings;
+use kontiki_config::Settings;
 use kontiki_json::{Value, json};
 use kontiki_pki::{ClusterKeys, Revocation, RotationPhase, ca};
 use kontiki_raft::Store;
@@ -22,8 +24,6 @@ use kontiki_reconcile::CallError;
 use sha2::{Digest, Sha256};
 
 use crate::record::{ClusterState, Epoch, Record, RecordStore, StolenKeys, UpgradeRequest};
-
-const VIRTUAL_IP: &str = "api.virtualIP";
 
 /// What a restore says on a machine without the files of a master.
 pub const NOTHING_KEPT: &str = "the master had no files of the cluster, so revocations and key rotations since the snapshot are undone: repeat them";
@@ -108,9 +108,9 @@ pub(crate) fn plan(
         });
     }
     // The cluster of the snapshot may still have its virtual IP.
-    let address = master.settings.get(VIRTUAL_IP);
+    let address = master.settings.virtual_ip();
     let mut settings = old.settings;
-    settings.set(VIRTUAL_IP, address.cloned());
+    settings.set(ApiSettings::virtual_ip, &address);
     record.current = ClusterState::new(old.version, settings, old.logins, keys.clone());
     record.cluster.clone_from(&store.id);
     // Machines remember failed attempts, so no number may be used again.
@@ -135,7 +135,7 @@ pub(crate) fn plan(
     patches.extend(config.map(|config| ObjectPatch {
         resource: cluster_configs(),
         name: CLUSTER_NAME.to_owned(),
-        patch: if config.spec.settings.get(VIRTUAL_IP) == address {
+        patch: if config.spec.settings.virtual_ip() == address {
             json!({"status": {"conditions": null}})
         } else {
             json!({"status": {"conditions": null}, "spec": {"api": {"virtualIP": address}}})

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_base::Tasks;
-use kontiki_cluster::RolloutSpec;
-use kontiki_cluster::checks::{CHECK_TIME_MAX, HealthCheck, HealthReport};
+use kontiki_cluster::checks::{CHECK_TIME_MAX, HealthReport};
 use kontiki_cluster::gate::Verdict;
 use kontiki_cluster::health::{
     CHECK_INTERVAL, ClusterHealth, HealthState, NodeAnswer, NodeHealth, ProbeResult, peers_of,
 };
 use kontiki_cluster::reasons::Hold;
+use kontiki_config::HealthCheck;
+use kontiki_config::RolloutSettings;
 use kontiki_network::node_view::MODE_ANNOTATION;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
@@ -90,7 +91,7 @@ impl HealthMonitor {
     }
 
     /// Records the results that have arrived, and follows the set of machines.
-    pub(crate) fn observe(&mut self, machines: &[KnownMachine], limits: &RolloutSpec) {
+    pub(crate) fn observe(&mut self, machines: &[KnownMachine], limits: &RolloutSettings) {
         let now = self.now();
         let mut before = std::mem::take(&mut self.nodes);
         let finished = std::mem::take(&mut *self.finished.lock());
@@ -154,7 +155,7 @@ impl HealthMonitor {
     }
 
     /// Starts a probe pod if one is due, and none runs.
-    pub(crate) fn start_probe(&mut self, limits: &RolloutSpec, verdict: &Verdict) {
+    pub(crate) fn start_probe(&mut self, limits: &RolloutSettings, verdict: &Verdict) {
         if self.is_probing {
             return;
         }
@@ -220,7 +221,7 @@ impl HealthMonitor {
 pub(crate) fn follow_machines(
     mut before: ClusterHealth,
     machines: &[KnownMachine],
-    limits: &RolloutSpec,
+    limits: &RolloutSettings,
     now: Duration,
 ) -> ClusterHealth {
     let mut nodes = ClusterHealth::new();

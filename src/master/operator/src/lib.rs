@@ -33,7 +33,7 @@ mod upgrade;
 use std::sync::Arc;
 
 use kontiki_base::Tasks;
-use kontiki_cluster::Settings;
+use kontiki_config::Settings;
 use kontiki_reconcile::Api;
 use kontiki_reconcile::SharedInformerFactory;
 

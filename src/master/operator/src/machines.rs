@@ -170,7 +170,7 @@ impl KnownMachine {
     /// Whether the leader asks it for its health checks.
     pub(crate) fn is_measured(&self) -> bool {
         let role = self.observed().and_then(|o| o.role);
-        role.is_some_and(kontiki_machine::MachineRole::runs_pods)
+        role.is_some_and(kontiki_config::machine::MachineRole::runs_pods)
             && self.node.is_some()
             && self.takes_part()
             && self.is_available()
@@ -179,7 +179,7 @@ impl KnownMachine {
     /// The reason and the message of its condition `Ready`, unless it is ready.
     pub(crate) fn problem(&self) -> Option<(Unready, String)> {
         let role = self.observed().and_then(|o| o.role);
-        let was_master = role.is_some_and(kontiki_machine::MachineRole::is_master);
+        let was_master = role.is_some_and(kontiki_config::machine::MachineRole::is_master);
         match (&self.member, &self.node) {
             (None, None) => {
                 return Some((Unready::Absent, "it has not joined, or has left".into()));

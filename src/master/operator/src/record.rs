@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_cluster::gate::Baseline;
-use kontiki_cluster::{ClusterConfig, Login, Profile, RETRY_ANNOTATION, Settings};
+use kontiki_cluster::{ClusterConfig, Login, Profile, RETRY_ANNOTATION};
+use kontiki_config::Settings;
 use kontiki_json::json;
 use kontiki_membership::cluster_version;
 use kontiki_pki::{ClusterKeys, WrappingKey};
@@ -229,7 +230,7 @@ impl Record {
     }
 
     pub(crate) fn changes_virtual_ip(&self) -> bool {
-        self.target().settings.get("api.virtualIP") != self.current.settings.get("api.virtualIP")
+        self.target().settings.virtual_ip() != self.current.settings.virtual_ip()
     }
 
     /// Begins another rollout, or with `None` returns the machines to the current state.

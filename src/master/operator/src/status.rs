@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use kontiki_api::conditions::{self, Condition};
-use kontiki_cluster::checks::HealthCheck;
 use kontiki_cluster::health::HealthState;
 use kontiki_cluster::rollout::Progress;
 use kontiki_cluster::{UP_TO_DATE, reason, some_of};
+use kontiki_config::HealthCheck;
 use kontiki_raft::MemberRole;
 
 use crate::machines::KnownMachine;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kontiki_backup::{BackupDestination, BucketOptions, SnapshotName, retention, schedule};
 use kontiki_base::{Metrics, Tasks, error_chain};
+use kontiki_config::BackupSettings;
 use kontiki_raft::Leadership;
 use kontiki_raft::backup::BackupSummary;
 use kontiki_reconcile::NodeEvents;
@@ -53,6 +54,21 @@ pub struct SnapshotConfig {
 }
 
 impl SnapshotConfig {
+    /// The schedule of a master with this data directory.
+    pub fn new(settings: &BackupSettings, data_dir: &Path) -> SnapshotConfig {
+        SnapshotConfig {
+            interval: Some(settings.interval).filter(|interval| !interval.is_zero()),
+            retention: settings.retention as usize,
+            destination: settings.destination.clone(),
+            bucket: BucketOptions {
+                endpoint: settings.s3_endpoint.clone(),
+                region: settings.s3_region.clone(),
+                credentials_file: settings.s3_credentials_file.clone(),
+            },
+            trial_dir: data_dir.join("snapshot-trial"),
+        }
+    }
+
     /// Opens the destination.
     ///
     /// # Errors

@@ -148,7 +148,7 @@ impl UpstreamResolver {
                 }
                 UpstreamHealth::Looping if before != UpstreamHealth::Looping => tracing::warn!(
                     upstream = %upstream.address,
-                    "the resolver forwards queries back to this node's DNS server and is not used; set --resolv-conf to a file with \
+                    "the resolver forwards queries back to this node's DNS server and is not used; set --kubelet-resolv-conf to a file with \
                      its upstream resolvers, such as /run/systemd/resolve/resolv.conf"
                 ),
                 UpstreamHealth::Looping => {}

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 
-use crate::mode::NetworkMode;
+use kontiki_config::NetworkMode;
 
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use kontiki_host::sysctl::SysctlError;
 use kontiki_host::{LinkError, NftError};
 
 use crate::cni::CniError;
-use crate::mode::NetworkMode;
+use kontiki_config::NetworkMode;
 
 /// The pod network could not be set up or removed.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum NetworkError {
     Refused(String),
     /// Another route of this machine uses addresses of the pod range.
     #[error(
-        "{route} is routed to {link} already, and is in the pod range {cluster}; remove that route, choose another --cluster-cidr, or use the pod network that made it with --cni none"
+        "{route} is routed to {link} already, and is in the pod range {cluster}; remove that route, choose another --network-pod-cidr, or use the pod network that made it with --network-cni none"
     )]
     RangeInUse {
         /// The destination of the other route.
@@ -51,7 +51,7 @@ pub enum NetworkError {
     },
     /// The mode is `wireguard`, and the kernel lacks WireGuard.
     #[error(
-        "--pod-network-mode is wireguard, but this kernel has no WireGuard, and packets are never sent unencrypted instead; install Linux 5.6 or newer with the module wireguard, or give all nodes another mode"
+        "--network-mode is wireguard, but this kernel has no WireGuard, and packets are never sent unencrypted instead; install Linux 5.6 or newer with the module wireguard, or give all nodes another mode"
     )]
     NoWireGuard,
     /// The file of the private key cannot be read, written or removed.

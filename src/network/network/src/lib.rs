@@ -3,7 +3,7 @@
 //!
 //! Entry point: [`PodNetwork::start`]. It watches the cluster's nodes. When the local Node has a
 //! `spec.podCIDR`, it sets up forwarding and masquerading, routes to all other nodes, directly or
-//! through VXLAN or WireGuard ([`NetworkMode`]), and finally the CNI configuration, which the
+//! through VXLAN or WireGuard (`network.mode`), and finally the CNI configuration, which the
 //! container runtime waits for. `plan.rs` decides, `routing_state.rs` changes the kernel. Each
 //! address family has its own plan; they share the bridge and the tunnel link.
 //!
@@ -38,7 +38,6 @@ mod wireguard_key;
 pub use cni::CniError;
 pub use config::{NetworkConfig, NodeIpAndCidrs};
 pub use error::NetworkError;
-pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};
 pub use preflight::pod_mtu_bytes;
 pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};

@@ -1,55 +1,6 @@
-//! The modes of the pod network (VXLAN, direct routes, both, or WireGuard), and the transport that
-//! two nodes derive from their modes. No I/O.
+//! The transport that two nodes derive from the modes of their pod networks. No I/O.
 
-use std::fmt;
-use std::str::FromStr;
-
-/// How packets reach pods of other nodes. Two nodes agree on a [`NodeTransport`] from the modes of
-/// both.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NetworkMode {
-    /// In VXLAN packets between the nodes; works if the nodes can reach each other by UDP.
-    #[default]
-    Vxlan,
-    /// Unencapsulated to nodes on the same link, and in VXLAN packets to all others.
-    VxlanCrossSubnet,
-    /// Unencapsulated; all nodes must be on one link, which forwards packets of pods.
-    HostGw,
-    /// Encrypted with WireGuard; nodes in other modes are unreachable.
-    WireGuard,
-}
-
-const NAMES: [(NetworkMode, &str); 4] = [
-    (NetworkMode::Vxlan, "vxlan"),
-    (NetworkMode::VxlanCrossSubnet, "vxlan-cross-subnet"),
-    (NetworkMode::HostGw, "host-gw"),
-    (NetworkMode::WireGuard, "wireguard"),
-];
-
-/// The error for an unknown mode name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is not a pod network mode; expected wireguard, vxlan, vxlan-cross-subnet or host-gw"
-)]
-pub struct UnknownNetworkMode(String);
-
-impl FromStr for NetworkMode {
-    type Err = UnknownNetworkMode;
-
-    fn from_str(name: &str) -> Result<NetworkMode, UnknownNetworkMode> {
-        let known = NAMES.iter().find(|(_, n)| *n == name);
-        known
-            .map(|(mode, _)| *mode)
-            .ok_or_else(|| UnknownNetworkMode(name.to_owned()))
-    }
-}
-
-impl fmt::Display for NetworkMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = NAMES.iter().find(|(mode, _)| mode == self);
-        f.pad(name.map_or("", |(_, name)| name))
-    }
-}
+use kontiki_config::NetworkMode;
 
 /// How packets travel between two nodes. The transport is the same in both directions, because
 /// reverse path filtering expects packets on the link that replies leave through.
@@ -63,21 +14,16 @@ pub(crate) enum NodeTransport {
     WireGuard,
 }
 
-impl NetworkMode {
-    /// Whether this mode has a VXLAN link.
-    pub(crate) fn has_vxlan(self) -> bool {
-        matches!(self, NetworkMode::Vxlan | NetworkMode::VxlanCrossSubnet)
-    }
-
-    /// The transport to a node with mode `other`; `None` if they have none in common.
-    pub(crate) fn transport(self, other: NetworkMode, same_link: bool) -> Option<NodeTransport> {
+impl NodeTransport {
+    /// The transport between nodes with two modes; `None` if they have none in common.
+    pub(crate) fn between(own: NetworkMode, other: NetworkMode, same_link: bool) -> Option<Self> {
         let direct =
             |m: NetworkMode| matches!(m, NetworkMode::VxlanCrossSubnet | NetworkMode::HostGw);
-        if same_link && direct(self) && direct(other) {
+        if same_link && direct(own) && direct(other) {
             Some(NodeTransport::Direct)
-        } else if self.has_vxlan() && other.has_vxlan() {
+        } else if own.has_vxlan() && other.has_vxlan() {
             Some(NodeTransport::Vxlan)
-        } else if self == NetworkMode::WireGuard && other == self {
+        } else if own == NetworkMode::WireGuard && other == own {
             Some(NodeTransport::WireGuard)
         } else {
             None
@@ -90,38 +36,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip() {
-        for (mode, name) in NAMES {
-            assert_eq!(
-                (name.parse(), mode.to_string()),
-                (Ok(mode), name.to_owned())
-            );
-        }
-        assert!("flannel".parse::<NetworkMode>().is_err());
-    }
-
-    #[test]
     fn wireguard_never_falls_back_to_another_transport() {
-        for (other, _) in NAMES {
+        for &other in NetworkMode::ALL {
             let expected = (other == NetworkMode::WireGuard).then_some(NodeTransport::WireGuard);
-            assert_eq!(NetworkMode::WireGuard.transport(other, true), expected);
+            assert_eq!(
+                NodeTransport::between(NetworkMode::WireGuard, other, true),
+                expected
+            );
         }
     }
 
     #[test]
     fn both_nodes_choose_the_same_transport() {
-        for (a, _) in NAMES {
-            for (b, _) in NAMES {
+        for &a in NetworkMode::ALL {
+            for &b in NetworkMode::ALL {
                 for same_link in [true, false] {
                     assert_eq!(
-                        a.transport(b, same_link),
-                        b.transport(a, same_link),
+                        NodeTransport::between(a, b, same_link),
+                        NodeTransport::between(b, a, same_link),
                         "{a} {b}"
                     );
                 }
             }
         }
-        let transport = |a: NetworkMode, b, same_link| a.transport(b, same_link);
+        let transport = |a: NetworkMode, b, same_link| NodeTransport::between(a, b, same_link);
         assert_eq!(
             transport(NetworkMode::Vxlan, NetworkMode::Vxlan, true),
             Some(NodeTransport::Vxlan)

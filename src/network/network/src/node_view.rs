@@ -11,9 +11,9 @@ use kontiki_host::WireGuardPublicKey;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::views::PeerNodeView;
 
-use crate::mode::NetworkMode;
 use crate::underlay::mtu_bytes_min;
 use crate::wireguard_key;
+use kontiki_config::NetworkMode;
 
 /// The annotation with a node's mode.
 pub const MODE_ANNOTATION: &str = "kontiki.dev/pod-network-mode";
@@ -77,7 +77,7 @@ pub(crate) fn network_node(
         pod_cidr: node.pod_range(family)?,
         address: address(node, family),
         tunnel_address: address(node, tunnel_family),
-        mode: annotation(MODE_ANNOTATION).and_then(|m| m.parse().ok()),
+        mode: annotation(MODE_ANNOTATION).and_then(|m| NetworkMode::from_name(m)),
         mtu_bytes: annotation(MTU_ANNOTATION)
             .and_then(|m| m.parse().ok())
             .filter(|m| *m >= mtu_bytes_min(family)),

@@ -10,13 +10,14 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::{KernelRoute, Mac, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey};
 
-use crate::mode::{NetworkMode, NodeTransport};
+use crate::mode::NodeTransport;
 use crate::node_view::NetworkNode;
 use crate::routing_state::{
     KONTIKI_ROUTE_PROTOCOL, POD_TO_NODE_ROUTE_TABLE, RULE_PRIORITY, RoutingState, TUNNEL_PORT,
     VXLAN_LINK, WIREGUARD_LINK,
 };
 use crate::underlay::Underlay;
+use kontiki_config::NetworkMode;
 
 /// The VXLAN network identifier.
 const VNI: u32 = 10_244;
@@ -83,7 +84,7 @@ impl fmt::Display for ExclusionReason {
         match self {
             ExclusionReason::OutsideClusterCidr { range, cluster } => write!(
                 f,
-                "its pod range {range} is not in the cluster's, {cluster}; give all nodes the same --cluster-cidr"
+                "its pod range {range} is not in the cluster's, {cluster}; give all nodes the same --network-pod-cidr"
             ),
             ExclusionReason::OverlappingRange { range, other } => write!(
                 f,
@@ -105,11 +106,11 @@ impl fmt::Display for ExclusionReason {
                 local,
             } if mode == local => write!(
                 f,
-                "{address} is on another link, which {mode} cannot reach; start the nodes with --pod-network-mode vxlan"
+                "{address} is on another link, which {mode} cannot reach; start the nodes with --network-mode vxlan"
             ),
             ExclusionReason::NoTransport { mode, local, .. } => write!(
                 f,
-                "its pod network is in mode {mode} and this node's in mode {local}; give all nodes the same --pod-network-mode"
+                "its pod network is in mode {mode} and this node's in mode {local}; give all nodes the same --network-mode"
             ),
         }
     }
@@ -275,9 +276,8 @@ impl NetworkPlan {
             return Err(ExclusionReason::SameAddressAsLocalNode(address));
         }
         let mode = other.mode.unwrap_or(local.mode);
-        let transport = local
-            .mode
-            .transport(mode, local.underlay.is_on_link(address));
+        let transport =
+            NodeTransport::between(local.mode, mode, local.underlay.is_on_link(address));
         let transport = transport.ok_or(ExclusionReason::NoTransport {
             address,
             mode,

@@ -7,10 +7,10 @@ use kontiki_host::{HostNetwork, KernelRoute, Links, RouteKind, WireGuardPrivateK
 
 use crate::config::NetworkConfig;
 use crate::error::NetworkError;
-use crate::mode::NetworkMode;
 use crate::routing_state::{KONTIKI_ROUTE_PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 use crate::wireguard_key;
+use kontiki_config::NetworkMode;
 
 /// The WireGuard key of the node; `None` in other modes.
 pub(crate) async fn load_private_key(

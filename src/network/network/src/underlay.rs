@@ -8,7 +8,7 @@ use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::Links;
 
 use crate::error::NetworkError;
-use crate::mode::NetworkMode;
+use kontiki_config::NetworkMode;
 
 /// The bytes that a mode adds to each packet.
 fn overhead_bytes(mode: NetworkMode, tunnel_family: IpFamily) -> u32 {

@@ -8,15 +8,14 @@ mod messages;
 mod session;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::str::FromStr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use kontiki_base::{Backoff, DualStack, IpFamily, Tasks, error_chain, ip};
+use kontiki_config::{BgpPeer, BgpSettings};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-const PORT: u16 = 179;
 const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -29,36 +28,11 @@ pub struct BgpConfig {
     pub peers: Vec<BgpPeer>,
 }
 
-/// A router, written as `ADDRESS=AS-NUMBER`. The address can have a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BgpPeer {
-    /// The address of the router.
-    pub address: SocketAddr,
-    /// The AS number of the router. The session is internal if it equals the node's.
-    pub asn: u32,
-}
-
-/// The text is not a [`BgpPeer`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a BGP peer is written as ADDRESS=AS-NUMBER")]
-pub struct InvalidBgpPeer;
-
-impl FromStr for BgpPeer {
-    type Err = InvalidBgpPeer;
-
-    fn from_str(text: &str) -> Result<BgpPeer, InvalidBgpPeer> {
-        let (address, asn) = text.split_once('=').ok_or(InvalidBgpPeer)?;
-        let without_port = address.parse().map(|ip| SocketAddr::new(ip, PORT));
-        Ok(BgpPeer {
-            address: without_port
-                .or_else(|_| address.parse())
-                .map_err(|_| InvalidBgpPeer)?,
-            asn: asn
-                .parse()
-                .ok()
-                .filter(|asn| *asn > 0)
-                .ok_or(InvalidBgpPeer)?,
-        })
+impl BgpConfig {
+    /// The sessions that the settings ask for, if any.
+    pub fn of(settings: &BgpSettings) -> Option<BgpConfig> {
+        let peers = settings.peers.clone();
+        settings.asn.map(|asn| BgpConfig { asn, peers })
     }
 }
 
@@ -109,35 +83,5 @@ async fn run_session_with_retries(
             backoff.reset();
         }
         tokio::time::sleep(backoff.next_delay()).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peers_have_an_address_and_an_as_number() {
-        let parse = |text: &str| {
-            text.parse()
-                .map(|p: BgpPeer| format!("{} {}", p.address, p.asn))
-                .ok()
-        };
-        assert_eq!(
-            parse("2001:db8::1=4200000000").as_deref(),
-            Some("[2001:db8::1]:179 4200000000")
-        );
-        assert_eq!(
-            parse("192.0.2.1:1179=64512").as_deref(),
-            Some("192.0.2.1:1179 64512")
-        );
-        for text in [
-            "192.0.2.1",
-            "192.0.2.1=0",
-            "router=64512",
-            "192.0.2.1=4294967296",
-        ] {
-            assert_eq!(parse(text), None, "{text}");
-        }
     }
 }

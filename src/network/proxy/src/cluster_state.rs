@@ -11,7 +11,7 @@ use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Informer, InformerEvent, Selection};
 
 use crate::change_tracker::ServiceChangeTracker;
-use crate::config::{ProxyConfig, ProxyMode};
+use crate::config::ProxyConfig;
 use crate::metrics::ProxyMetrics;
 use crate::proxy_health::{ProxyHealth, TO_BE_DELETED_TAINT};
 use crate::service_name::ServiceName;
@@ -19,6 +19,7 @@ use crate::views::{
     EndpointSliceView, NodeView, PROXY_NAME, PROXY_NAME_LABEL, ServiceView,
     TRIGGER_TIME_ANNOTATION, service_of,
 };
+use kontiki_config::ProxyMode;
 
 /// The objects that the proxy depends on.
 #[derive(Clone)]

@@ -1,48 +1,14 @@
 //! The configuration of the service proxy.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::str::FromStr;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
+use kontiki_config::ProxyMode;
 
 use crate::bgp::BgpConfig;
 use crate::service_interface::LocalVip;
-
-/// The values of `--proxy-mode`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ProxyMode {
-    /// IPVS if the kernel supports it, else nftables.
-    #[default]
-    Auto,
-    /// IPVS. The proxy does not start if the kernel does not support it.
-    Ipvs,
-    /// nftables.
-    Nftables,
-    /// Another proxy serves the Services. The node only keeps its DNS address, and its rules that
-    /// reject packets.
-    None,
-}
-
-/// The error for an unknown mode name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown proxy mode {0:?}; valid modes are auto, ipvs, nftables and none")]
-pub struct UnknownProxyMode(String);
-
-impl FromStr for ProxyMode {
-    type Err = UnknownProxyMode;
-
-    fn from_str(text: &str) -> Result<ProxyMode, UnknownProxyMode> {
-        match text {
-            "auto" => Ok(ProxyMode::Auto),
-            "ipvs" => Ok(ProxyMode::Ipvs),
-            "nftables" => Ok(ProxyMode::Nftables),
-            "none" => Ok(ProxyMode::None),
-            other => Err(UnknownProxyMode(other.to_owned())),
-        }
-    }
-}
 
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

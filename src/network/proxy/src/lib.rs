@@ -53,8 +53,8 @@ mod tests;
 pub mod views;
 
 pub use backend::{BackendError, ProxyBackend};
-pub use bgp::{BgpConfig, BgpPeer, InvalidBgpPeer};
-pub use config::{ProxyConfig, ProxyFamily, ProxyMode, UnknownProxyMode};
+pub use bgp::BgpConfig;
+pub use config::{ProxyConfig, ProxyFamily};
 pub use error::ProxyError;
 pub use node_annotation::PROXY_MODE_ANNOTATION;
 pub use plan::{Frontend, PlannedEndpoint, Protocol, ProxyPlan, RouteChanges, ServiceRoute};

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::backend::BackendError;
 use crate::change_tracker::ChangedServices;
 use crate::cluster_state::ClusterState;
-use crate::config::{ProxyConfig, ProxyMode};
+use crate::config::ProxyConfig;
 use crate::conntrack_cleaner::ConntrackCleaner;
 use crate::family_state::FamilyState;
 use crate::metrics::ProxyMetrics;
@@ -30,6 +30,7 @@ use crate::plan::{
 };
 use crate::proxy_health::ProxyHealth;
 use crate::service_health::ServiceHealthServer;
+use kontiki_config::ProxyMode;
 
 use crate::service_name::ServiceName;
 use crate::stale_flows;

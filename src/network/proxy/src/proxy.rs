@@ -13,12 +13,13 @@ use kontiki_reconcile::{Client, EventRecorder, NodeComponents};
 use tokio::net::TcpListener;
 
 use crate::cluster_state::ClusterState;
-use crate::config::{ProxyConfig, ProxyMode};
+use crate::config::ProxyConfig;
 use crate::conntrack_cleaner::ConntrackCleaner;
 use crate::error::ProxyError;
 use crate::family_state::FamilyState;
 use crate::http::{self, HttpResponse};
 use crate::metrics::ProxyMetrics;
+use kontiki_config::ProxyMode;
 
 use crate::proxier::Proxier;
 use crate::proxy_health::{ProxyHealth, ProxyHealthPath};

@@ -6,10 +6,11 @@ use kontiki_base::HasIpFamily;
 use kontiki_host::HostNetwork;
 
 use crate::backend::ProxyBackend;
-use crate::config::{ProxyConfig, ProxyFamily, ProxyMode};
+use crate::config::{ProxyConfig, ProxyFamily};
 use crate::error::ProxyError;
 use crate::ipvs::IpvsBackend;
 use crate::nftables::{NftablesBackend, NftablesConfig};
+use kontiki_config::ProxyMode;
 
 /// The selected backend.
 #[derive(Clone, Debug)]

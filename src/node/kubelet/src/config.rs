@@ -6,42 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::taints::Taint;
+use kontiki_config::KubeletSettings;
 
 use crate::pod::network_admission::NetworkAdmission;
 
-mod eviction;
 pub mod id_pool;
-mod image_gc;
-pub mod memory;
 mod shutdown;
 pub mod sysctls;
 pub mod threshold;
-mod topology;
 
-pub use eviction::EvictionConfig;
-pub use image_gc::ImageGcConfig;
-pub use shutdown::{ShutdownGroup, ShutdownGroups};
-pub use topology::{TopologyConfig, TopologyPolicy, TopologyScope};
+pub use shutdown::ShutdownGroup;
 
-/// The default of [`KubeletConfig::image_pulls_max`].
-pub const IMAGE_PULLS_MAX_DEFAULT: u32 = 5;
-
-/// Resources reserved for the system and for the Kubernetes daemons.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReservedResources {
-    /// Thousandths of a core.
-    pub cpu_millis: i64,
-    /// Memory.
-    pub memory_bytes: i64,
-    /// Space on the disk with the pods' files.
-    pub storage_bytes: i64,
-    /// Processes and threads.
-    pub pids: u64,
-}
-
-/// The settings of one node's kubelet.
+/// The settings of one node's kubelet, and what the rest of the node gives it.
 #[derive(Clone, Debug)]
 pub struct KubeletConfig {
+    /// Its section of the settings.
+    pub settings: KubeletSettings,
     /// The name of the Node object.
     pub node_name: String,
     /// The node's address in the primary family.
@@ -62,21 +42,10 @@ pub struct KubeletConfig {
     pub root_dir: PathBuf,
     /// The directory that is bind-mounted on `root_dir`, if one is, without symlinks.
     pub root_dir_source: Option<PathBuf>,
-    /// The directory with the manifests of static pods, or a single manifest.
-    pub static_pods_path: Option<PathBuf>,
-    /// The directory of the containers' logs.
-    pub pod_logs_dir: PathBuf,
     /// The socket of the container runtime.
     pub cri_socket: PathBuf,
-    /// Whether containers that request whole CPUs in Guaranteed pods get exclusive CPUs (the
-    /// `static` CPU manager policy).
-    pub has_static_cpu_policy: bool,
-    /// How the resources of containers are placed on NUMA nodes.
-    pub topology: TopologyConfig,
     /// The directory in which the kernel describes processors (`cpu`) and NUMA nodes (`node`).
     pub system_devices_dir: PathBuf,
-    /// The maximum number of concurrent image pulls.
-    pub image_pulls_max: u32,
     /// The addresses of the cluster's DNS service.
     pub cluster_dns: Vec<IpAddr>,
     /// The files with registry credentials for all pods, as `docker login` writes them. They need
@@ -97,33 +66,12 @@ pub struct KubeletConfig {
     pub network_admission: Option<Arc<dyn NetworkAdmission>>,
     /// The cluster's domain.
     pub cluster_domain: String,
-    /// The node's `resolv.conf`.
-    pub resolv_conf: PathBuf,
-    /// The parent of the pods' cgroups; empty for the root cgroup.
-    pub cgroup_root: String,
-    /// The maximum number of pods.
-    pub pods_max: u32,
-    /// The maximum number of processes and threads of a pod; `None` means a quarter of the node's
-    /// limit.
-    pub pod_pids_max: Option<u64>,
-    /// Swap space and the OOM killer.
-    pub memory: memory::MemoryConfig,
     /// The IDs for the user namespaces of pods.
     pub user_namespace_id_pool: id_pool::IdPool,
-    /// The kernel parameters that pods may set.
-    pub sysctls: sysctls::SysctlAllowlist,
-    /// The resources that are subtracted from the node's capacity and are not allocatable to pods.
-    pub reserved: ReservedResources,
-    /// The eviction settings.
-    pub eviction: EvictionConfig,
-    /// The settings of image garbage collection.
-    pub image_gc: ImageGcConfig,
     /// Images that are kept although no pod uses them.
     pub pinned_images: Vec<String>,
     /// A directory whose files each name a further image that is kept.
     pub pinned_images_dir: Option<PathBuf>,
-    /// The order and grace periods of graceful node shutdown.
-    pub shutdown_groups: ShutdownGroups,
     /// The address of the kubelet's server; with port 0 a free port is used.
     pub listen: SocketAddr,
     /// The TLS configuration of the server. It must request client certificates and verify them
@@ -161,6 +109,7 @@ impl KubeletConfig {
         tls: Arc<rustls::ServerConfig>,
     ) -> KubeletConfig {
         KubeletConfig {
+            settings: KubeletSettings::default(),
             node_name: node_name.into(),
             node_ip,
             secondary_node_ip: None,
@@ -171,13 +120,8 @@ impl KubeletConfig {
             has_external_cloud_provider: false,
             root_dir: PathBuf::from("/var/lib/kontiki/kubelet"),
             root_dir_source: None,
-            static_pods_path: None,
-            pod_logs_dir: PathBuf::from("/var/log/pods"),
             cri_socket: PathBuf::from("/run/kontiki/containerd.sock"),
-            has_static_cpu_policy: false,
-            topology: TopologyConfig::default(),
             system_devices_dir: PathBuf::from("/sys/devices/system"),
-            image_pulls_max: IMAGE_PULLS_MAX_DEFAULT,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             registry_credentials: Vec::new(),
             registries_dir: PathBuf::from("/etc/kontiki/registries"),
@@ -187,19 +131,9 @@ impl KubeletConfig {
             image_source: None,
             network_admission: None,
             cluster_domain: "cluster.local".to_owned(),
-            resolv_conf: PathBuf::from("/etc/resolv.conf"),
-            cgroup_root: String::new(),
-            pods_max: 110,
-            pod_pids_max: None,
-            memory: memory::MemoryConfig::default(),
             user_namespace_id_pool: id_pool::IdPool::default(),
-            sysctls: sysctls::SysctlAllowlist::default(),
-            reserved: ReservedResources::default(),
-            eviction: EvictionConfig::default(),
-            image_gc: ImageGcConfig::default(),
             pinned_images: Vec::new(),
             pinned_images_dir: None,
-            shutdown_groups: ShutdownGroups::new(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             tls,
             version: format!(

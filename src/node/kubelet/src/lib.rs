@@ -45,7 +45,7 @@ mod stats_api;
 mod testing;
 pub mod volumes;
 
-pub use config::{KubeletConfig, ReservedResources};
+pub use config::KubeletConfig;
 use images::gc::ImageGc;
 pub use images::source::ImageSource;
 pub use node::host::Host;
@@ -68,7 +68,7 @@ pub enum Error {
     },
     /// The machine has swap enabled, and the configuration forbids that.
     #[error(
-        "running with swap on is not supported, please disable swap or set --fail-swap-on flag to false"
+        "running with swap on is not supported, please disable swap or set --kubelet-fail-swap-on flag to false"
     )]
     SwapOn,
     /// The CPU, memory or device policies do not fit the machine, or their checkpoint was written
@@ -144,7 +144,7 @@ impl Kubelet {
         let local_volumes_dir = config.local_volumes_dir();
         // CSI and DRA drivers create their sockets in these directories.
         let plugins = ["plugins", "plugins_registry"].map(|d| config.root_dir.join(d));
-        let own_dirs = [&pods_dir, &local_volumes_dir, &config.pod_logs_dir];
+        let own_dirs = [&pods_dir, &local_volumes_dir, &config.settings.pod_logs_dir];
         for path in own_dirs.into_iter().chain(&plugins) {
             std::fs::create_dir_all(path).map_err(directory_error(path))?;
         }
@@ -154,7 +154,12 @@ impl Kubelet {
             let private = Permissions::from_mode(0o750);
             std::fs::set_permissions(path, private).map_err(directory_error(path))?;
         }
-        if let Some(path) = config.static_pods_path.as_ref().filter(|p| !p.exists()) {
+        if let Some(path) = config
+            .settings
+            .static_pod_path
+            .as_ref()
+            .filter(|p| !p.exists())
+        {
             // The directory is private, because a static pod in it can have full privileges on the
             // node.
             kontiki_base::private_dir::create_dir(path).map_err(directory_error(path))?;
@@ -175,7 +180,7 @@ impl Kubelet {
         ));
         workers.enforce_node_allocatable();
         let context = &workers.context;
-        if context.config.memory.fail_swap_on && context.machine.swap_bytes > 0 {
+        if context.config.settings.fail_swap_on && context.machine.swap_bytes > 0 {
             return Err(Error::SwapOn);
         }
         let lister: Arc<dyn pod::view::PodLister> = Arc::new(context.pods.clone());
@@ -223,7 +228,7 @@ impl Kubelet {
 
     /// The longest time that [`Kubelet::shut_down_node`] takes.
     pub fn node_shutdown_period(&self) -> Duration {
-        let groups = self.workers.context.config.shutdown_groups.iter();
+        let groups = config::ShutdownGroup::all(&self.workers.context.config.settings).into_iter();
         groups.map(|g| g.grace_period).sum()
     }
 
@@ -253,7 +258,7 @@ mod tests {
         std::os::unix::fs::symlink(&disk, disk.join("link")).expect("linked");
         let mut config = testing::config();
         config.root_dir = disk.join("link/kubelet");
-        config.pod_logs_dir = disk.join("logs");
+        config.settings.pod_logs_dir = disk.join("logs");
         config.cri_socket = disk.join("cri.sock");
         let (api, metrics, tasks) = (FakeApi::default(), Metrics::default(), Tasks::default());
         let informers = api.informers(&tasks);

@@ -1,31 +1,112 @@
-//! Operator commands over the API, for machines without kubectl: `status`, `get --raw`, `apply`,
-//! `token`, `members`, `secrets`, `service-accounts`.
+//! The command line of the `kontiki` program.
 //!
-//! Entry points: [`status::wait_until_ready`], [`raw::run`], [`apply::run`], [`token`],
-//! [`members`], [`secrets`], [`service_accounts`]; each prints to the given writer.
+//! Entry point: [`main`]. Each command is one file in `commands/`, with its arguments and its
+//! examples.
 //!
-//! Invariants: this crate uses the public API only, and nothing of the machine that it runs on.
+//! Invariants: no command composes a node; [`Program`] does that for those that start one. Text
+//! from a cluster is cleaned before it is printed.
 
-pub mod apply;
-pub mod duration;
+mod cluster_access;
+mod commands;
 // Requests to Kontiki's own HTTP endpoints below `/kontiki/v1`.
 mod endpoint;
-pub mod members;
+mod node;
+mod output;
+mod program;
 pub mod raw;
-pub mod report;
-pub mod secrets;
-pub mod service_accounts;
-pub mod status;
-pub mod token;
+mod report;
+mod start;
 
-use std::sync::Arc;
+use std::process::ExitCode;
 
-use kontiki_client::RestClient;
-use kontiki_reconcile::Client;
+use kontiki_api::Reason;
+use kontiki_reconcile::CallError;
 
-pub use report::render_table;
+pub use commands::cluster::members::peer_address;
+pub use commands::cluster::status::node_problem;
+pub use commands::cluster::token::{INITIAL_TOKEN_TTL, JoinRole, TokenSpec, token_secret};
+pub use program::Program;
 
-/// A client for objects, whose writes have the field manager `kontiki`.
-pub fn api_client(rest_client: &RestClient) -> Client {
-    Client::new(Arc::new(rest_client.clone()), "kontiki")
+use output::print_error;
+use report::ProblemFound;
+
+/// Runs the command that the arguments of the process name, and prints its error.
+pub fn main(program: &Program) -> ExitCode {
+    // Only that command's arguments are built.
+    let named = std::env::args_os()
+        .nth(1)
+        .and_then(|name| commands::find(name.to_str()?));
+    let matches = commands::command_line(named).try_get_matches();
+    let matches = matches.unwrap_or_else(|e| kontiki_config::flags::suggest(e).exit());
+    let (name, matches) = matches.subcommand().expect("a command is required");
+    match (commands::find(name).expect("it is listed").run)(matches, program) {
+        Ok(()) => ExitCode::SUCCESS,
+        // The exit code of a process that SIGPIPE has terminated.
+        Err(e) if output::is_broken_pipe(&e) => ExitCode::from(141),
+        Err(e) => {
+            let message = format!("{e:#}");
+            if !message.is_empty() {
+                print_error(&format!("kontiki: {message}"));
+            }
+            if let Some(advice) = advice(&e) {
+                print_error(advice);
+            }
+            exit_code(&e)
+        }
+    }
+}
+
+/// What a failed request means for the user, whichever command has sent it.
+fn advice(error: &anyhow::Error) -> Option<&'static str> {
+    const OUTCOME_UNKNOWN: &str =
+        "The request may have taken effect all the same: check before you repeat a change.";
+    match error.chain().find_map(|e| e.downcast_ref::<CallError>())? {
+        CallError::Unavailable {
+            maybe_executed: true,
+            ..
+        } => Some(OUTCOME_UNKNOWN),
+        CallError::Refused(e) if e.reason() == Reason::Timeout => Some(OUTCOME_UNKNOWN),
+        CallError::Unavailable { .. } => Some(
+            "If masters are down, run `kontiki doctor` on one that remains: without a quorum, a virtual IP or load balancer leads to none.",
+        ),
+        _ => None,
+    }
+}
+
+/// The codes are described in the help.
+fn exit_code(error: &anyhow::Error) -> ExitCode {
+    let is_unanswered = |cause: &(dyn std::error::Error + 'static)| {
+        matches!(cause.downcast_ref(), Some(CallError::Unavailable { .. }))
+    };
+    match error {
+        _ if error.is::<ProblemFound>() => ExitCode::from(3),
+        _ if error.chain().any(is_unanswered) => ExitCode::from(4),
+        _ => ExitCode::FAILURE,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_api::ApiError;
+
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_is_not_reported_as_a_refusal() {
+        let refused = |reason| CallError::Refused(ApiError::new(reason, ""));
+        let lost = |maybe_executed| CallError::Unavailable {
+            reason: String::new(),
+            maybe_executed,
+        };
+        for (error, is_unknown) in [
+            (lost(true), true),
+            (lost(false), false),
+            (refused(Reason::Timeout), true),
+            (refused(Reason::Conflict), false),
+        ] {
+            let error = anyhow::Error::new(error).context("removing m1");
+            let text = advice(&error).unwrap_or_default();
+            assert_eq!(text.contains("taken effect"), is_unknown, "{error:#}");
+        }
+    }
 }

@@ -1,12 +1,12 @@
-//! `kontiki get --raw PATH`: prints the response to a GET. Other commands share its requests.
+//! Requests to the API that need no informer.
 
-use std::io::Write;
+use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use bytes::Bytes;
 use kontiki_api::Resource;
 use kontiki_client::{RawResponse, RestClient};
-use kontiki_reconcile::CallError;
+use kontiki_reconcile::{CallError, Client};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -56,18 +56,7 @@ pub async fn list_cached_with<T>(
     Ok(items.filter_map(|item| decode(item.get())).collect())
 }
 
-/// Prints the response to a GET of this path.
-///
-/// # Errors
-/// The server does not answer, or refuses with its own message.
-pub async fn run(client: &RestClient, path: &str, out: &mut dyn Write) -> Result<()> {
-    if !path.starts_with('/') {
-        bail!("{path:?} is not a path; write it as /api/v1/nodes");
-    }
-    let answer = get(client, path).await?;
-    out.write_all(&answer.body)?;
-    if !answer.body.ends_with(b"\n") {
-        out.write_all(b"\n")?;
-    }
-    Ok(())
+/// A client for objects, whose writes have the field manager `kontiki`.
+pub(crate) fn api_client(rest_client: &RestClient) -> Client {
+    Client::new(Arc::new(rest_client.clone()), "kontiki")
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::Result;
 use comfy_table::{ContentArrangement, Table, presets};
 use console::{Color, Term, style};
-pub use kontiki_cluster::untrusted::{clean_text, printable};
+pub(crate) use kontiki_cluster::untrusted::{clean_text, printable};
 use serde::Serialize;
 
 /// The cells that get a colour.
@@ -36,7 +36,7 @@ const COLOURS: [(Color, &[&str]); 3] = [
 
 /// The option `--output`.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub struct OutputFormat {
+pub(crate) struct OutputFormat {
     /// Prints the result for programs
     #[arg(short, long, value_name = "FORMAT")]
     output: Option<DataFormat>,
@@ -50,7 +50,7 @@ enum DataFormat {
 
 impl OutputFormat {
     /// Whether the output is text for a reader.
-    pub fn is_text(self) -> bool {
+    pub(crate) fn is_text(self) -> bool {
         self.output.is_none()
     }
 
@@ -58,7 +58,7 @@ impl OutputFormat {
     ///
     /// # Errors
     /// The output is closed.
-    pub fn print(
+    pub(crate) fn print(
         self,
         data: &impl Serialize,
         text: impl FnOnce() -> String,
@@ -74,19 +74,20 @@ impl OutputFormat {
 }
 
 /// The context of an error that only keeps a command from following its change.
-pub const GOES_ON: &str = "the cluster has accepted the change, and goes on without this command";
+pub(crate) const GOES_ON: &str =
+    "the cluster has accepted the change, and goes on without this command";
 
 /// The error of a command that has worked, and has found something wrong.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct ProblemFound(pub String);
+pub(crate) struct ProblemFound(pub(crate) String);
 
 impl ProblemFound {
     /// Fails if there is a problem.
     ///
     /// # Errors
     /// All problems.
-    pub fn check(problems: &[String]) -> Result<()> {
+    pub(crate) fn check(problems: &[String]) -> Result<()> {
         anyhow::ensure!(problems.is_empty(), ProblemFound(problems.join("; ")));
         Ok(())
     }
@@ -94,7 +95,7 @@ impl ProblemFound {
 
 /// Renders a table: aligned columns with titles, two spaces apart. On a terminal, the last column
 /// wraps.
-pub fn render_table<const N: usize>(
+pub(crate) fn render_table<const N: usize>(
     titles: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {

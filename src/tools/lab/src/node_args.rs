@@ -60,22 +60,22 @@ pub(crate) fn common_args(node: &NodeConfig, lab: &LabConfig) -> Vec<String> {
     if node.role == NodeRole::Worker {
         // The nodes share the cgroup hierarchy of the machine.
         let cgroups = format!("{}/{}", lab.cgroup_root(), node.name);
-        args.extend(["--cgroup-root".to_owned(), cgroups]);
+        args.extend(["--kubelet-cgroup-root".to_owned(), cgroups]);
         // The disk is small and removed images cannot be pulled again, so pods and images are kept
         // until it is nearly full.
         let thresholds = "memory.available<100Mi,nodefs.available<5%";
-        args.extend(["--eviction-hard", thresholds].map(str::to_owned));
-        args.extend(["--image-gc-high-threshold", "100"].map(str::to_owned));
+        args.extend(["--kubelet-eviction-hard", thresholds].map(str::to_owned));
+        args.extend(["--kubelet-image-gc-high-threshold-percent", "100"].map(str::to_owned));
     }
     if let (NodeRole::Master, Some(ip)) = (node.role, lab.api_virtual_ip) {
         args.extend(["--api-virtual-ip".to_owned(), ip.to_string()]);
     }
     if let (NodeRole::Master, Some(pool)) = (node.role, lab.load_balancer_pool) {
-        args.extend(["--load-balancer-pool".to_owned(), pool.to_string()]);
+        args.extend(["--network-load-balancer-pool".to_owned(), pool.to_string()]);
     }
     // Each fake node gets a pod range, too.
     if lab.fake_nodes as usize + lab.nodes.len() > DEFAULT_CIDR_NODES_MAX {
-        args.extend(["--cluster-cidr", LARGE_CLUSTER_CIDR].map(str::to_owned));
+        args.extend(["--network-pod-cidr", LARGE_CLUSTER_CIDR].map(str::to_owned));
     }
     if let Some(level) = &lab.log_level {
         args.extend(["--log-level".to_owned(), level.clone()]);

@@ -18,7 +18,7 @@ const REMEDIES: [(&str, &str); 11] = [
         "Insufficient",
         "Lower the pod's requests, or add a node that has room; `kubectl describe nodes` shows what is taken.",
     ),
-    ("Too many pods", "Add a node, or raise maxPods."),
+    ("Too many pods", "Add a node, or raise kubelet.maxPods."),
     (
         "free ports",
         "Remove the hostPort, or run no more such pods than there are nodes. A rollout needs maxSurge: 0, as the old pod has the port.",

@@ -43,7 +43,7 @@ run "create" {
   }
 
   assert {
-    condition     = yamldecode(aws_instance.master[0].user_data).options.snapshotS3Region == "eu-west-1" && strcontains(aws_iam_role_policy.masters.policy, "arn:aws:s3:::backups/kontiki/*")
+    condition     = yamldecode(aws_instance.master[0].user_data).backups.s3Region == "eu-west-1" && strcontains(aws_iam_role_policy.masters.policy, "arn:aws:s3:::backups/kontiki/*")
     error_message = "Masters cannot write snapshots."
   }
 

@@ -45,7 +45,10 @@ pub(super) fn start(
     ] {
         let Some(program) = program else { continue };
         let launch = Launch {
-            options: vec![format!("--secure-port={port}"), "--peer-port=0".to_owned()],
+            options: vec![
+                format!("--api-port={port}"),
+                "--store-peer-port=0".to_owned(),
+            ],
             ..Launch::default()
         };
         let node = TestNode::start_with(program, Role::Server, launch)?;

@@ -5,8 +5,9 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kontiki_api::cron::Schedule;
+use kontiki_api::field::selector;
 use kontiki_api::pattern::translate_go_regex;
-use kontiki_api::{Quantity, field_selector, labels};
+use kontiki_api::{Quantity, labels};
 use kontiki_apiextensions::JsonPath;
 use kontiki_json::json;
 
@@ -18,9 +19,9 @@ pub(crate) fn run(input: &[u8]) {
         selector.matches(&json!({"a": "b", "n": "1"}));
         assert_eq!(labels::Selector::parse(&selector.to_string()), Ok(selector));
     }
-    if let Ok(selector) = field_selector::Selector::parse(text) {
+    if let Ok(selector) = selector::Selector::parse(text) {
         let printed = selector.to_string();
-        assert_eq!(field_selector::Selector::parse(&printed), Ok(selector));
+        assert_eq!(selector::Selector::parse(&printed), Ok(selector));
     }
     if let Ok(quantity) = text.parse::<Quantity>() {
         assert_eq!(quantity.to_string().parse(), Ok(quantity));

@@ -89,7 +89,7 @@ fn bad_releases_and_options_are_undone() -> Result<()> {
     // The other masters cannot reach one with this address.
     admin.patch_spec(
         "machine/master-2",
-        &json!({"options": {"bindAddress": "127.0.0.1"}}),
+        &json!({"node": {"bindAddress": "127.0.0.1"}}),
     )?;
     admin.wait_for(&format!("get machine master-2 {STATE}"), "Failed")?;
     admin.wait_for(&format!("get {CONFIG} {STATE}"), "MachinesBehind")?;
@@ -205,12 +205,12 @@ fn a_change_that_cuts_the_only_master_off_is_undone() -> Result<()> {
     let admin = Administrator::new(&lab)?;
     for (spec, why) in [
         (
-            json!({"rollout": {"trialSeconds": 10}, "machineDefaults": {"bindAddress": "127.0.0.1"}}),
+            json!({"rollout": {"trialSeconds": 10}, "node": {"bindAddress": "127.0.0.1"}}),
             "does not answer at",
         ),
         // This is the address of the worker.
         (
-            json!({"machineDefaults": null, "api": {"virtualIP": "192.0.2.51"}}),
+            json!({"node": null, "api": {"virtualIP": "192.0.2.51"}}),
             "does not have the virtual IP",
         ),
     ] {
@@ -256,7 +256,7 @@ fn an_upgrade_a_rotation_and_a_setting_that_are_asked_for_at_once_all_arrive() -
     std::thread::scope(|scope| {
         let upgrade = scope.spawn(|| first.take(Step::Upgrade));
         second.until("the setting is written", || {
-            second.patch_spec(CONFIG, &json!({"machineDefaults": {"maxPods": 42}}))
+            second.patch_spec(CONFIG, &json!({"kubelet": {"maxPods": 42}}))
         })?;
         second.take(Step::RotateCa)?;
         upgrade.join().expect("no panic")
@@ -279,7 +279,7 @@ fn the_snapshot_before_an_upgrade_is_a_way_back() -> Result<()> {
     let snapshot = admin.kubectl(&format!("get {CONFIG} -o jsonpath={{.status.snapshot}}"))?;
     restore(&lab, &admin, &snapshot)?;
     // Another change of the spec is no request to upgrade.
-    admin.patch_spec(CONFIG, &json!({"machineDefaults": {"maxPods": 42}}))?;
+    admin.patch_spec(CONFIG, &json!({"kubelet": {"maxPods": 42}}))?;
     admin.wait_for(
         "get node worker-1 -o jsonpath={.status.capacity.pods}",
         "42",

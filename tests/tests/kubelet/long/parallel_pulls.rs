@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 use anyhow::{Result, ensure};
 use kontiki_api::catalogue::known;
-use kontiki_kubelet::config::IMAGE_PULLS_MAX_DEFAULT;
+use kontiki_config::KubeletSettings;
 use kontiki_tests::wait::until;
 
 use crate::kubelet::image_pulls::put_pod_with_image;
@@ -42,7 +42,7 @@ fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> R
     let pull = |name: &str| {
         put_pod_with_image(&node, &format!("{address}/{name}:1"), name, "Always", None);
     };
-    let limit = IMAGE_PULLS_MAX_DEFAULT as usize;
+    let limit = KubeletSettings::default().max_parallel_image_pulls as usize;
     for n in 0..limit {
         pull(&format!("hanging-{n}"));
     }

@@ -101,7 +101,7 @@ fn a_host_keeps_its_pods_through_restarts_and_is_left_clean() -> Result<()> {
     master.run("systemd-run --unit k3s sleep 1000")?;
     assert!(refusal(&master, "kontiki up").contains("the service k3s runs a kubelet"));
     master.run("systemctl stop k3s; test ! -e /var/lib/kontiki")?;
-    let output = show(&master, "kontiki up --max-pods 50")?;
+    let output = show(&master, "kontiki up --kubelet-max-pods 50")?;
     assert!(output.contains("debian-1 is ready as master and worker"));
     master.run("kontiki get --raw /api/v1/nodes/debian-1 | grep -q '\"pods\":\"50\"'")?;
     master.run("kontiki image import /mnt/web.tar")?;
@@ -127,7 +127,7 @@ fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
     let has_restarted = format!("test $({main_pid}) != {before}");
     machine.run_until(&format!("{has_restarted}systemctl is-active kontiki"))?;
     // An option of the machine that only the service reads. One of the cluster would be ignored.
-    let option = "--image-credential-provider";
+    let option = "--kubelet-image-credential-provider";
     let failing_start = format!("kontiki up {option}-config missing.yaml {option}-bin-dir /bin");
     let error = refusal(machine, &failing_start);
     assert!(error.contains("did not start") && error.contains("/missing.yaml"));
@@ -135,7 +135,7 @@ fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
     assert!(refusal(machine, "kontiki up --config-dir /srv").contains("runs `kontiki up`"));
     assert_eq!(
         machine.run("cat /etc/kontiki/config.yaml")?,
-        "maxPods: 50\n"
+        "kubelet:\n  maxPods: 50\n"
     );
     machine.run_until("systemctl is-active kontiki")?;
     machine.run("systemctl stop kontiki")?;

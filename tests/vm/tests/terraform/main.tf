@@ -24,8 +24,8 @@ module "cluster" {
   workers     = var.workers
   bootstrap   = { program = "sh bootstrap.sh" }
   config = {
-    time    = { servers = [] }
-    options = { cloudApiUrl = "http://10.0.0.254:5000" }
+    time  = { servers = [] }
+    cloud = { apiURL = "http://10.0.0.254:5000" }
   }
 }
 

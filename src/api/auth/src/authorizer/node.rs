@@ -5,9 +5,10 @@
 //! Follows upstream's "Using Node Authorization". The admission plugin `NodeRestriction` checks the
 //! content of writes.
 
+use kontiki_api::ObjectReader;
+use kontiki_api::field::selector;
 use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
-use kontiki_api::{ObjectReader, field_selector};
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
@@ -333,7 +334,7 @@ fn authorize_pod(
 
 /// Whether the field selector of the request selects this value.
 fn field_selector_requires(attributes: &Attributes<'_>, field: &str, value: &str) -> bool {
-    let selector = field_selector::Selector::parse(attributes.field_selector).unwrap_or_default();
+    let selector = selector::Selector::parse(attributes.field_selector).unwrap_or_default();
     selector.required_value(field) == Some(value)
 }
 

@@ -2,7 +2,8 @@
 //! cannot be understood is left out of the decision, and named in the status.
 
 use kontiki_api::field::Error;
-use kontiki_api::{field_selector, labels, names};
+use kontiki_api::field::selector;
+use kontiki_api::{labels, names};
 use kontiki_model::authorization_v1::{FieldSelectorAttributes, ResourceAttributes};
 use kontiki_model::meta_v1::{FieldSelectorOperator as Operator, FieldSelectorRequirement};
 use kontiki_model::{Field, Report};
@@ -59,13 +60,13 @@ pub(super) fn field_selector(attributes: Field<'_, ResourceAttributes>) -> Strin
         return selector.raw_selector().get().to_owned();
     }
     let terms = selector.requirements().iter().filter_map(term).collect();
-    field_selector::Selector { terms }.to_string()
+    selector::Selector { terms }.to_string()
 }
 
-fn term(requirement: Field<'_, FieldSelectorRequirement>) -> Option<field_selector::Term> {
+fn term(requirement: Field<'_, FieldSelectorRequirement>) -> Option<selector::Term> {
     let (operator, values) = (requirement.operator(), requirement.values());
     let negated = operator.is(Operator::NotIn);
-    (values.len() == 1 && (negated || operator.is(Operator::In))).then(|| field_selector::Term {
+    (values.len() == 1 && (negated || operator.is(Operator::In))).then(|| selector::Term {
         field: requirement.key().get().to_owned(),
         value: values.item(0).get().to_owned(),
         negated,
@@ -78,7 +79,7 @@ pub(super) fn evaluation_error(attributes: Field<'_, ResourceAttributes>) -> Str
     let terms = fields.requirements().iter().filter_map(term);
     let requirements = labels.requirements().iter();
     let known = requirements.filter(|r| r.operator().variant().is_some());
-    let is_field_selector = field_selector::Selector::parse(fields.raw_selector().get()).is_ok();
+    let is_field_selector = selector::Selector::parse(fields.raw_selector().get()).is_ok();
     let is_label_selector = labels::Selector::parse(labels.raw_selector().get()).is_ok();
     let selectors = [
         (fields, is_field_selector, terms.count()),

@@ -1,6 +1,6 @@
 //! Runs the plan against simulated machines, one step of each per second.
 
-use kontiki_json::json;
+use kontiki_config::{KubeletSettings, WaveSize};
 
 use super::*;
 use crate::machine::{AssignmentFailure, StageFailure};
@@ -49,9 +49,9 @@ fn cluster(masters: usize, workers: usize) -> Cluster {
         attempt: 1,
         is_rollout: true,
         is_upgrade: true,
-        limits: RolloutSpec {
-            max_unavailable: 2.into(),
-            ..RolloutSpec::default()
+        limits: RolloutSettings {
+            max_unavailable: WaveSize::Number(2),
+            ..RolloutSettings::default()
         },
         ..Goal::default()
     };
@@ -323,7 +323,7 @@ fn options_that_fail_on_one_machine_do_not_undo_the_rollout() {
     let mut c = cluster(1, 2);
     c.machine("w1")
         .own_options
-        .insert("maxPods".into(), json!(5));
+        .set(KubeletSettings::max_pods, &5);
     while !c.observed("w1").is_on_trial {
         c.step();
     }

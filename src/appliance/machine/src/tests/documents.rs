@@ -4,9 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::InitConfig;
-use crate::diff::{RequiredAction, changes};
-use crate::{MachineConfig, MachineRole, parse};
+use crate::LaunchSpec;
+use kontiki_config::machine::InitConfig;
+use kontiki_config::machine::diff::{RequiredAction, changes};
+use kontiki_config::machine::{MachineConfig, MachineRole, parse};
 
 const PIN: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
@@ -72,7 +73,7 @@ cluster:
   caPin: sha256:ab
 node:
   name: my_node
-  address: 192.0.2.300
+  ip: 192.0.2.300
   labels:
     gpu: true
     node-role.kubernetes.io/worker: ''
@@ -93,9 +94,10 @@ network:
 files:
   - {path: /usr/bin/x, content: x}
   - {path: /var/x, content: x, mode: rwx}
-options:
+kubelet:
   maxPods: many
-  nodeName: x
+options:
+  tlsSan: [x]
 ";
     assert_matches_golden("problems.txt", &format!("{}\n", errors(text).join("\n")));
 }
@@ -176,8 +178,8 @@ fn errors_contain_a_hint() {
             "duplicate link a",
         ),
         (
-            &worker_document("options: {dataDir: /x}\n"),
-            "the node image sets this option",
+            &worker_document("dataDir: /x\n"),
+            "dataDir: the node image sets this",
         ),
         (
             &worker_document("files: [{path: /var/../usr/x, content: x}]\n"),
@@ -204,7 +206,7 @@ fn errors_contain_a_hint() {
 #[test]
 fn the_launch_spec_has_options_token_and_files() {
     let text = std::fs::read_to_string(golden_path("v1.yaml")).expect("a document");
-    let launch = parse(&text).expect("valid").launch_spec();
+    let launch = LaunchSpec::of(&parse(&text).expect("valid"));
     let mut text = format!("kontiki {}\n", launch.arguments.join(" "));
     for (name, value) in &launch.environment {
         text += &format!("{name}={}\n", value.expose());
@@ -228,9 +230,7 @@ fn the_launch_spec_has_options_token_and_files() {
 #[test]
 fn the_command_line_selects_between_joining_and_bootstrapping() {
     let arguments = |text: &str| {
-        parse(text)
-            .expect("valid")
-            .launch_spec()
+        LaunchSpec::of(&parse(text).expect("valid"))
             .arguments
             .join(" ")
     };
@@ -242,7 +242,7 @@ fn the_command_line_selects_between_joining_and_bootstrapping() {
         worker_token: Some("bbbbbb.0123456789abcdef".into()),
         ..InitConfig::default()
     };
-    let first = parse(&master).expect("valid").bootstrap_launch_spec(&init);
+    let first = LaunchSpec::bootstrap(&parse(&master).expect("valid"), &init);
     assert_eq!(first.arguments, ["server"]);
     assert!(first.files[0].content.expose().contains("bbbbbb.0123"));
     let alone =
@@ -255,7 +255,7 @@ fn the_command_line_selects_between_joining_and_bootstrapping() {
 fn a_change_names_its_required_action_and_hides_secrets() {
     let read = |text: &str| -> MachineConfig { parse(text).expect("valid") };
     let old = read(&worker_document("kernel: {sysctls: {vm.swappiness: 10}}\n"));
-    let new = worker_document("kernel: {sysctls: {vm.swappiness: 20}}\noptions: {maxPods: 50}\n");
+    let new = worker_document("kernel: {sysctls: {vm.swappiness: 20}}\nkubelet: {maxPods: 50}\n");
     let new = read(&new.replace("0123456789abcdef\n  caPin", "fedcba9876543210\n  caPin"));
     assert_eq!(changes(&old, &old), []);
     let all = changes(&old, &new);
@@ -265,7 +265,7 @@ fn a_change_names_its_required_action_and_hides_secrets() {
         [
             "cluster.token: a secret → a secret (no action: only used until the machine has joined)",
             "kernel.sysctls.\"vm.swappiness\": \"10\" → \"20\" (the machine has to reboot)",
-            "options.maxPods: unset → 50 (the node's program restarts, pods keep running)",
+            "kubelet.maxPods: unset → 50 (the node's program restarts, pods keep running)",
         ]
     );
     assert_eq!(
@@ -310,13 +310,13 @@ fn the_required_action_is_the_same_for_adding_changing_and_removing_a_field() {
             RequiredAction::Reset,
         ),
         (
-            "node: {address: 192.0.2.7}\n",
-            "node: {address: 192.0.2.8}\n",
+            "node: {ip: 192.0.2.7}\n",
+            "node: {ip: 192.0.2.8}\n",
             RequiredAction::Restart,
         ),
         (
-            "options: {clusterCidr: 10.1.0.0/16}\n",
-            "options: {clusterCidr: 10.2.0.0/16}\n",
+            "network: {podCIDR: 10.1.0.0/16}\n",
+            "network: {podCIDR: 10.2.0.0/16}\n",
             RequiredAction::NewCluster,
         ),
     ] {
@@ -370,22 +370,19 @@ fn links_disks_and_proxies_that_cannot_work_are_refused() {
 #[test]
 fn only_a_worker_in_a_cloud_with_identities_needs_no_token() {
     let document = |fields| worker_document(fields).replace("token: abcdef.0123456789abcdef", "");
-    let on_aws = document("options: {cloud: aws}");
-    let launch = parse(&on_aws).expect("valid").launch_spec();
+    let on_aws = document("cloud: {name: aws}");
+    let launch = LaunchSpec::of(&parse(&on_aws).expect("valid"));
     assert_eq!(
         (&*launch.arguments[0], launch.environment.len()),
         ("join", 0)
     );
     for (text, want) in [
-        (document("options: {cloud: hetzner}"), "cluster.token"),
+        (document("cloud: {name: hetzner}"), "cluster.token"),
         (
             on_aws.replace("role: worker", "role: master"),
             "cluster.token",
         ),
-        (
-            document("options: {cloud: aws}\nnode: {name: a}"),
-            "node.name",
-        ),
+        (document("cloud: {name: aws}\nnode: {name: a}"), "node.name"),
     ] {
         assert!(errors(&text)[0].starts_with(want), "{text}");
     }

@@ -26,7 +26,11 @@ fn candidates(source: ConfigSource, files: &[(&str, &str)]) -> Vec<ConfigCandida
 }
 
 fn node_name(found: &ResolvedConfig) -> Option<&str> {
-    found.config.node.name.as_deref()
+    found
+        .config
+        .settings
+        .value(&kontiki_config::NodeSettings::name)?
+        .as_str()
 }
 
 #[test]

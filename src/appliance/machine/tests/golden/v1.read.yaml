@@ -19,37 +19,6 @@ cluster:
         -----END PRIVATE KEY-----
     masterToken: aaaaaa.0123456789abcdef
     workerToken: bbbbbb.0123456789abcdef
-node:
-  name: m1
-  address: "192.0.2.10"
-  labels:
-    example.com/rack: "7"
-    topology.kubernetes.io/zone: a
-  taints:
-  - key: example.com/gpu
-    value: "true"
-    effect: NoSchedule
-  - key: example.com/slow
-    effect: PreferNoSchedule
-network:
-  links:
-  - name: eth0
-    addresses:
-    - 192.0.2.10/24
-    - 2001:db8::10/64
-    routes:
-    - via: "192.0.2.1"
-    - to: 198.51.100.0/24
-      via: "192.0.2.2"
-      metric: 100
-    mtu: 9000
-  - mac: "52:54:00:12:34:56"
-    dhcp: true
-  nameservers:
-  - "192.0.2.1"
-  - 2001:db8::53
-  searchDomains:
-  - example.com
 disks:
   state: /dev/vdb
 registries:
@@ -85,7 +54,7 @@ files:
 - path: /etc/cni/net.d/10-x.conf
   content: "{}"
   mode: "0600"
-api:
+machineAPI:
   ca: |
     -----BEGIN CERTIFICATE-----
     AAAA
@@ -98,9 +67,42 @@ api:
     -----BEGIN PRIVATE KEY-----
     CCCC
     -----END PRIVATE KEY-----
-options:
-  tlsSan:
+api:
+  names:
   - kubernetes.example.com
-  clusterCidr: 10.1.0.0/16
+kubelet:
   maxPods: 50
-  logLevel: debug
+log:
+  level: debug
+network:
+  links:
+  - addresses:
+    - 192.0.2.10/24
+    - 2001:db8::10/64
+    mtu: 9000
+    name: eth0
+    routes:
+    - via: "192.0.2.1"
+    - metric: 100
+      to: 198.51.100.0/24
+      via: "192.0.2.2"
+  - dhcp: true
+    mac: "52:54:00:12:34:56"
+  nameservers:
+  - "192.0.2.1"
+  - 2001:db8::53
+  podCIDR: 10.1.0.0/16
+  searchDomains:
+  - example.com
+node:
+  ip: "192.0.2.10"
+  labels:
+    example.com/rack: "7"
+    topology.kubernetes.io/zone: a
+  name: m1
+  taints:
+  - effect: NoSchedule
+    key: example.com/gpu
+    value: "true"
+  - effect: PreferNoSchedule
+    key: example.com/slow

@@ -19,7 +19,7 @@ cluster:
     workerToken: bbbbbb.0123456789abcdef
 node:
   name: m1
-  address: 192.0.2.10
+  ip: 192.0.2.10
   labels:
     example.com/rack: "7"
     topology.kubernetes.io/zone: a
@@ -43,6 +43,7 @@ network:
       dhcp: true
   nameservers: [192.0.2.1, "2001:db8::53"]
   searchDomains: [example.com]
+  podCIDR: 10.1.0.0/16
 disks:
   state: /dev/vdb
 registries:
@@ -71,7 +72,7 @@ files:
   - path: /etc/cni/net.d/10-x.conf
     content: "{}"
     mode: "0600"
-api:
+machineAPI:
   ca: |
     -----BEGIN CERTIFICATE-----
     AAAA
@@ -84,8 +85,9 @@ api:
     -----BEGIN PRIVATE KEY-----
     CCCC
     -----END PRIVATE KEY-----
-options:
-  clusterCidr: 10.1.0.0/16
-  tlsSan: [kubernetes.example.com]
+api:
+  names: [kubernetes.example.com]
+kubelet:
   maxPods: 50
-  logLevel: debug
+log:
+  level: debug

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use kontiki_machine::config::InitConfig;
+use kontiki_config::SecretString;
+use kontiki_config::machine::InitConfig;
+use kontiki_machine::boot_entry;
 use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
-use kontiki_machine::{SecretString, boot_entry};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME, SetupCode};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;

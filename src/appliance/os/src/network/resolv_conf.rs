@@ -5,7 +5,7 @@ use std::fs;
 use std::net::IpAddr;
 
 use kontiki_base::Tasks;
-use kontiki_machine::config::NetworkConfig;
+use kontiki_config::machine::NetworkConfig;
 use tokio::sync::watch;
 
 use super::LinkStatuses;

@@ -1,8 +1,8 @@
 //! Unit tests of the matching of links, and of their static and DHCP configuration, with fake
 //! network links.
 
+use kontiki_config::machine::RouteConfig;
 use kontiki_host::HostNetwork;
-use kontiki_machine::config::RouteConfig;
 
 use super::*;
 
@@ -32,7 +32,7 @@ async fn links_are_found_by_name_or_mac_address_or_are_created() {
         let text = format!(
             "{{apiVersion: kontiki.dev/v1, kind: MachineConfig, role: master, cluster: {{init: {{}}}}, network: {{links: [{{{link}}}]}}}}"
         );
-        let config = kontiki_machine::parse(&text).expect(link).network;
+        let config = kontiki_config::machine::parse(&text).expect(link).network;
         let found = find_or_create(&config.links[0], &present_links(), &*host.links).await;
         let found = found.map_or_else(|e| e.to_string(), |(name, _)| name);
         assert!(found.starts_with(want), "{link}: {found}");

@@ -1,4 +1,4 @@
-//! Parses the `AdmissionConfiguration` that `--admission-control-config-file` names. No I/O.
+//! Parses the `AdmissionConfiguration` that `--admission-pod-security` names. No I/O.
 
 use kontiki_api::ObjectReader;
 use kontiki_api::own_kinds::CheckOwnKind;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
+use kontiki_api::field::selector;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::{ApiError, field_selector, labels};
+use kontiki_api::{ApiError, labels};
 use kontiki_json::Value;
 use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ pub(crate) enum ResourceVersionMatch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListOptions {
     pub(crate) labels: labels::Selector,
-    pub(crate) fields: field_selector::Selector,
+    pub(crate) fields: selector::Selector,
     pub(crate) limit: usize,
     /// Whether the client has asked for no pages by a negative limit. `limit` is 0 then.
     pub(crate) has_negative_limit: bool,
@@ -162,9 +163,9 @@ pub(crate) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
 pub(super) fn parse_selectors(
     query: &RequestQuery,
     kind: &Kind,
-) -> Result<(labels::Selector, field_selector::Selector), ApiError> {
+) -> Result<(labels::Selector, selector::Selector), ApiError> {
     let labels = labels::Selector::parse(query.get("labelSelector"))?;
-    let mut fields = field_selector::Selector::parse(query.get("fieldSelector"))?;
+    let mut fields = selector::Selector::parse(query.get("fieldSelector"))?;
     fields
         .terms
         .retain(|term| !(term.field.is_empty() && term.value.is_empty()));

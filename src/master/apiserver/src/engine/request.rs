@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use http::Method;
-use kontiki_api::{ApiError, Resource, field_selector, go_duration, names};
+use kontiki_api::field::selector;
+use kontiki_api::{ApiError, Resource, go_duration, names};
 use kontiki_auth::authorizer::Attributes;
 use percent_encoding::percent_decode_str;
 
@@ -169,7 +170,7 @@ impl ResourcePath {
         if !matches!(verb, "list" | "watch") || !self.name.is_empty() || field_selector.is_empty() {
             return None;
         }
-        let selector = field_selector::Selector::parse(field_selector).ok()?;
+        let selector = selector::Selector::parse(field_selector).ok()?;
         let name = selector.required_value("metadata.name")?;
         names::path_segment_errors(name)
             .is_empty()

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use kontiki_api::field::selector;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::{ApiError, Reason, field_selector, labels};
+use kontiki_api::{ApiError, Reason, labels};
 use kontiki_raft::Store;
 
 use super::Engine;
@@ -33,7 +34,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WatchOptions {
     pub(crate) labels: labels::Selector,
-    pub(crate) fields: field_selector::Selector,
+    pub(crate) fields: selector::Selector,
     /// `None` starts with the newest state.
     pub(crate) revision: Option<u64>,
     pub(crate) bookmarks: bool,

@@ -96,7 +96,7 @@ impl ClusterController {
                 match self.update_machine(machine, actions).await {
                     Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
                     Err(e) => {
-                        tracing::warn!(error = error_chain(&e), "a Machine is not up to date")
+                        tracing::warn!(error = error_chain(&e), "a Machine is not up to date");
                     }
                     Ok(()) => {}
                 }

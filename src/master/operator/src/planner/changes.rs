@@ -91,8 +91,9 @@ impl GoalChooser {
             ..
         } = *inventory;
         let current = &record.current;
-        let settings = config.spec.settings.with_fixed_fields_of(&current.settings);
-        if let Err(error) = current.settings.check_fixed_fields(&settings) {
+        let settings = config.spec.settings.clone().or(&current.settings.fixed());
+        if let Err(errors) = current.settings.check_fixed(&settings) {
+            let error = errors.below("spec");
             return Continue(Some(Obstacle::FixedField { error }));
         }
         if let Some(name) = settings

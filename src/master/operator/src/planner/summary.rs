@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use kontiki_api::conditions;
 use kontiki_cluster::rollout::Outcome;
-use kontiki_cluster::{CaStatus, ClusterConfig, ClusterStatus, Settings, reason, some_of};
+use kontiki_cluster::{CaStatus, ClusterConfig, ClusterStatus, reason, some_of};
+use kontiki_config::FieldErrors;
 
 use super::plan::Inventory;
 use crate::record::Record;
@@ -17,7 +18,7 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(5);
 /// What keeps the cluster from its spec, apart from the machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    FixedField { error: String },
+    FixedField { error: FieldErrors },
     MissingSecret { name: String },
     UpgradeChecks { findings: String },
     NotPrepared { error: String },
@@ -30,7 +31,7 @@ pub(super) enum Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::FixedField { error } => f.write_str(error),
+            Self::FixedField { error } => write!(f, "{error}"),
             Self::MissingSecret { name } => write!(
                 f,
                 "there is no Secret kube-system/{name} with the keys username and password"
@@ -97,7 +98,7 @@ pub(super) fn cluster_status(
         target_version: target.filter(|version| *version != record.current.version),
         finalized_version: record.finalized.clone(),
         snapshot: record.snapshot.clone(),
-        fixed: Settings::default().with_fixed_fields_of(&record.current.settings),
+        fixed: record.current.settings.fixed(),
         ca: CaStatus {
             generation: ca.generation,
             pin: ca.pin.clone(),

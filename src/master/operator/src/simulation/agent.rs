@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::conditions::Condition;
-use kontiki_cluster::checks::{CheckFailure, HealthCheck};
+use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
     Assignment, AssignmentFailure, Machine, MachineCertificate, MachineStatus, Observed,
     RevocationObject,
 };
+use kontiki_config::HealthCheck;
+use kontiki_config::machine::MachineRole;
 use kontiki_join::rotation::{is_ca_replaced, is_ca_withdrawn};
-use kontiki_machine::MachineRole;
 use kontiki_updater::planner::{
     Acceptance, AgentAction, AgentPlanner, Running, StartAction, StartFacts, TrialFacts,
     TrialProblem, TrialVerdict, UndoReason, staged_release,
@@ -114,7 +115,7 @@ impl World {
         let running = stored.unwrap();
         self.check_program(index, &program)?;
         let mut effects = Effect::all_of(&program, &running.settings);
-        effects.push(Effect::of(running.assignment.options.get(OWN_OPTION)));
+        effects.push(Effect::of(running.assignment.options.value(&OWN_OPTION)));
         self.trace(format_args!(
             "{} starts {program} {effects:?}, CA {} {:?}",
             self.hosts[index].name,
@@ -292,7 +293,7 @@ impl World {
         let differs = old.settings != new.settings
             || old.assignment.options != new.assignment.options
             || old.cas.keys != new.cas.keys;
-        match running.accept(&new.assignment, Vec::new(), Ok(differs)) {
+        match running.accept(&new.assignment, Ok(differs)) {
             Acceptance::Refuse(why) => host.planner.refuse(&new.assignment, &why),
             Acceptance::Adopt => {
                 let running = Rc::new(new);

@@ -163,7 +163,7 @@ impl World {
             .store
             .machines
             .values()
-            .any(|m| Effect::of(m.spec.options.get(OWN_OPTION)) != Effect::Good);
+            .any(|m| Effect::of(m.spec.options.value(&OWN_OPTION)) != Effect::Good);
         let is_undisturbed =
             self.history.disturbed_until < began && is_good(&old.current) && !has_bad_options;
         let kind = match () {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::object::time_text;
-use kontiki_cluster::checks::{HealthCheck, HealthReport};
+use kontiki_cluster::checks::HealthReport;
 use kontiki_cluster::gate::Verdict;
 use kontiki_cluster::health::{NodeAnswer, ProbeResult};
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::DrainState;
 use kontiki_cluster::{Machine, MachineStatus, RevocationObject, UP_TO_DATE};
+use kontiki_config::HealthCheck;
 use kontiki_json::{Value, from_value, json};
 use kontiki_raft::{Member, MemberRole, MemberStatus};
 use kontiki_reconcile::views::NodeView;

@@ -2,8 +2,10 @@
 
 use std::sync::LazyLock;
 
-use kontiki_cluster::checks::{CheckFailure, HealthCheck};
+use super::world::OWN_OPTION;
+use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{AssignmentFailure, MachineStatus, Observed, StageFailure};
+use kontiki_config::HealthCheck;
 use kontiki_json::{from_value, json};
 
 use super::world::Lie;
@@ -34,7 +36,9 @@ impl Lie {
         let message = "it lies".to_owned();
         match self {
             Lie::FlappingOptions => {
-                report.options.insert("lie".into(), (step % 2).into());
+                report
+                    .options
+                    .set_value(&OWN_OPTION, Some((step % 2 * 10).into()));
                 report.profile = "other".into();
             }
             Lie::FlappingTrial => report.is_on_trial = step.is_multiple_of(2),

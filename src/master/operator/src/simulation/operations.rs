@@ -3,9 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kontiki_cluster::{
-    ClusterConfig, REMOVE_ANNOTATION, RETRY_ANNOTATION, Settings, admission, is_older,
-};
+use kontiki_cluster::{ClusterConfig, REMOVE_ANNOTATION, RETRY_ANNOTATION, admission, is_older};
+use kontiki_config::Settings;
 use kontiki_json::{from_value, json};
 use kontiki_pki::RevocationList;
 use kontiki_raft::Revision;
@@ -139,15 +138,18 @@ impl World {
             }
             _ if self.leader.is_none() => return Ok(false),
             Operation::Settings => {
-                let path = self.pick(&[SHARED_SETTING, MASTER_SETTING]);
+                let path = self.pick(&[*SHARED_SETTING, *MASTER_SETTING]);
                 self.count(format_args!("setting: {effect:?}"));
-                return Ok(self.edit(|c| c.spec.settings.set(path, Some(value.into()))));
+                return Ok(self.edit(|c| c.spec.settings.set_value(&path, Some(value.into()))));
             }
             Operation::OwnOptions => {
                 let Some(machine) = self.machine_mut(index) else {
                     return Ok(false);
                 };
-                machine.spec.options.insert(OWN_OPTION.into(), value.into());
+                machine
+                    .spec
+                    .options
+                    .set_value(&OWN_OPTION, Some(value.into()));
             }
             Operation::Upgrade => {
                 return Ok(self.ask_for(Some(format!("{serial}.0.{}", effect as u8))));

@@ -137,9 +137,9 @@ impl World {
             let has_failed = conditions::find(&machine.status.conditions, UP_TO_DATE)
                 .is_some_and(|c| c.reason == "Failed");
             if (has_failed || health.contains(name))
-                && Effect::of(machine.spec.options.get(OWN_OPTION)) != Effect::Good
+                && Effect::of(machine.spec.options.value(&OWN_OPTION)) != Effect::Good
             {
-                self.machine_mut(index)?.spec.options.remove(OWN_OPTION);
+                self.machine_mut(index)?.spec.options.remove(&OWN_OPTION);
                 self.disturb(60);
                 return Some("correct own options");
             }
@@ -162,8 +162,8 @@ impl World {
         if (is_undone || is_harmed) && !Effect::all_of(version, &config.spec.settings).is_empty() {
             let serial = self.next_serial();
             self.edit(|c| {
-                for path in [SHARED_SETTING, MASTER_SETTING] {
-                    c.spec.settings.set(path, None);
+                for path in [*SHARED_SETTING, *MASTER_SETTING] {
+                    c.spec.settings.set_value(&path, None);
                 }
             });
             self.ask_for(

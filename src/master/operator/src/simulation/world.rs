@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::conditions::{self, Condition};
-use kontiki_cluster::checks::HealthCheck;
 use kontiki_cluster::health::ClusterHealth;
-use kontiki_cluster::{
-    Assignment, AssignmentFailure, ClusterConfig, Machine, RevocationObject, Settings,
-};
+use kontiki_cluster::{Assignment, AssignmentFailure, ClusterConfig, Machine, RevocationObject};
+use kontiki_config::HealthCheck;
+use kontiki_config::Settings;
+use kontiki_config::{AuditSettings, Key, KubeletSettings, NetworkSettings};
 use kontiki_json::Value;
 use kontiki_pki::Revocation;
 use kontiki_reconcile::views::NodeView;
@@ -27,9 +27,9 @@ use crate::record::{ClusterState, Record};
 pub(super) type Checked<T = ()> = Result<T, String>;
 
 /// A setting of all machines, one of the masters, and an option of one machine.
-pub(super) const SHARED_SETTING: &str = "network.ingressHTTPPort";
-pub(super) const MASTER_SETTING: &str = "audit.maxBackups";
-pub(super) const OWN_OPTION: &str = "maxPods";
+pub(super) const SHARED_SETTING: Key<u16> = NetworkSettings::ingress_http_port;
+pub(super) const MASTER_SETTING: Key<u32> = AuditSettings::max_backups;
+pub(super) const OWN_OPTION: Key<u32> = KubeletSettings::max_pods;
 
 /// What a value or a release does. It is the last digit of the value or of the version.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -61,8 +61,8 @@ impl Effect {
     pub(super) fn all_of(version: &str, settings: &Settings) -> Vec<Effect> {
         let mut all = vec![
             Self::of_release(version),
-            Self::of(settings.get(SHARED_SETTING)),
-            Self::of(settings.get(MASTER_SETTING)),
+            Self::of(settings.value(&SHARED_SETTING)),
+            Self::of(settings.value(&MASTER_SETTING)),
         ];
         all.retain(|effect| *effect != Self::Good);
         all
@@ -265,7 +265,7 @@ impl World {
         let wave = world.pick(&[1, 2]);
         let spec = &mut Rc::make_mut(&mut world.store.config).spec;
         spec.version = Some("1.0.0".into());
-        spec.rollout.max_unavailable = wave.into();
+        spec.rollout.max_unavailable = kontiki_config::WaveSize::Number(wave);
         spec.rollout.trial_seconds = 30;
         spec.rollout.soak_seconds = 5;
         spec.rollout.drain_timeout_seconds = 60;
@@ -399,7 +399,7 @@ impl World {
     pub(super) fn faults_of(&self, index: usize) -> Vec<HealthCheck> {
         let host = &self.hosts[index];
         let leader = self.leader.and_then(|l| self.hosts[l].process.as_ref());
-        let remote = leader.map(|p| Effect::of(p.running.settings.get(MASTER_SETTING)));
+        let remote = leader.map(|p| Effect::of(p.running.settings.value(&MASTER_SETTING)));
         let has = |effect| host.has(effect) || remote == Some(effect);
         let mut faults = Vec::new();
         if !self.is_connected(index) {

@@ -109,7 +109,7 @@ fn vxlan_and_host_gw_use_one_transport_for_all_nodes() {
         ["10.244.0.0/16", "10.244.3.0/24 via 192.0.2.3 eth0"]
     );
     let why = plan.excluded_nodes["n2"].to_string();
-    assert!(why.contains("--pod-network-mode vxlan"), "{why}");
+    assert!(why.contains("--network-mode vxlan"), "{why}");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn the_oldest_node_keeps_an_overlapping_range() {
     assert!(
         p.excluded_nodes["n4"]
             .to_string()
-            .contains("--cluster-cidr")
+            .contains("--network-pod-cidr")
     );
     assert_eq!(main_routes(&p).len(), 2, "its own range and that of n2");
 

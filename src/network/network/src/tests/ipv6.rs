@@ -3,9 +3,10 @@
 
 use std::net::IpAddr;
 
-use crate::{NetworkConfig, NetworkMode, NodeIpAndCidrs, cleanup};
+use crate::{NetworkConfig, NodeIpAndCidrs, cleanup};
 use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, IpFamily, Tasks, ip};
+use kontiki_config::NetworkMode;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_json::{Value, json};

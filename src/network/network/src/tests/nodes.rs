@@ -13,9 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::node_view::MTU_ANNOTATION;
-use crate::{NetworkConfig, NetworkMode, VXLAN_LINK, WIREGUARD_LINK, cleanup};
+use crate::{NetworkConfig, VXLAN_LINK, WIREGUARD_LINK, cleanup};
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
+use kontiki_config::NetworkMode;
 use kontiki_host::HostNetwork;
 use kontiki_host::gateway_source::GATEWAY_PROXY_ID;
 use kontiki_host::testing::NetworkNamespace;

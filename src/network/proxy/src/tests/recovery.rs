@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use crate::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMode};
+use crate::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily};
 use kontiki_api::catalogue::known;
 use kontiki_base::testing::Wait;
 use kontiki_base::{IpFamily, Metrics, Tasks};
+use kontiki_config::ProxyMode;
 use kontiki_host::{HostNetwork, Nft, Sysctls, UdpFlow};
 use kontiki_json::json;
 use kontiki_reconcile::fake::FakeApi;

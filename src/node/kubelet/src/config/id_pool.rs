@@ -1,11 +1,10 @@
 //! [`IdPool`]: the host UIDs and GIDs that are mapped into the user namespaces of pods. Reads
 //! `/etc/subuid` and `/etc/subgid`.
 
+use kontiki_config::IDS_PER_POD_MIN;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The minimum and default number of IDs for each pod: images use IDs up to 65535.
-pub const IDS_PER_POD_MIN: u32 = 65_536;
 /// The user whose subordinate IDs are the pool.
 const USER: &str = "kubelet";
 

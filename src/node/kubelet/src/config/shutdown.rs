@@ -3,6 +3,11 @@
 
 use std::time::Duration;
 
+use kontiki_config::KubeletSettings;
+
+/// The priority from which pods are critical (`system-cluster-critical`).
+const CRITICAL_PRIORITY: i64 = 2_000_000_000;
+
 /// The shutdown grace period of pods from one priority up to the priority of the next group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShutdownGroup {
@@ -13,6 +18,40 @@ pub struct ShutdownGroup {
     pub grace_period: Duration,
 }
 
-/// The groups in termination order. If the list is empty, pods are not terminated at shutdown: they
-/// are killed with the machine and restarted after the next boot.
-pub type ShutdownGroups = Vec<ShutdownGroup>;
+impl ShutdownGroup {
+    /// The groups in termination order. If there are none, pods are not terminated at shutdown:
+    /// they are killed with the machine and restarted after the next boot.
+    pub fn all(settings: &KubeletSettings) -> Vec<ShutdownGroup> {
+        let by_priority = settings.shutdown_grace_period_by_pod_priority.iter();
+        let mut all = Vec::from_iter(by_priority.map(|(p, period)| (i64::from(*p), *period)));
+        let total = settings.shutdown_grace_period;
+        if all.is_empty() && !total.is_zero() {
+            let critical = settings.shutdown_grace_period_critical_pods;
+            all = vec![
+                (0, total.saturating_sub(critical)),
+                (CRITICAL_PRIORITY, critical),
+            ];
+        }
+        let group = |(priority, grace_period)| ShutdownGroup {
+            priority,
+            grace_period,
+        };
+        all.into_iter().map(group).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn critical_pods_get_the_end_of_the_grace_period() {
+        let mut settings = KubeletSettings::default();
+        assert_eq!(ShutdownGroup::all(&settings), []);
+        settings.shutdown_grace_period = Duration::from_secs(30);
+        settings.shutdown_grace_period_critical_pods = Duration::from_secs(10);
+        let groups = ShutdownGroup::all(&settings).into_iter();
+        let groups = Vec::from_iter(groups.map(|g| (g.priority, g.grace_period.as_secs())));
+        assert_eq!(groups, [(0, 20), (CRITICAL_PRIORITY, 10)]);
+    }
+}

@@ -1,5 +1,7 @@
-//! [`SysctlAllowlist`]: the kernel parameters that pods may set, as in
+//! The kernel parameters that pods may set, as in
 //! <https://kubernetes.io/docs/tasks/administer-cluster/sysctl-cluster/>. No I/O.
+
+use kontiki_config::forms::{dotted_sysctl, sysctl_namespace};
 
 /// Parameters with which a pod affects neither the node nor other pods.
 const SAFE: [&str; 12] = [
@@ -17,15 +19,6 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// The error for a pattern that matches sysctls which are not namespaced.
-#[derive(Debug, thiserror::Error)]
-#[error("the sysctls {0:?} are not known to be namespaced")]
-pub struct NotNamespaced(String);
-
-/// The safe sysctls, plus the unsafe sysctls that the node allows.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SysctlAllowlist(Vec<String>);
-
 /// The namespaces that a pod shares with the host.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HostNamespaces {
@@ -33,73 +26,28 @@ pub(crate) struct HostNamespaces {
     pub(crate) ipc: bool,
 }
 
-/// Converts a name to the dotted form. If slashes separate the parts, dots belong to a part, as in
-/// `net/ipv4/conf/eth0.7/rp_filter`.
-pub(crate) fn to_dotted_name(name: &str) -> String {
-    if name.chars().find(|c| matches!(c, '.' | '/')) != Some('/') {
-        return name.to_owned();
-    }
-    let swap = |c| match c {
-        '.' => '/',
-        '/' => '.',
-        other => other,
+/// Returns the reason why a pod must not set a sysctl, if any, given the namespaces that it
+/// shares with the host. `allowed` has further names, or prefixes followed by `*`.
+pub(crate) fn rejection_reason(
+    allowed: &[String],
+    name: &str,
+    host: HostNamespaces,
+) -> Option<String> {
+    let name = dotted_sysctl(name);
+    let matches = |pattern: &String| match pattern.strip_suffix('*') {
+        Some(start) => name.starts_with(start),
+        None => *pattern == name,
     };
-    name.chars().map(swap).collect()
-}
-
-/// Returns the kind of namespace that isolates a sysctl, as upstream's messages name it.
-fn namespace(name: &str) -> Option<&'static str> {
-    let ipc_prefixes = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
-    if name.starts_with("net.") {
-        Some("Net")
+    if !SAFE.contains(&name.as_str()) && !allowed.iter().any(matches) {
+        return Some(format!("{name:?} not allowlisted"));
+    }
+    let kind = sysctl_namespace(&name)?;
+    let is_shared = if kind == "Net" {
+        host.network
     } else {
-        ipc_prefixes
-            .iter()
-            .any(|p| name.starts_with(p))
-            .then_some("IPC")
-    }
-}
-
-impl SysctlAllowlist {
-    /// Creates an allowlist with additional sysctl names, or prefixes followed by `*`.
-    ///
-    /// # Errors
-    /// A pattern is not in a network or IPC namespace.
-    pub fn new(patterns: &[String]) -> Result<SysctlAllowlist, NotNamespaced> {
-        let checked = patterns.iter().map(|pattern| {
-            let pattern = to_dotted_name(pattern);
-            match namespace(&pattern) {
-                Some(_) => Ok(pattern),
-                None => Err(NotNamespaced(pattern)),
-            }
-        });
-        checked.collect::<Result<_, _>>().map(SysctlAllowlist)
-    }
-
-    /// The patterns that are allowed in addition to the safe sysctls.
-    pub fn patterns(&self) -> &[String] {
-        &self.0
-    }
-
-    /// Returns the reason why a pod must not set a sysctl, if any, given the namespaces that it
-    /// shares with the host.
-    pub(crate) fn rejection_reason(&self, name: &str, host: HostNamespaces) -> Option<String> {
-        let name = to_dotted_name(name);
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => *pattern == name,
-        };
-        if !SAFE.contains(&name.as_str()) && !self.0.iter().any(matches) {
-            return Some(format!("{name:?} not allowlisted"));
-        }
-        let kind = namespace(&name)?;
-        let is_shared = if kind == "Net" {
-            host.network
-        } else {
-            host.ipc
-        };
-        is_shared.then(|| format!("{name:?} not allowed with host {kind} enabled"))
-    }
+        host.ipc
+    };
+    is_shared.then(|| format!("{name:?} not allowed with host {kind} enabled"))
 }
 
 #[cfg(test)]
@@ -108,8 +56,7 @@ mod tests {
 
     #[test]
     fn only_listed_parameters_of_the_pods_own_namespaces_are_allowed() {
-        let list = SysctlAllowlist::new(&["kernel.msg*".into(), "net/core/somaxconn".into()]);
-        let list = list.expect("namespaced");
+        let list = ["kernel.msg*".into(), "net.core.somaxconn".into()];
         let isolated = HostNamespaces {
             network: false,
             ipc: false,
@@ -123,19 +70,17 @@ mod tests {
             "kernel.msgmax",
             "net.core.somaxconn",
         ] {
-            assert_eq!(list.rejection_reason(name, isolated), None, "{name}");
+            assert_eq!(rejection_reason(&list, name, isolated), None, "{name}");
         }
         assert_eq!(
-            list.rejection_reason("kernel.shmmax", isolated).as_deref(),
+            rejection_reason(&list, "kernel.shmmax", isolated).as_deref(),
             Some(r#""kernel.shmmax" not allowlisted"#)
         );
         assert_eq!(
-            list.rejection_reason("net.ipv4.tcp_rmem", host_network)
-                .as_deref(),
+            rejection_reason(&list, "net.ipv4.tcp_rmem", host_network).as_deref(),
             Some(r#""net.ipv4.tcp_rmem" not allowed with host Net enabled"#)
         );
-        assert_eq!(list.rejection_reason("kernel.msgmax", host_network), None);
-        assert!(SysctlAllowlist::new(&["kernel.*".into()]).is_err());
-        assert_eq!(to_dotted_name("net/conf/eth0.7/x"), "net.conf.eth0/7.x");
+        assert_eq!(rejection_reason(&list, "kernel.msgmax", host_network), None);
+        assert_eq!(dotted_sysctl("net/conf/eth0.7/x"), "net.conf.eth0/7.x");
     }
 }

@@ -142,7 +142,11 @@ pub(super) fn nothing_is_left(node: &FaultyNode) -> Result<(), String> {
     )?;
     let root = &node.config.root_dir;
     let staging = root.join("plugins/kubernetes.io/csi").join(DRIVER_NAME);
-    for dir in [&root.join("pods"), &node.config.pod_logs_dir, &staging] {
+    for dir in [
+        &root.join("pods"),
+        &node.config.settings.pod_logs_dir,
+        &staging,
+    ] {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         expect_none("directories", entries.map(|e| e.path()))?;
     }

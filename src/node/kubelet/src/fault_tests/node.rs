@@ -56,7 +56,7 @@ impl FaultyNode {
         let mut config = testing::config();
         config.cri_socket = dir.path().join("cri.sock");
         config.root_dir = dir.path().join("kubelet");
-        config.pod_logs_dir = dir.path().join("logs");
+        config.settings.pod_logs_dir = dir.path().join("logs");
         let (api, faults) = (FakeApi::default(), SeededFaults::new(seed));
         pods::create_volume_sources(&api);
         let api_faults = faults.clone();

@@ -10,13 +10,13 @@ use kontiki_reconcile::events::ObjectRef;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::config::ImageGcConfig;
 use crate::metrics::ReasonLabel;
 use crate::node::host_stats::{FileSystemStats, HostStats};
 use crate::pod::view::volume::VolumeSource;
 use crate::pod::view::{Pod, PodLister};
 use crate::pod::workers::WorkerContext;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
+use kontiki_config::KubeletSettings;
 
 /// How often the file system of the images is checked.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -119,12 +119,13 @@ fn unused_images(
 
 /// Returns the number of bytes to free if the usage of the image file system exceeds the high
 /// threshold.
-fn excess_bytes(config: &ImageGcConfig, fs: &FileSystemStats) -> Option<u64> {
+fn excess_bytes(config: &KubeletSettings, fs: &FileSystemStats) -> Option<u64> {
     let available = fs.available_bytes.min(fs.capacity_bytes);
     let share = |percent: u64| fs.capacity_bytes / 100 * percent;
     let is_full = fs.capacity_bytes > 0
-        && available <= share(100 - u64::from(config.high_threshold_percent.min(100)));
-    let target_available_bytes = share(100 - u64::from(config.low_threshold_percent.min(100)));
+        && available <= share(100 - u64::from(config.image_gc_high_threshold_percent.min(100)));
+    let target_available_bytes =
+        share(100 - u64::from(config.image_gc_low_threshold_percent.min(100)));
     is_full.then(|| target_available_bytes.saturating_sub(available))
 }
 
@@ -148,7 +149,7 @@ impl ImageGc {
 
     /// Starts to check the file system of the images periodically.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
-        if self.context.config.image_gc.high_threshold_percent >= 100 {
+        if self.context.config.settings.image_gc_high_threshold_percent >= 100 {
             return;
         }
         let gc = self.clone();
@@ -205,7 +206,7 @@ impl ImageGc {
         let directory = self.directory().await;
         let directory = directory.ok_or("the runtime does not report its file system")?;
         let fs = self.host.file_system(&directory).unwrap_or_default();
-        let Some(excess) = excess_bytes(&self.context.config.image_gc, &fs) else {
+        let Some(excess) = excess_bytes(&self.context.config.settings, &fs) else {
             return Ok(());
         };
         let freed = self.remove(unused, excess).await;
@@ -251,7 +252,7 @@ impl ImageGc {
         let recorded = config.pinned_images_dir.as_deref().map(read_pinned_names);
         let pinned = config.pinned_images.iter().chain(recorded.iter().flatten());
         names.extend(pinned.map(String::as_str));
-        let (min_age, now) = (config.image_gc.min_age, Instant::now());
+        let (min_age, now) = (config.settings.image_minimum_gc_age, Instant::now());
         let records = &mut self.records.lock();
         Ok(unused_images(records, &images, &ids, &names, min_age, now))
     }
@@ -365,7 +366,7 @@ mod tests {
             available_bytes,
             ..FileSystemStats::default()
         };
-        let config = ImageGcConfig::default();
+        let config = KubeletSettings::default();
         assert_eq!(excess_bytes(&config, &fs(151)), None);
         assert_eq!(excess_bytes(&config, &fs(150)), Some(50));
         assert_eq!(excess_bytes(&config, &FileSystemStats::default()), None);
@@ -378,7 +379,7 @@ mod tests {
         std::fs::write(dir.path().join("record"), "web:1@sha256:a").expect("written");
         let kubelet = TestKubelet::start_with(|config| {
             config.pinned_images_dir = Some(dir.path().into());
-            config.image_gc.min_age = Duration::ZERO;
+            config.settings.image_minimum_gc_age = Duration::ZERO;
         });
         let images = vec![image("a", "example.com/a:1"), image("b", "example.com/b:1")];
         kubelet.runtime.set_images(images);

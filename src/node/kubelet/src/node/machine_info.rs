@@ -7,10 +7,10 @@ use std::path::Path;
 use kontiki_host::cgroups::CgroupLimits;
 
 use crate::config::KubeletConfig;
-use crate::config::threshold::Signal;
 use crate::node::host_stats::{HostStats, KernelStats, proc_field};
 use crate::pod::view::resources::milli_cpu_to_shares;
 use crate::resources::huge_pages::HugePagePools;
+use kontiki_config::Signal;
 
 /// Facts about the machine that do not change until a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,17 +108,17 @@ impl MachineInfo {
 
     /// The CPU that pods can request, in thousandths of a core.
     pub fn allocatable_cpu_millis(&self, config: &KubeletConfig) -> i64 {
-        (i64::from(self.cpus) * 1000 - config.reserved.cpu_millis).max(0)
+        (i64::from(self.cpus) * 1000 - config.settings.reserved().cpu_millis).max(0)
     }
 
     /// The allocatable memory: the capacity minus the reservations and the hard eviction threshold.
     pub fn allocatable_memory_bytes(&self, config: &KubeletConfig) -> i64 {
         let threshold = config
-            .eviction
+            .settings
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
         (self.memory_bytes
             - self.huge_pages.total_bytes()
-            - config.reserved.memory_bytes
+            - config.settings.reserved().memory_bytes
             - threshold)
             .max(0)
     }
@@ -126,26 +126,32 @@ impl MachineInfo {
     /// The local storage that pods can request.
     pub fn allocatable_storage_bytes(&self, config: &KubeletConfig) -> i64 {
         let threshold = config
-            .eviction
+            .settings
             .hard_threshold(Signal::NodeFsAvailable, self.disk_bytes);
-        (self.disk_bytes - config.reserved.storage_bytes - threshold).max(0)
+        (self.disk_bytes - config.settings.reserved().storage_bytes - threshold).max(0)
     }
 
     /// The PID limit of one pod, so that a fork bomb cannot starve other pods.
     pub fn pod_pids_max(&self, config: &KubeletConfig) -> Option<u64> {
-        let max = config.pod_pids_max.unwrap_or(self.pids_max / 4);
+        let max = config
+            .settings
+            .pod_pids_limit
+            .map_or(self.pids_max / 4, u64::from);
         Some(max).filter(|max| *max > 0)
     }
 
     /// The limits of the parent cgroup of all pods.
     pub fn pods_cgroup_limits(&self, config: &KubeletConfig) -> CgroupLimits {
-        let memory = (self.memory_bytes - config.reserved.memory_bytes).max(0);
+        let memory = (self.memory_bytes - config.settings.reserved().memory_bytes).max(0);
         let shares = milli_cpu_to_shares(self.allocatable_cpu_millis(config));
         CgroupLimits {
             cpu_shares: u64::try_from(shares).ok(),
             memory_max_bytes: u64::try_from(memory).ok().filter(|m| *m > 0),
-            pids_max: Some(self.pids_max.saturating_sub(config.reserved.pids))
-                .filter(|max| config.reserved.pids > 0 && *max > 0),
+            pids_max: Some(
+                self.pids_max
+                    .saturating_sub(config.settings.reserved().pids.unsigned_abs()),
+            )
+            .filter(|max| config.settings.reserved().pids > 0 && *max > 0),
             ..CgroupLimits::default()
         }
     }

@@ -31,11 +31,10 @@ fn by_group(groups: &[ShutdownGroup], pods: Vec<ActivePod>) -> Vec<Vec<ActivePod
 /// terminated or their grace periods have expired, or early if the token is cancelled.
 pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
     let context = &workers.context;
-    let mut groups = context.config.shutdown_groups.clone();
+    let groups = ShutdownGroup::all(&context.config.settings);
     if groups.is_empty() {
         return;
     }
-    groups.sort_by_key(|g| g.priority);
     tracing::info!("the node is shutting down, terminating its pods");
     let node = ObjectRef::node(&context.config.node_name);
     let message = "Shutdown manager detected shutdown event";
@@ -74,11 +73,10 @@ mod tests {
     use kontiki_json::json;
 
     use super::*;
-    use crate::config::ShutdownGroups;
     use crate::runtime::runtime_status::PodRuntimeStatus;
     use crate::testing::kubelet::TestKubelet;
 
-    fn groups(all: &[(i64, u64)]) -> ShutdownGroups {
+    fn groups(all: &[(i64, u64)]) -> Vec<ShutdownGroup> {
         let group = |(priority, seconds): &(i64, u64)| ShutdownGroup {
             priority: *priority,
             grace_period: Duration::from_secs(*seconds),
@@ -102,7 +100,8 @@ mod tests {
 
     #[tokio::test]
     async fn pods_terminate_with_upstreams_reason_and_new_pods_are_rejected() {
-        let kubelet = TestKubelet::start_with(|c| c.shutdown_groups = groups(&[(0, 20)]));
+        let kubelet =
+            TestKubelet::start_with(|c| c.settings.shutdown_grace_period = Duration::from_secs(20));
         // The empty objects are extra fields for the pod's spec and for its only container.
         kubelet.put_pod("p", json!({}), &json!({}));
         kubelet

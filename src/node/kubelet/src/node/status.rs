@@ -105,7 +105,7 @@ fn status(
             "cpu": Quantity::from_millis(cpu_millis).to_string(),
             "memory": format!("{}Ki", memory_bytes / 1024),
             "ephemeral-storage": disk.to_string(),
-            "pods": config.pods_max.to_string(),
+            "pods": config.settings.max_pods.to_string(),
         });
         for (page_bytes, bytes) in &machine.huge_pages.bytes_by_page_size {
             let name = huge_pages::resource_name(*page_bytes);
@@ -556,7 +556,7 @@ mod tests {
         let mut config = testing::config();
         config.cri_socket = dir.path().join("cri.sock");
         config.root_dir = dir.path().join("kubelet");
-        config.pod_logs_dir = dir.path().join("logs");
+        config.settings.pod_logs_dir = dir.path().join("logs");
         FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
         let (api, metrics, tasks) = (FakeApi::default(), Metrics::default(), Tasks::default());
         let informers = api.informers(&tasks);
@@ -595,8 +595,11 @@ mod tests {
     #[test]
     fn the_status_has_the_allocatable_resources() {
         let mut config = testing::config();
-        (config.reserved.cpu_millis, config.reserved.memory_bytes) = (100, 1 << 20);
-        config.reserved.storage_bytes = 200;
+        (
+            config.settings.kube_reserved.cpu_millis,
+            config.settings.kube_reserved.memory_bytes,
+        ) = (100, 1 << 20);
+        config.settings.kube_reserved.storage_bytes = 200;
         let machine = MachineInfo {
             cpus: 2,
             memory_bytes: 107 << 20,

@@ -49,7 +49,7 @@ fn shortages(
             "pods",
             1,
             i64::try_from(active.len()).unwrap_or(i64::MAX),
-            i64::from(config.pods_max),
+            i64::from(config.settings.max_pods),
         ),
         (
             "cpu",

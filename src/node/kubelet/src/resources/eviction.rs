@@ -1,6 +1,6 @@
 //! The eviction manager: protects the node when memory, disk space or PIDs run out.
 //!
-//! Every ten seconds it reads the signals ([`threshold::Signal`]), which takes microseconds. It
+//! Every ten seconds it reads the signals ([`Signal`]), which takes microseconds. It
 //! measures pods only when a threshold is met: it first removes deleted local volumes, dead
 //! containers and unused images, and then evicts one pod at a time ([`rank`]). Pods that exceed a
 //! limit of their own local storage are evicted too ([`local_storage`]).
@@ -18,7 +18,7 @@ use kontiki_reconcile::ObjectRef;
 use tokio::time::Instant;
 
 use crate::blocking;
-use crate::config::threshold::{Pressure, Signal, StarvedResource, Threshold};
+use crate::config::threshold::{Pressure, StarvedResource, Threshold};
 use crate::images::gc::ImageGc;
 use crate::metrics::SignalLabel;
 use crate::node::host_stats::HostStats;
@@ -28,6 +28,7 @@ use crate::pod::view::resources::{memory_request_bytes, storage_request_bytes};
 use crate::pod::workers::PodWorkers;
 use crate::pod::workers::forced_termination::ActivePod;
 use crate::volumes::deleted::DeletedVolumes;
+use kontiki_config::Signal;
 
 pub mod local_storage;
 pub mod message;
@@ -90,7 +91,7 @@ impl EvictionManager {
         ));
         EvictionManager {
             started: Instant::now(),
-            met_from_start: context.config.eviction.thresholds.clone(),
+            met_from_start: Threshold::all(&context.config.settings),
             workers,
             host,
             images,
@@ -192,7 +193,7 @@ impl EvictionManager {
     async fn observe_room(&self, deleted: Option<Arc<DeletedVolumes>>) -> (NodeSignals, bool) {
         let (context, host) = (self.workers.context.clone(), self.host.clone());
         let image_dir = self.images.directory().await;
-        let mut thresholds = context.config.eviction.thresholds.clone();
+        let mut thresholds = Threshold::all(&context.config.settings);
         if self.started.elapsed() < NEW_THRESHOLD_TIME {
             thresholds.retain(|threshold| !self.met_from_start.contains(threshold));
         }
@@ -228,12 +229,13 @@ impl EvictionManager {
     pub(crate) async fn synchronize(&mut self) -> Vec<String> {
         let node = self.purge_and_observe().await;
         self.met_from_start = thresholds_met(&self.met_from_start, &node.observations);
-        let config = self.workers.context.config.eviction.clone();
-        let period = config.pressure_transition_period;
+        let settings = &self.workers.context.config.settings;
+        let thresholds = Threshold::all(settings);
+        let period = settings.eviction_pressure_transition_period;
         let now = Instant::now();
         let assessment = self
             .tracker
-            .observe(&config.thresholds, period, &node.observations, now);
+            .observe(&thresholds, period, &node.observations, now);
         self.workers.context.node_health.send_if_modified(|h| {
             let is_changed = h.pressure != assessment.pressure;
             h.pressure.clone_from(&assessment.pressure);
@@ -249,7 +251,7 @@ impl EvictionManager {
         let Some(threshold) = assessment.thresholds_to_enforce.first().copied() else {
             return Vec::new();
         };
-        let resource = threshold.signal.resource();
+        let resource = StarvedResource::of(threshold.signal);
         tracing::warn!(
             signal = threshold.signal.name(),
             "the node is low on a resource"
@@ -285,7 +287,7 @@ impl EvictionManager {
             let error = kontiki_base::error_chain(&e);
             tracing::warn!(error, "cannot remove unused images");
         }
-        let thresholds = &self.workers.context.config.eviction.thresholds;
+        let thresholds = &Threshold::all(&self.workers.context.config.settings);
         let observations = self.observe().await.observations;
         thresholds_not_reclaimed(thresholds, &observations).is_empty()
     }
@@ -297,7 +299,7 @@ impl EvictionManager {
         threshold: Threshold,
         node: &NodeSignals,
     ) -> Vec<String> {
-        let resource = threshold.signal.resource();
+        let resource = StarvedResource::of(threshold.signal);
         let config = &self.workers.context.config;
         let mut usage_reader = self.usage_reader(node.has_dedicated_image_fs);
         if matches!(resource, StarvedResource::Storage | StarvedResource::Inodes) {
@@ -335,7 +337,7 @@ impl EvictionManager {
         let grace_seconds = if threshold.is_hard() {
             IMMEDIATE_GRACE_SECONDS
         } else {
-            config.eviction.max_pod_grace_seconds
+            i64::from(config.settings.eviction_max_pod_grace_period)
         };
         let message = message::node_low_on_resource(resource, observed, &containers);
         let is_disruption = true;

@@ -15,10 +15,11 @@ use std::sync::Arc;
 
 use kontiki_api::Quantity;
 use kontiki_base::Tasks;
+use kontiki_config::{CpuManagerPolicy, MemoryManagerPolicy, Size, TopologyScope};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::config::{KubeletConfig, TopologyConfig, TopologyPolicy};
+use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::state::StatusReason;
 use crate::pod::view::{Container, Pod, Qos};
@@ -26,6 +27,7 @@ use crate::resources::cpu_manager::{CpuManager, CpuSet, CpuTopology, exclusive_c
 use crate::resources::device_manager::DeviceManager;
 use crate::resources::memory_manager::{self, NodeMemory, numa_bound_bytes};
 use crate::resources::topology_manager::{NUMA_NODES_MAX, NumaMask};
+use kontiki_config::TopologyPolicy;
 
 mod assign;
 mod checkpoint;
@@ -40,7 +42,8 @@ pub(crate) use containers::{ContainerCpus, RunContainerOptions};
 
 /// The assignments of the node.
 pub(crate) struct ResourceManager {
-    topology: TopologyConfig,
+    topology_policy: TopologyPolicy,
+    topology_scope: TopologyScope,
     numa_nodes: NumaMask,
     /// Set with the static CPU policy.
     pub(crate) cpu_manager: Option<CpuManager>,
@@ -80,8 +83,9 @@ fn node_memory(config: &KubeletConfig, machine: &MachineInfo) -> NodeMemory {
 /// The machine has too many NUMA nodes or lacks reserved memory, or a newer version has written the
 /// checkpoint.
 pub(crate) fn check(config: &KubeletConfig, machine: &MachineInfo) -> Result<(), String> {
-    let (topology, memory) = (&config.topology, node_memory(config, machine));
-    let is_aligning = topology.policy != TopologyPolicy::None || topology.has_static_memory_policy;
+    let (settings, memory) = (&config.settings, node_memory(config, machine));
+    let is_aligning = settings.topology_manager_policy != TopologyPolicy::None
+        || settings.memory_manager_policy == MemoryManagerPolicy::Static;
     let representable = NumaMask::of(memory.keys().copied()).nodes().count();
     if is_aligning && (memory.len() > NUMA_NODES_MAX || representable < memory.len()) {
         return Err(format!(
@@ -89,7 +93,7 @@ pub(crate) fn check(config: &KubeletConfig, machine: &MachineInfo) -> Result<(),
             memory.keys()
         ));
     }
-    for (node, reserved) in &topology.reserved_memory_bytes {
+    for (node, Size(reserved)) in &settings.reserved_memory {
         let Some(bytes) = memory.get(node) else {
             return Err(format!(
                 "memory is reserved on NUMA node {node}, but the machine has only {:?}",
@@ -113,17 +117,18 @@ impl ResourceManager {
         machine: &MachineInfo,
         tasks: &Tasks,
     ) -> ResourceManager {
-        let topology = config.topology.clone();
+        let settings = &config.settings;
         let mut memory = node_memory(config, machine);
         let numa_nodes = NumaMask::of(memory.keys().copied());
         for (node, bytes) in &mut memory {
-            *bytes -= topology.reserved_memory_bytes.get(node).unwrap_or(&0);
+            *bytes -= settings.reserved_memory.get(node).map_or(0, |size| size.0);
         }
-        let cpus = config.has_static_cpu_policy.then(|| {
+        let cpus = (settings.cpu_manager_policy == CpuManagerPolicy::Static).then(|| {
             let detected = CpuTopology::detect(&config.system_devices_dir.join("cpu"));
-            CpuManager::new(detected, config.reserved.cpu_millis)
+            CpuManager::new(detected, config.settings.reserved().cpu_millis)
         });
-        let memory = topology.has_static_memory_policy.then_some(memory);
+        let memory =
+            (settings.memory_manager_policy == MemoryManagerPolicy::Static).then_some(memory);
         let (file, mut saved) = CheckpointFile::open(&config.root_dir);
         let online_cpus = cpus.as_ref().map(|c| c.shared_pool_without(&CpuSet::new()));
         let bindable = memory.as_ref().map(|_| numa_nodes).unwrap_or_default();
@@ -131,7 +136,8 @@ impl ResourceManager {
         // `saved.resources` has the resource names of the device plugins from before the restart.
         let devices = DeviceManager::new(&config.root_dir, saved.resources, tasks);
         ResourceManager {
-            topology,
+            topology_policy: settings.topology_manager_policy,
+            topology_scope: settings.topology_manager_scope,
             numa_nodes,
             cpu_manager: cpus,
             bindable_memory: memory,

@@ -5,11 +5,11 @@ use kontiki_api::Quantity;
 use kontiki_api::core_v1::ResourceResizeRestartPolicy;
 use kontiki_host::cgroups::MemoryController;
 
-use crate::config::memory::{MemoryConfig, SwapBehavior};
 use crate::node::machine_info::MachineInfo;
 use crate::pod::state::StatusReason;
 use crate::pod::view::{Container, Pod, Qos};
 use crate::runtime::cri::v1 as cri;
+use kontiki_config::SwapBehavior;
 
 /// The first version of Linux with the option `noswap` of tmpfs.
 const NOSWAP_KERNEL_MIN: (u32, u32) = (6, 4);
@@ -17,7 +17,8 @@ const NOSWAP_KERNEL_MIN: (u32, u32) = (6, 4);
 /// The node settings that determine the swap limits of containers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SwapPolicy<'a> {
-    pub(crate) config: MemoryConfig,
+    pub(crate) swap_behavior: SwapBehavior,
+    pub(crate) single_process_oom_kill: bool,
     pub(crate) machine: &'a MachineInfo,
     pub(crate) memory_controller: MemoryController,
 }
@@ -31,7 +32,7 @@ impl SwapPolicy<'_> {
             .resources
             .limit("memory")
             .map(Quantity::to_int_rounded_up);
-        let may_swap = self.config.swap_behavior == SwapBehavior::LimitedSwap
+        let may_swap = self.swap_behavior == SwapBehavior::LimitedSwap
             && self.memory_controller.is_cgroup_v2
             && self.memory_controller.supports_swap_limit
             && Qos::of(pod) == Qos::Burstable
@@ -65,7 +66,7 @@ impl SwapPolicy<'_> {
             let limit = self.limit_bytes(pod, container).to_string();
             resources.unified.insert("memory.swap.max".into(), limit);
         }
-        if !self.config.single_process_oom_kill {
+        if !self.single_process_oom_kill {
             resources
                 .unified
                 .insert("memory.oom.group".into(), "1".into());
@@ -121,10 +122,8 @@ mod tests {
 
     fn limited_swap_policy(machine: &MachineInfo) -> SwapPolicy<'_> {
         SwapPolicy {
-            config: MemoryConfig {
-                swap_behavior: SwapBehavior::LimitedSwap,
-                ..MemoryConfig::default()
-            },
+            swap_behavior: SwapBehavior::LimitedSwap,
+            single_process_oom_kill: false,
             machine,
             memory_controller: MemoryController {
                 is_cgroup_v2: true,
@@ -167,7 +166,7 @@ mod tests {
         for pod in [critical, limited, pod(&json!({})), pod_requesting("9Gi")] {
             assert_eq!(swap(policy, &pod), "0");
         }
-        policy.config.swap_behavior = SwapBehavior::NoSwap;
+        policy.swap_behavior = SwapBehavior::NoSwap;
         assert_eq!(swap(policy, &pod_requesting("1Gi")), "0");
     }
 
@@ -181,7 +180,7 @@ mod tests {
             .into_keys()
             .collect();
         assert_eq!(keys, ["memory.oom.group"]);
-        policy.config.single_process_oom_kill = true;
+        policy.single_process_oom_kill = true;
         assert!(applied_resources(policy, &pod).unified.is_empty());
         policy.memory_controller = MemoryController {
             is_cgroup_v2: false,

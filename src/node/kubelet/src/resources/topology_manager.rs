@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::TopologyPolicy;
+use kontiki_config::TopologyPolicy;
 
 mod numa_mask;
 
@@ -141,7 +141,7 @@ pub(crate) fn merge(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::TopologyPolicy::{BestEffort, Restricted, SingleNumaNode};
+    use kontiki_config::TopologyPolicy::{BestEffort, Restricted, SingleNumaNode};
 
     /// Parses a hint: NUMA nodes as digits, with `!` if they are preferred.
     fn hint(text: &str) -> Hint {

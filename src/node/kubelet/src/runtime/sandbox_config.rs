@@ -3,13 +3,13 @@
 use kontiki_api::core_v1::Protocol;
 
 use crate::config::KubeletConfig;
-use crate::config::sysctls::to_dotted_name;
 use crate::pod::view::{Container, Pod, resources};
 use crate::runtime::cri::v1 as cri;
 use crate::runtime::dns;
 use crate::runtime::labels::pod_identity_labels;
 use crate::runtime::logs;
 use crate::runtime::security;
+use kontiki_config::forms::dotted_sysctl;
 
 /// The configuration of a pod's sandbox.
 pub fn config(
@@ -23,7 +23,7 @@ pub fn config(
     for (k, v) in &pod_metadata.labels {
         labels.entry(k.clone()).or_insert_with(|| v.clone());
     }
-    let log_dir = logs::pod_log_dir(&config.pod_logs_dir, pod_metadata);
+    let log_dir = logs::pod_log_dir(&config.settings.pod_logs_dir, pod_metadata);
     let sysctls = pod.spec.security_context.iter().flat_map(|s| &s.sysctls);
     let (sandbox_resources, overhead) = resources::sandbox_resources(pod);
     let metadata = cri::PodSandboxMetadata {
@@ -41,10 +41,10 @@ pub fn config(
         labels,
         annotations: pod_metadata.annotations.clone().into_iter().collect(),
         linux: Some(cri::LinuxPodSandboxConfig {
-            cgroup_parent: resources::pod_cgroup(&config.cgroup_root, pod),
+            cgroup_parent: resources::pod_cgroup(config.settings.cgroup_prefix(), pod),
             security_context: Some(security::sandbox(pod, &config.root_dir.join("seccomp"))),
             sysctls: sysctls
-                .map(|s| (to_dotted_name(&s.name), s.value.clone()))
+                .map(|s| (dotted_sysctl(&s.name), s.value.clone()))
                 .collect(),
             overhead: Some(overhead),
             resources: Some(sandbox_resources),

@@ -37,7 +37,7 @@ pub fn read(
             .unwrap_or_default();
         if text.is_empty() && container.falls_back_to_logs_on_error && container.exit_code != 0 {
             let log = if container.log_path.is_empty() {
-                logs::pod_log_dir(&config.pod_logs_dir, &pod.metadata)
+                logs::pod_log_dir(&config.settings.pod_logs_dir, &pod.metadata)
                     .join(logs::container_log_path(&container.name, container.attempt))
             } else {
                 Path::new(&container.log_path).to_owned()

@@ -332,7 +332,7 @@ pub(super) async fn handle(
                     }
                 }
                 Some(WebSocketFraming::Tunnel { .. }) => {
-                    port_forward::tunnel(websocket(client).await, io).await
+                    port_forward::tunnel(websocket(client).await, io).await;
                 }
                 Some(WebSocketFraming::Channels(p)) => {
                     let runtime = Framed::new(io, Codec::default());

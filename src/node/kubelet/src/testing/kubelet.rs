@@ -42,7 +42,7 @@ impl TestKubelet {
         let mut config = super::config();
         config.cri_socket = dir.path().join("cri.sock");
         config.root_dir = dir.path().join("kubelet");
-        config.pod_logs_dir = dir.path().join("logs");
+        config.settings.pod_logs_dir = dir.path().join("logs");
         configure(&mut config);
         // The fake runtime gives pods addresses in 10.244.0.0/24.
         let runtime =

@@ -84,7 +84,7 @@ fn watch_requests(
 
     let requests = LocalVolumeRequests {
         directories: Arc::new(directories),
-        cgroup_root: config.cgroup_root.clone(),
+        cgroup_root: config.settings.cgroup_prefix().to_owned(),
         node,
         client,
         failures: Mutex::default(),

@@ -10,16 +10,16 @@ use kontiki_vm::print_line;
 use super::CLUSTER_TIMEOUT;
 
 const VM_LIFETIME_MAX: Duration = Duration::from_mins(30);
-const S3: &str = "--snapshot-s3-endpoint http://192.0.2.254:8333";
+const S3: &str = "--backups-s3-endpoint http://192.0.2.254:8333";
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "id", "secretKey": "secret"}]}]}"#;
 /// The fields of the machine config with which a master writes to the bucket.
 const BACKUPS: &str = r#"
-options:
-  snapshotInterval: 10s
-  snapshotDestination: s3://backups/prod
-  snapshotS3Endpoint: http://192.0.2.254:8333
-  snapshotS3CredentialsFile: /run/s3-credentials
+backups:
+  interval: 10s
+  destination: s3://backups/prod
+  s3Endpoint: http://192.0.2.254:8333
+  s3CredentialsFile: /run/s3-credentials
 files:
 - path: /run/s3-credentials
   content: "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n"

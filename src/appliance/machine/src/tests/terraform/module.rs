@@ -23,7 +23,6 @@ const BUILT_IN: [&str; 5] = ["count", "each", "path", "self", "terraform"];
 /// A `module` block.
 pub(crate) struct ModuleCall {
     pub(crate) source: PathBuf,
-    pub(crate) count: Option<Expression>,
     pub(crate) arguments: BTreeMap<String, Expression>,
 }
 
@@ -102,7 +101,6 @@ impl Module {
                 let arguments = arguments.filter(|a| !META_ARGUMENTS.contains(&a.key()));
                 let call = ModuleCall {
                     source,
-                    count: attribute("count"),
                     arguments: arguments
                         .map(|a| (a.key().to_owned(), a.expr().clone()))
                         .collect(),

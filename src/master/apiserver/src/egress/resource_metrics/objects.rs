@@ -5,9 +5,10 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kontiki_api::field::selector;
 use kontiki_api::go_duration;
 use kontiki_api::object::{list, name, text, time_text};
-use kontiki_api::{ApiError, Quantity, Reason, field_selector, labels};
+use kontiki_api::{ApiError, Quantity, Reason, labels};
 use kontiki_cost::Lazy;
 use kontiki_json::{Map, Value, json};
 use kontiki_model::core_v1::{Pod, PodPhase};
@@ -142,7 +143,7 @@ fn filter(
     query: &RequestQuery,
 ) -> Result<CacheFilter, ApiError> {
     let labels = labels::Selector::parse(query.get("labelSelector"))?;
-    let fields = field_selector::Selector::parse(query.get("fieldSelector"))?;
+    let fields = selector::Selector::parse(query.get("fieldSelector"))?;
     let scope = match resource {
         MeasuredResource::Nodes => ResourceScope::Cluster,
         MeasuredResource::Pods => ResourceScope::Namespaced,

@@ -1,7 +1,7 @@
 //! Estimates the cost of a request in flow control seats (units of concurrency). Lists and the
 //! initial events of watches cost more with the size of their objects in the watch cache.
 
-use kontiki_api::field_selector;
+use kontiki_api::field::selector;
 
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::kinds::kind::Kind;
@@ -44,9 +44,8 @@ fn is_indexed_selector(field_selector: &str) -> bool {
     if field_selector.is_empty() {
         return false;
     }
-    let selector = field_selector::Selector::parse(field_selector);
-    let has_exact = |s: &field_selector::Selector, field| {
-        s.required_value(field).is_some_and(|v| !v.is_empty())
-    };
+    let selector = selector::Selector::parse(field_selector);
+    let has_exact =
+        |s: &selector::Selector, field| s.required_value(field).is_some_and(|v| !v.is_empty());
     selector.is_ok_and(|s| has_exact(&s, "metadata.name") || has_exact(&s, "spec.nodeName"))
 }

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use kontiki_api::{Resource, field_selector, labels};
+use kontiki_api::field::selector;
+use kontiki_api::{Resource, labels};
 
 use super::entry::Entry;
 use super::event::{CacheEvent, EventKind, WatcherEvent};
@@ -14,7 +15,7 @@ use crate::storage::keys;
 pub(crate) struct CacheFilter {
     namespace: Box<str>,
     labels: labels::Selector,
-    fields: field_selector::Selector,
+    fields: selector::Selector,
     cluster_scoped: bool,
 }
 
@@ -50,7 +51,7 @@ impl CacheFilter {
     pub(crate) fn new(
         namespace: &str,
         labels: labels::Selector,
-        fields: field_selector::Selector,
+        fields: selector::Selector,
         scope: ResourceScope,
     ) -> CacheFilter {
         let cluster_scoped = scope == ResourceScope::Cluster;

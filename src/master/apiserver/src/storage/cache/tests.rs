@@ -4,7 +4,8 @@
 //! The last argument of `subscribe` is the revision up to which the cache is complete. The last
 //! argument of `CacheFeed::new` is the set of custom resources, which is empty here.
 
-use kontiki_api::{field_selector, labels};
+use kontiki_api::field::selector;
+use kontiki_api::labels;
 use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Range, Store, Txn};
 
@@ -54,7 +55,7 @@ fn filter(labels: &str, fields: &str) -> CacheFilter {
     CacheFilter::new(
         "ns",
         l,
-        field_selector::Selector::parse(fields).expect("fields"),
+        selector::Selector::parse(fields).expect("fields"),
         ResourceScope::Namespaced,
     )
 }

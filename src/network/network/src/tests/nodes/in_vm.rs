@@ -4,9 +4,10 @@
 use std::net::TcpStream;
 
 use crate::node_view::WIREGUARD_KEY_ANNOTATION;
-use crate::{NetworkConfig, NetworkMode, PodNetwork, VXLAN_LINK, WIREGUARD_LINK};
+use crate::{NetworkConfig, PodNetwork, VXLAN_LINK, WIREGUARD_LINK};
 use kontiki_api::catalogue::known;
 use kontiki_base::{Tasks, error_chain};
+use kontiki_config::NetworkMode;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_reconcile::fake::FakeApi;

@@ -3,7 +3,8 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 
-use crate::{NetworkMode, TUNNEL_PORT};
+use crate::TUNNEL_PORT;
+use kontiki_config::NetworkMode;
 
 use super::{TestCluster, send_packet_of_size};
 

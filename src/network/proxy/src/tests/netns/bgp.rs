@@ -7,6 +7,7 @@ use std::process::{Child, Command};
 use crate::{BgpConfig, ProxyConfig, ProxyFamily};
 use kontiki_api::catalogue::known;
 use kontiki_base::DualStack;
+use kontiki_config::{BgpPeer, SettingValue};
 use kontiki_json::json;
 use kontiki_reconcile::fake::FakeApi;
 
@@ -92,8 +93,8 @@ fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
         service_cidr: "fd00:10:96::/112".parse().expect("valid"),
         cluster_cidr: Some("fd00:10:244::/56".parse().expect("valid")),
     };
-    let peers =
-        ["192.0.2.2=64513", "2001:db8::2=4200000000"].map(|peer| peer.parse().expect("valid"));
+    let peers = ["192.0.2.2=64513", "2001:db8::2=4200000000"]
+        .map(|peer| BgpPeer::read(&peer.into()).expect("valid"));
     let config = ProxyConfig {
         families: DualStack::new(config().families.primary(), Some(ipv6)),
         bgp: Some(BgpConfig {

@@ -6,10 +6,11 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMode};
+use crate::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily};
 use kontiki_api::catalogue::known;
 use kontiki_base::logging::LogFormat;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_config::ProxyMode;
 use kontiki_host::HostNetwork;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
@@ -30,7 +31,7 @@ pub(crate) fn config() -> ProxyConfig {
         local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
         node_component_ports: vec![10250],
         mode: std::env::var("KONTIKI_PROXY_MODE").map_or(ProxyMode::Nftables, |mode| {
-            mode.parse().expect("KONTIKI_PROXY_MODE is a mode")
+            ProxyMode::from_name(&mode).expect("KONTIKI_PROXY_MODE is a mode")
         }),
         ..ProxyConfig::new("n1", ProxyFamily::ipv4(NODE_IP).into())
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::config::threshold::Threshold;
 use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
 use kontiki_host::cgroups::{CgroupError, CgroupLimits, Cgroups};
 use kontiki_host::mounts::Mounts;
@@ -73,7 +74,7 @@ impl WorkerContext {
         crate::metrics::register_node_name(metrics, &config.node_name);
         let runtime = Runtime::new(&config.cri_socket).with_metrics(metrics);
         let own_metrics = KubeletMetrics::new(metrics);
-        for threshold in &config.eviction.thresholds {
+        for threshold in &Threshold::all(&config.settings) {
             // The series starts at 0, because `rate` does not see the first value of a series.
             let eviction_signal = threshold.signal.name();
             drop(
@@ -157,11 +158,12 @@ impl WorkerContext {
 
     pub(super) fn swap_policy(&self) -> SwapPolicy<'_> {
         SwapPolicy {
-            config: self.config.memory,
+            swap_behavior: self.config.settings.swap_behavior,
+            single_process_oom_kill: self.config.settings.single_process_oom_kill,
             machine: &self.machine,
             memory_controller: self
                 .cgroups
-                .memory_controller(&kubepods_cgroup(&self.config.cgroup_root)),
+                .memory_controller(&kubepods_cgroup(self.config.settings.cgroup_prefix())),
         }
     }
 }

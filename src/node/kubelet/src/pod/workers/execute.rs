@@ -67,7 +67,7 @@ impl PodExecutor {
             config_cache: ConfigCache::new(context.client.clone()),
             user_namespaces: Arc::new(UserNamespaces::new(pods_dir, config.user_namespace_id_pool)),
             pulled_images: PulledImages::open(&config.root_dir),
-            image_pull_permits: Semaphore::new(config.image_pulls_max as usize),
+            image_pull_permits: Semaphore::new(config.settings.max_parallel_image_pulls as usize),
             context,
             admission,
         }

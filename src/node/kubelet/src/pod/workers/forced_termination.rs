@@ -24,7 +24,7 @@ impl PodWorkers {
     pub(crate) fn enforce_node_allocatable(&self) {
         let context = &self.context;
         let limits = context.machine.pods_cgroup_limits(&context.config);
-        let group = kubepods_cgroup(&context.config.cgroup_root);
+        let group = kubepods_cgroup(context.config.settings.cgroup_prefix());
         if let Err(e) = context.apply_cgroup("create", &group, &limits) {
             tracing::warn!(
                 error = error_chain(&e),

@@ -22,7 +22,7 @@ impl PodWorkers {
     /// Starts reading the manifests, and rereads them after each change.
     pub(super) fn spawn_manifest_watcher(&self) {
         let context = &self.context;
-        let Some(dir) = context.config.static_pods_path.clone() else {
+        let Some(dir) = context.config.settings.static_pod_path.clone() else {
             let start = &context.static_pods.start_progress;
             return start.send_modify(|s| s.has_read_manifests = true);
         };

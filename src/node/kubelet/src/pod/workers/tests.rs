@@ -295,7 +295,7 @@ async fn an_ephemeral_container_shares_the_process_namespace_of_its_target() {
 
 #[tokio::test]
 async fn a_critical_pod_preempts_another_pod() {
-    let kubelet = TestKubelet::start_with(|c| c.pods_max = 1);
+    let kubelet = TestKubelet::start_with(|c| c.settings.max_pods = 1);
     kubelet.put_pod("web", json!({}), &json!({}));
     kubelet
         .wait_for_status("web", "ran", |s| s["phase"] == "Running")

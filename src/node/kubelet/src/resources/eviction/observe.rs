@@ -5,10 +5,10 @@ use std::path::Path;
 
 use super::signed;
 use super::tracker::{Observation, Observations};
-use crate::config::threshold::Signal;
 use crate::node::host_stats::HostStats;
 use crate::pod::view::resources::kubepods_cgroup;
 use crate::pod::workers::WorkerContext;
+use kontiki_config::Signal;
 
 /// The observed signals, and whether the node has a dedicated image file system.
 pub(super) struct NodeSignals {
@@ -38,8 +38,11 @@ pub(super) fn read_signals(
         let (available, total) = (memory.available_bytes, memory.total_bytes);
         add(Signal::MemoryAvailable, signed(available), signed(total));
     }
-    if let Some(pods) = context.cgroups.usage(&kubepods_cgroup(&config.cgroup_root)) {
-        let limit = context.machine.memory_bytes - config.reserved.memory_bytes;
+    if let Some(pods) = context
+        .cgroups
+        .usage(&kubepods_cgroup(config.settings.cgroup_prefix()))
+    {
+        let limit = context.machine.memory_bytes - config.settings.reserved().memory_bytes;
         let available = limit - signed(pods.working_set_bytes());
         add(Signal::AllocatableMemoryAvailable, available, limit);
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::config::threshold::{Pressure, Signal, Threshold, ThresholdValue};
+use crate::config::threshold::{Pressure, Threshold};
+use kontiki_config::{Signal, ThresholdValue};
 
 /// The available amount and the capacity of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +97,7 @@ impl ThresholdTracker {
             entry.map_or(now, |(_, since)| *since)
         };
         self.met_since = current.iter().map(|t| (*t, since(t))).collect();
-        let caused = current.iter().map(|t| (t.signal.pressure(), now));
+        let caused = current.iter().map(|t| (Pressure::of(t.signal), now));
         self.last_seen.extend(caused);
         self.last_seen
             .retain(|_, seen| *seen == now || now.duration_since(*seen) < transition_period);

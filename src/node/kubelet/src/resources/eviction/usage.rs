@@ -13,7 +13,7 @@ use kontiki_host::DiskUsage;
 use super::local_storage::{StorageUsage, empty_dirs_on_disk};
 use super::message::ContainerResourceUsage;
 use super::signed;
-use crate::config::threshold::{Signal, StarvedResource};
+use crate::config::threshold::StarvedResource;
 use crate::node::host_stats::HostStats;
 use crate::pod::view::resources::{EPHEMERAL_STORAGE, pod_cgroup};
 use crate::pod::workers::WorkerContext;
@@ -23,6 +23,7 @@ use crate::runtime::logs::pod_log_dir;
 use crate::runtime::{hosts_file, termination_message};
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::plugins::empty_dir::EmptyDirPlugin;
+use kontiki_config::Signal;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
@@ -93,7 +94,10 @@ impl PodUsageReader {
     /// Returns a pod's usage of the resource of a signal.
     pub(super) fn pod_usage(&self, active_pod: &ActivePod, signal: Signal) -> Option<i64> {
         let cgroups = &self.context.cgroups;
-        let group = pod_cgroup(&self.context.config.cgroup_root, &active_pod.pod);
+        let group = pod_cgroup(
+            self.context.config.settings.cgroup_prefix(),
+            &active_pod.pod,
+        );
         let pod_disk_usage = || {
             let usage = self.storage_usage(active_pod);
             let layers = usage.layers.values().copied().sum();
@@ -108,7 +112,7 @@ impl PodUsageReader {
                 }
             }
         };
-        match signal.resource() {
+        match StarvedResource::of(signal) {
             StarvedResource::Memory => Some(signed(cgroups.usage(&group)?.working_set_bytes())),
             StarvedResource::Pids => Some(signed(cgroups.usage(&group)?.tasks)),
             StarvedResource::Storage => Some(signed(pod_disk_usage().bytes)),
@@ -128,7 +132,7 @@ impl PodUsageReader {
             .host
             .disk_usage(&pod_dir.join(termination_message::DIR_NAME));
         let volumes = pod_dir.join("volumes").join(EmptyDirPlugin::DIR_NAME);
-        let logs = pod_log_dir(&self.context.config.pod_logs_dir, metadata);
+        let logs = pod_log_dir(&self.context.config.settings.pod_logs_dir, metadata);
         let measured = |name: &str, dir: PathBuf| (name.to_owned(), self.host.disk_usage(&dir));
         let mut layers: HashMap<String, DiskUsage> = HashMap::new();
         for c in &active_pod.runtime_status.containers {
@@ -157,7 +161,10 @@ impl PodUsageReader {
         active_pod: &ActivePod,
         resource: StarvedResource,
     ) -> Vec<ContainerResourceUsage> {
-        let group = pod_cgroup(&self.context.config.cgroup_root, &active_pod.pod);
+        let group = pod_cgroup(
+            self.context.config.settings.cgroup_prefix(),
+            &active_pod.pod,
+        );
         let name = match resource {
             StarvedResource::Memory => "memory",
             StarvedResource::Storage => EPHEMERAL_STORAGE,

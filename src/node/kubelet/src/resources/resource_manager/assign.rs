@@ -8,7 +8,6 @@ use tonic::{Code, Status};
 
 use super::checkpoint::{ContainerAssignment, DeviceAssignment, PodAssignment};
 use super::{ResourceManager, device_request};
-use crate::config::{TopologyPolicy, TopologyScope};
 use crate::plugin_watcher::grpc_error_text;
 use crate::pod::state::StatusReason;
 use crate::pod::view::resources::peak_sum_over_containers;
@@ -17,6 +16,7 @@ use crate::resources::cpu_manager::{CpuPool, CpuSet};
 use crate::resources::device_manager::{DeviceIds, DevicePlugin, DevicePool, Devices, PluginState};
 use crate::resources::memory_manager::MemoryPool;
 use crate::resources::topology_manager::{Hint, merge};
+use kontiki_config::{TopologyPolicy, TopologyScope};
 
 /// The reason why a pod's resources were not assigned. Reasons and messages are upstream's.
 #[derive(Debug, PartialEq, Eq)]
@@ -155,7 +155,7 @@ impl ResourceManager {
         pod: &Pod,
         container: Option<&Container>,
     ) -> Result<Hint, AssignError> {
-        let (policy, numa_nodes) = (self.topology.policy, self.numa_nodes);
+        let (policy, numa_nodes) = (self.topology_policy, self.numa_nodes);
         if policy == TopologyPolicy::None {
             return Ok(Hint::default());
         }
@@ -186,7 +186,7 @@ impl ResourceManager {
 
     async fn select_for_pod(&self, pod: &Pod) -> Result<PodAssignment, AssignError> {
         let mut pools = self.pools(pod)?;
-        let pod_hint = match self.topology.scope {
+        let pod_hint = match self.topology_scope {
             TopologyScope::Pod => Some(self.select_numa_hint(&pools, pod, None)?),
             TopologyScope::Container => None,
         };

@@ -10,11 +10,11 @@ use std::time::Duration;
 use kontiki_json::{Value, json};
 
 use super::*;
-use crate::config::TopologyScope;
 use crate::runtime::cri::v1 as cri;
 use crate::testing;
 use crate::testing::device_plugin::{FakePlugin, GPU};
 use crate::testing::plugin::WAIT;
+use kontiki_config::TopologyScope;
 
 /// A machine whose NUMA nodes have four CPUs and 8 GiB each, with static policies. CPU 0 is
 /// reserved.
@@ -41,10 +41,10 @@ impl TestNode {
         let mut config = testing::config();
         config.root_dir = dir.path().to_owned();
         config.system_devices_dir = dir.path().to_owned();
-        config.has_static_cpu_policy = true;
-        config.reserved.cpu_millis = 500;
-        config.topology.policy = policy;
-        config.topology.has_static_memory_policy = true;
+        config.settings.cpu_manager_policy = CpuManagerPolicy::Static;
+        config.settings.kube_reserved.cpu_millis = 500;
+        config.settings.topology_manager_policy = policy;
+        config.settings.memory_manager_policy = MemoryManagerPolicy::Static;
         TestNode {
             config,
             machine: MachineInfo::default(),
@@ -142,7 +142,7 @@ async fn the_scope_decides_whether_containers_of_a_pod_share_a_node() {
         (TopologyScope::Pod, "4-5/1/ 6-7/1/"),
     ] {
         let mut node = TestNode::new(2, TopologyPolicy::SingleNumaNode);
-        node.config.topology.scope = scope;
+        node.config.settings.topology_manager_scope = scope;
         let pod = pod_with_init("p", &[], &containers);
         assert_eq!(assign_and_describe(&node.open_manager(), &pod).await, want);
     }
@@ -166,7 +166,7 @@ async fn containers_reuse_the_resources_of_init_containers_but_not_of_sidecars()
 #[tokio::test]
 async fn a_rejected_pod_holds_nothing_and_reserved_memory_is_not_bound() {
     let mut node = TestNode::new(1, TopologyPolicy::None);
-    node.config.topology.reserved_memory_bytes = [(0, 1 << 30)].into();
+    node.config.settings.reserved_memory = [(0, Size(1 << 30))].into();
     let manager = node.open_manager();
     let too_much = assign_and_describe(&manager, &pod("a", "3", "8Gi", 0)).await;
     assert_eq!(too_much, "UnexpectedAdmissionError");
@@ -208,7 +208,7 @@ async fn assignments_survive_a_restart_and_devices_are_prepared_again_after_a_re
     assert_eq!(assign_and_describe(&manager, &second).await, "2/0/d0");
 
     node.machine.boot_id = "next".into();
-    node.config.has_static_cpu_policy = false;
+    node.config.settings.cpu_manager_policy = CpuManagerPolicy::None;
     let manager = node.open_manager();
     assert!(
         assign_and_describe(&manager, &second)
@@ -250,7 +250,7 @@ async fn exclusive_resources_are_not_resized() {
         rejection.map(|r| r.reason).unwrap_or_default()
     };
     assert_eq!(reason(&node, "1", "2Gi"), "Infeasible");
-    node.config.topology.has_static_memory_policy = false;
+    node.config.settings.memory_manager_policy = MemoryManagerPolicy::None;
     assert_eq!(reason(&node, "1", "2Gi"), "");
     assert_eq!(reason(&node, "2", "1Gi"), "Infeasible");
 }
@@ -261,10 +261,10 @@ async fn a_configuration_that_does_not_fit_the_machine_or_a_newer_checkpoint_is_
     assert!(error(&TestNode::new(9, TopologyPolicy::None)).contains("at most 8"));
     let mut node = TestNode::new(2, TopologyPolicy::Restricted);
     for (reserved, want) in [((2, 1), "has only [0, 1]"), ((1, 9 << 30), "which has")] {
-        node.config.topology.reserved_memory_bytes = [reserved].into();
+        node.config.settings.reserved_memory = [(reserved.0, Size(reserved.1))].into();
         assert!(error(&node).contains(want), "{}", error(&node));
     }
-    node.config.topology.reserved_memory_bytes.clear();
+    node.config.settings.reserved_memory.clear();
     let file = node.config.root_dir.join(checkpoint::FILE);
     fs::write(&file, "{damaged").expect("written");
     assert_eq!(

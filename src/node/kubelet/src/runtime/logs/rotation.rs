@@ -230,7 +230,7 @@ pub fn start_rotation(
     tasks: &Tasks,
 ) {
     let (root, runtime, token) = (
-        config.pod_logs_dir.clone(),
+        config.settings.pod_logs_dir.clone(),
         runtime.clone(),
         tasks.token().clone(),
     );

@@ -4,7 +4,7 @@
 use kontiki_api::core_v1::SeccompProfileType;
 
 use crate::config::KubeletConfig;
-use crate::config::sysctls::HostNamespaces;
+use crate::config::sysctls::{HostNamespaces, rejection_reason};
 use crate::node::machine_info::MachineInfo;
 use crate::pod::state::StatusReason;
 use crate::pod::view::Pod;
@@ -24,7 +24,9 @@ pub(crate) fn rejection(
         ipc: spec.host_ipc,
     };
     let mut sysctls = spec.security_context.iter().flat_map(|s| &s.sysctls);
-    if let Some(why) = sysctls.find_map(|s| config.sysctls.rejection_reason(&s.name, host)) {
+    if let Some(why) = sysctls
+        .find_map(|s| rejection_reason(&config.settings.allowed_unsafe_sysctls, &s.name, host))
+    {
         return reject("SysctlForbidden", &format!("forbidden sysctl: {why}"));
     }
     if pod.has_strict_supplemental_groups() && !features.supplemental_groups_policy {

@@ -48,7 +48,7 @@ impl TestNode {
         let pod = json!({"metadata": {"namespace": "n", "name": name},
             "spec": {"nodeName": self.config.node_name, "volumes": [volume]}});
         let pod = kontiki_json::from_value(self.api.put(known::pods(), pod)).expect("a pod");
-        resources::pod_cgroup(&self.config.cgroup_root, &pod)
+        resources::pod_cgroup(self.config.settings.cgroup_prefix(), &pod)
     }
 
     fn run_pod(&self, name: &str, claim: &str) -> String {

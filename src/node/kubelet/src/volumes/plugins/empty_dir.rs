@@ -47,7 +47,7 @@ impl VolumePlugin for EmptyDirPlugin {
             None if medium.is_empty() && dir.is_dir() => {}
             None if medium.is_empty() => create(&dir, group)?,
             Some(StorageMedium::Memory) => {
-                ensure_tmpfs(&*self.mounts, &dir, tmpfs_bytes(context, source), group)?
+                ensure_tmpfs(&*self.mounts, &dir, tmpfs_bytes(context, source), group)?;
             }
             _ => {
                 let page_bytes = huge_pages::volume_page_bytes(context.pod, medium.as_str());

@@ -40,8 +40,10 @@ impl PodExecutor {
         let (context, metadata) = (&self.context, &pod.metadata);
         // The pod's directory is removed last: a restarted kubelet finds the leftovers of a pod
         // through its directory.
-        let groups =
-            resources::pod_cgroups_for_all_qos_classes(&context.config.cgroup_root, &metadata.uid);
+        let groups = resources::pod_cgroups_for_all_qos_classes(
+            context.config.settings.cgroup_prefix(),
+            &metadata.uid,
+        );
         let started = Instant::now();
         let removed = groups.iter().try_for_each(|g| context.cgroups.remove(g));
         let durations = &context.metrics.cgroup_operations;
@@ -49,7 +51,7 @@ impl PodExecutor {
         removed.map_err(|e| error_chain(&e))?;
         let mut dirs = Vec::new();
         if is_deleted {
-            let root = &context.config.pod_logs_dir;
+            let root = &context.config.settings.pod_logs_dir;
             // A pod that is known only from its leftover files has no name.
             if metadata.name.is_empty() {
                 dirs.extend(logs::find_pod_log_dir(root, &metadata.uid));

@@ -100,7 +100,7 @@ impl PodExecutor {
         if state.lock().cgroup_limits.as_ref() == Some(&limits) {
             return Ok(());
         }
-        let group = pod_cgroup(&context.config.cgroup_root, pod);
+        let group = pod_cgroup(context.config.settings.cgroup_prefix(), pod);
         context
             .apply_cgroup("update", &group, &limits)
             .map_err(|e| error_chain(&e))?;

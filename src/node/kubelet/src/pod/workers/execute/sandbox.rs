@@ -56,7 +56,8 @@ impl PodExecutor {
         attempt: u32,
     ) -> Result<(), String> {
         let context = &self.context;
-        let resolv_conf = fs::read_to_string(&context.config.resolv_conf).unwrap_or_default();
+        let resolv_conf =
+            fs::read_to_string(&context.config.settings.resolv_conf).unwrap_or_default();
         let resolver = sandbox_config::node_dns(&context.config, &resolv_conf);
         for message in dns::resolv_conf_limit_warnings(pod, &resolver) {
             context.record_warning(pod, "DNSConfigForming", message);

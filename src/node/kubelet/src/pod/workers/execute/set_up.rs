@@ -53,7 +53,7 @@ impl PodExecutor {
         // The pod's directory is created first: a restarted kubelet finds the leftovers of a
         // deleted pod through it.
         let pod_dir = context.volumes.pod_dir(&metadata.uid);
-        let log_dir = logs::pod_log_dir(&context.config.pod_logs_dir, metadata);
+        let log_dir = logs::pod_log_dir(&context.config.settings.pod_logs_dir, metadata);
         for dir in [&pod_dir, &log_dir] {
             fs::create_dir_all(dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
         }
@@ -93,7 +93,7 @@ impl PodExecutor {
                 .apply_cgroup(operation, path, limits)
                 .map_err(|e| error_chain(&e))
         };
-        let cgroup_root = &context.config.cgroup_root;
+        let cgroup_root = context.config.settings.cgroup_prefix();
         if Qos::of(pod) == Qos::BestEffort {
             let limits = CgroupLimits {
                 cpu_shares: Some(CPU_SHARES_BEST_EFFORT),
@@ -140,7 +140,7 @@ impl PodExecutor {
             cpu_shares: Some(shares.sum::<u64>().max(CPU_SHARES_BEST_EFFORT)),
             ..CgroupLimits::default()
         };
-        let group = Qos::Burstable.cgroup(&context.config.cgroup_root);
+        let group = Qos::Burstable.cgroup(context.config.settings.cgroup_prefix());
         if let Err(e) = context.apply_cgroup("update", &group, &limits) {
             tracing::warn!(
                 error = error_chain(&e),

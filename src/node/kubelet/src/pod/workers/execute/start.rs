@@ -208,7 +208,8 @@ impl PodExecutor {
                 .annotations
                 .insert(RESTART_ROUND_ANNOTATION.into(), planned.round.to_string());
         }
-        let resolv_conf = fs::read_to_string(&context.config.resolv_conf).unwrap_or_default();
+        let resolv_conf =
+            fs::read_to_string(&context.config.settings.resolv_conf).unwrap_or_default();
         let mut sandbox =
             sandbox_config::config(pod, sandbox_attempt, &context.config, &resolv_conf);
         // The features that depend on the runtime: user namespaces, recursive read-only mounts and

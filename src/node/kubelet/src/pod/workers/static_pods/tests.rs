@@ -26,7 +26,7 @@ impl StaticPodTest {
         fs::create_dir(dir.path().join("pods")).expect("created");
         write_manifest(&dir, "web.yaml", &manifest("example/i:1"));
         let pods = dir.path().join("pods");
-        let kubelet = TestKubelet::start_with_api(api, |c| c.static_pods_path = Some(pods));
+        let kubelet = TestKubelet::start_with_api(api, |c| c.settings.static_pod_path = Some(pods));
         StaticPodTest { dir, kubelet }
     }
 

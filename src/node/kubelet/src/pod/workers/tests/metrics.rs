@@ -60,7 +60,8 @@ async fn failures_are_counted() {
     let manifests = tempfile::tempdir().expect("a directory");
     let manifest = manifests.path().join("pod.yaml");
     std::fs::write(&manifest, "kind: Service").expect("written");
-    let kubelet = TestKubelet::start_with(|c| c.static_pods_path = Some(manifests.path().into()));
+    let kubelet =
+        TestKubelet::start_with(|c| c.settings.static_pod_path = Some(manifests.path().into()));
     for (name, code) in [("crashes", "139"), ("does-not-start", "x")] {
         let command = json!({"command": ["exit", code]});
         kubelet.put_pod(name, json!({"restartPolicy": "Never"}), &command);

@@ -1,0 +1,48 @@
+//! Scheduled snapshots.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kontiki_json::Value;
+
+use crate::field_error::FieldErrors;
+use crate::forms;
+use crate::value::SettingValue;
+
+fn directory_or_url(text: &str) -> Result<Value, FieldErrors> {
+    match text.contains("://") {
+        true => Ok(text.into()),
+        false => PathBuf::from_flag(text),
+    }
+}
+
+crate::settings! {
+    /// Scheduled snapshots.
+    #[section("backups", Masters)]
+    pub struct BackupSettings {
+        /// Interval between snapshots of the state; 0 to disable them
+        #[setting(Cluster, Restart)]
+        pub interval: Duration = "12h",
+        /// Number of snapshots to keep
+        #[setting(Cluster, Restart, range(1, 4_294_967_295))]
+        pub retention: u32 = "5",
+        /// Destination of snapshots: a directory, or s3://BUCKET/PREFIX
+        #[setting(Cluster, Restart, computed("snapshots in the data directory"),
+            form(forms::destination), flag(Some(directory_or_url)), shown_as("DIR|URL"))]
+        pub destination: String,
+        /// URL of the S3-compatible service, as in `https://HOST:9000`
+        #[setting(Cluster, Restart, computed("Amazon S3"), shown_as("URL"))]
+        pub s3_endpoint: Option<String>,
+        /// Region of the S3-compatible service
+        #[setting(Cluster, Restart, computed("us-east-1"), shown_as("NAME"))]
+        pub s3_region: Option<String>,
+        /// Secret in kube-system with the access key ID as username and the secret access key as
+        /// password
+        #[setting(Cluster, Restart, computed("the credentials of each master"),
+            form(forms::object_name), flag(None))]
+        pub s3_credentials_secret: Option<String>,
+        /// File with the credentials of the bucket, in the format of ~/.aws/credentials
+        #[setting(Local, Restart, computed("those of the environment"), shown_as("FILE"))]
+        pub s3_credentials_file: Option<PathBuf>,
+    }
+}

@@ -1,0 +1,154 @@
+//! The machine: its identity, its cloud, its container runtime and its log.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use kontiki_base::DualStack;
+use kontiki_base::logging::LogFormat;
+
+use crate::forms;
+use crate::secret::SecretString;
+use crate::setting::Audience::Masters;
+use crate::value::choice;
+use crate::value::kinds::Taint;
+
+/// Where add-ons expect the standard CNI plugins, and install theirs.
+pub const STANDARD_CNI_BIN_DIR: &str = "/opt/cni/bin";
+
+crate::settings! {
+    /// The identity of the machine in its cluster.
+    #[section("node", All)]
+    pub struct NodeSettings {
+        /// Name of this node
+        #[setting(Local, Never, computed("the host name"), form(forms::dns_name), shown_as("NAME"))]
+        pub name: String,
+        /// Address of this node, or one of each family
+        #[setting(OneMachine, Restart,
+            computed("the address of the default route, else the first non-loopback address"))]
+        pub ip: DualStack<IpAddr>,
+        /// Address that the API server and the kubelet listen on
+        #[setting(Machine, Restart, computed("0.0.0.0, with IPv6 ::"), set_by_image)]
+        pub bind_address: IpAddr,
+        /// Labels that this node registers with
+        #[setting(Local, Restart)]
+        pub labels: BTreeMap<String, String>,
+        /// Taints that this node registers with. The flag takes KEY=VALUE:EFFECT
+        #[setting(Local, FirstStart)]
+        pub taints: Vec<Taint>,
+    }
+}
+
+crate::settings! {
+    /// How machines enter the cluster.
+    #[section("cluster", Masters)]
+    pub struct JoinSettings {}
+    sections {
+        pub init: InitSettings,
+    }
+}
+
+crate::settings! {
+    /// The first secrets of a new cluster.
+    #[section("cluster.init", Masters)]
+    pub struct InitSettings {
+        /// Token with which masters can join during the cluster's first day
+        #[setting(Local, FirstStart, form(forms::token), shown_as("TOKEN"))]
+        pub master_token: Option<SecretString>,
+        /// Token with which workers can join during the cluster's first day
+        #[setting(Local, FirstStart, form(forms::token), shown_as("TOKEN"))]
+        pub worker_token: Option<SecretString>,
+    }
+}
+
+choice! {
+    /// A cloud whose metadata service is known.
+    pub enum Cloud as "NAME" {
+        Aws = "aws",
+        Google = "google",
+        Hetzner = "hetzner",
+        Openstack = "openstack",
+    }
+}
+
+impl Cloud {
+    /// Whether its instances can prove who they are.
+    pub fn has_identities(self) -> bool {
+        matches!(self, Cloud::Aws | Cloud::Google)
+    }
+}
+
+choice! {
+    /// What initialises a Node.
+    pub enum CloudProvider as "NAME" {
+        /// A cloud controller manager.
+        External = "external",
+    }
+}
+
+crate::settings! {
+    /// The cloud of the machines.
+    #[section("cloud", All)]
+    pub struct CloudSettings {
+        /// Cloud of this machine, which gives its Node a provider ID, a zone and an instance type
+        #[setting(Local, Restart)]
+        pub name: Option<Cloud>,
+        /// IAM role on AWS, or service account on Google Cloud, whose instances join as workers
+        /// without a token and lose their Nodes when they are deleted
+        #[setting(Cluster, Restart, used_by(Masters), shown_as("ARN|EMAIL"))]
+        pub worker_identity: Option<String>,
+        /// URL that receives a master's requests to the APIs of its cloud, for an emulator
+        #[setting(Local, Restart, used_by(Masters), shown_as("URL"))]
+        pub api_url: Option<String>,
+        /// With external, a cloud controller manager initialises this Node and sets its addresses
+        #[setting(Local, Restart)]
+        pub provider: Option<CloudProvider>,
+        /// ID of this machine in its cloud, for the Node's spec.providerID
+        #[setting(Local, Restart, computed("from the metadata of cloud.name"), shown_as("ID"))]
+        pub provider_id: Option<String>,
+    }
+}
+
+crate::settings! {
+    /// The container runtime.
+    #[section("runtime", Workers)]
+    pub struct RuntimeSettings {
+        /// Socket of an existing containerd, instead of one that Kontiki runs
+        #[setting(Local, Reboot, set_by_image, shown_as("SOCKET"))]
+        pub endpoint: Option<PathBuf>,
+        /// Path of the containerd binary
+        #[setting(Local, Restart, set_by_image, computed("that of the release, else found in PATH"))]
+        pub containerd: Option<PathBuf>,
+        /// Directory of CNI plugins
+        #[setting(Local, Restart, set_by_image, shown_as("DIR"),
+            computed("/opt/cni/bin, with copies of /usr/lib/cni"))]
+        pub cni_bin_dir: PathBuf = "/opt/cni/bin",
+    }
+}
+
+/// openraft logs its whole startup at level info, and an error for each message that meets a
+/// regular stop. The store reports an irregular one itself.
+const QUIET_TARGETS: &str = "openraft=error,openraft::raft::raft_inner=off";
+
+crate::settings! {
+    /// The log of the `kontiki` process.
+    #[section("log", All)]
+    pub struct LogSettings {
+        /// Log level: error, warn, info, debug, trace, or per target as in info,kontiki_raft=debug
+        #[setting(Machine, Live, form(forms::log_level), shown_as("LEVEL"))]
+        pub level: String = "info",
+        /// Log format
+        #[setting(Machine, Restart, set_by_image)]
+        pub format: LogFormat = "text",
+    }
+}
+
+impl LogSettings {
+    /// The filter for `kontiki_base::logging`. openraft is quiet unless the level names it.
+    pub fn filter(&self) -> String {
+        match self.level.contains("openraft") {
+            true => self.level.clone(),
+            false => format!("{},{QUIET_TARGETS}", self.level),
+        }
+    }
+}

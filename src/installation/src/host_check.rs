@@ -1,0 +1,106 @@
+//! Checks that a host can run a node, before anything on it or in the cluster is changed.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_config::STANDARD_CNI_BIN_DIR;
+use kontiki_config::machine::MachineRole;
+use kontiki_containerd::config::find_program;
+
+use crate::config::KontikiConfig;
+use crate::host_facts::packaged_cni_bin_dir;
+use crate::{runtime, service};
+
+/// The services of other distributions that run a kubelet.
+const OTHER_KUBELETS: [&str; 7] = [
+    "kubelet",
+    "k3s",
+    "k3s-agent",
+    "rke2-server",
+    "rke2-agent",
+    "k0sworker",
+    "snap.microk8s.daemon-kubelite",
+];
+
+/// Checks the programs and the other services of the host.
+///
+/// # Errors
+/// The message says what to install or to stop.
+pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result<()> {
+    if !role.runs_pods() {
+        return Ok(());
+    }
+    if let Some(other) = service::first_active(&OTHER_KUBELETS).await {
+        bail!(
+            "the service {other} runs a kubelet on this machine, and two of them would remove each other's pods and rules. Uninstall it first; nothing was changed"
+        );
+    }
+    let missing = missing_packages(config);
+    ensure!(
+        missing.is_empty(),
+        "a node that runs pods needs more programs. On Debian: apt-get install {}",
+        missing.join(" ")
+    );
+    Ok(())
+}
+
+/// Debian's packages for the programs that are missing.
+fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
+    let runtime = runtime::containerd_config(config);
+    let has = |program| find_program(program, &runtime.search_path()).is_some();
+    // The first start fills the standard directory.
+    let is_standard = config.runtime.cni_bin_dir == Path::new(STANDARD_CNI_BIN_DIR);
+    let has_plugins = config.network.built_in_mode().is_none()
+        || config.runtime.cni_bin_dir.join("bridge").is_file()
+        || is_standard && packaged_cni_bin_dir().join("bridge").is_file();
+    let packages = [
+        (
+            "containerd",
+            runtime.is_externally_managed || runtime.binary.is_file(),
+        ),
+        ("runc", runtime.is_externally_managed || has("runc")),
+        ("containernetworking-plugins", has_plugins),
+        ("nftables", has("nft")),
+        ("conntrack", has("conntrack")),
+    ];
+    let missing = packages.into_iter().filter(|(_, is_present)| !is_present);
+    missing.map(|(package, _)| package).collect()
+}
+
+/// Warns about the variables for proxies and S3, as the service does not inherit them.
+pub fn warn_about_environment() {
+    let saved = std::fs::read_to_string(service::ENVIRONMENT_FILE).unwrap_or_default();
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let is_used = name.starts_with("AWS_") || name.to_uppercase().ends_with("_PROXY");
+        if is_used && !saved.contains(&format!("{name}=")) {
+            let file = service::ENVIRONMENT_FILE;
+            tracing::warn!("the service does not inherit {name}; if it needs it, set it in {file}");
+        }
+    }
+}
+
+/// Checks that no other program has the node's ports.
+///
+/// # Errors
+/// One is in use.
+pub fn check_ports(role: MachineRole, config: &KontikiConfig) -> Result<()> {
+    let address = config.node.bind_address;
+    if role.is_master() {
+        check_port_is_free(address, config.api.port, "another API server")?;
+        check_port_is_free(address, config.store.peer_port, "etcd")?;
+    }
+    if role.runs_pods() {
+        check_port_is_free(address, config.kubelet.port, "a kubelet")?;
+    }
+    Ok(())
+}
+
+/// Checks that a port is free, before the cluster adds this machine. `program` is the likely owner
+/// of the port.
+pub fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
+    std::net::TcpListener::bind(SocketAddr::new(address, port))
+        .map(drop)
+        .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))
+}

@@ -1,0 +1,37 @@
+//! A node on its host: what the running node and the commands for it share.
+//!
+//! Entry points: [`config::resolve`] gives the settings in effect, [`RunDirLock`] makes a process
+//! the only one of a node, [`service`] is its systemd unit, [`certificates`] and [`JoinedWorker`]
+//! are its identity, and [`checks`] say whether the host can run it.
+//!
+//! Invariants: nothing here starts a component of the node, or prints.
+
+pub mod certificate_metrics;
+pub mod certificates;
+pub mod checks;
+pub mod config;
+pub mod dns_sockets;
+// Raises `RLIMIT_NOFILE`.
+pub mod file_limit;
+pub mod host_check;
+pub mod host_facts;
+mod host_record;
+pub mod joined_worker;
+pub mod kubelet_dir;
+pub mod machine_stop;
+pub mod network_probes;
+mod run_dir_lock;
+pub mod runtime;
+pub mod service;
+pub mod version;
+pub mod wireguard_key;
+
+pub use config::KontikiConfig;
+pub use host_record::HostRecord;
+pub use joined_worker::JoinedWorker;
+pub use run_dir_lock::RunDirLock;
+
+/// The error with which a node stops in order to start again.
+#[derive(Debug, thiserror::Error)]
+#[error("the node starts again with what the cluster has assigned to it")]
+pub struct RestartRequested;

@@ -1,0 +1,56 @@
+//! The configuration of a worker's containerd and pod network, for their start and their removal.
+
+use kontiki_containerd::ContainerdConfig;
+use kontiki_network::{NetworkConfig, NodeIpAndCidrs};
+
+use crate::config::KontikiConfig;
+use crate::wireguard_key;
+
+/// Where add-ons expect the configuration of the pod network, and put theirs.
+const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
+
+/// The configuration of containerd.
+pub fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
+    let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
+    runtime.cni_bin_dir.clone_from(&config.runtime.cni_bin_dir);
+    runtime.registries_dir = config.registries_dir();
+    runtime.uses_host_netns_dir = config.owns_host_paths();
+    if config.owns_host_paths() || config.network.built_in_mode().is_none() {
+        runtime.cni_conf_dir = STANDARD_CNI_CONF_DIR.into();
+    }
+    if let Some(binary) = &config.runtime.containerd {
+        runtime.binary.clone_from(binary);
+    }
+    if let Some(socket) = &config.runtime.endpoint {
+        runtime.socket.clone_from(socket);
+        runtime.is_externally_managed = true;
+    }
+    runtime
+}
+
+/// The configuration of Kontiki's pod network. With `--network-cni none` it is used to remove the
+/// network.
+pub fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
+    let families = config.by_family(|node_ip, service_cidr, cluster_cidr| NodeIpAndCidrs {
+        node_ip,
+        cluster_cidr,
+        service_cidr,
+    });
+    let defaults = NetworkConfig::new(&config.node.name, families);
+    NetworkConfig {
+        cni_conf_dir: match config.network.built_in_mode() {
+            // The directory may have the file of the node that owns it.
+            None if !config.owns_host_paths() => {
+                ContainerdConfig::new(&config.data_dir, &config.run_dir).cni_conf_dir
+            }
+            _ => containerd_config(config).cni_conf_dir,
+        },
+        cni_bin_dir: config.runtime.cni_bin_dir.clone(),
+        ipam_dir: config.data_dir.join("cni/networks"),
+        wireguard_key_file: wireguard_key::path(&config.dirs()),
+        bridge: config.network.bridge.clone(),
+        mode: config.network.mode,
+        mtu_bytes: config.network.mtu,
+        ..defaults
+    }
+}

@@ -1,0 +1,243 @@
+//! `kontiki kubeconfig`: client certificates for users, through CertificateSigningRequests.
+
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_api::catalogue::by_name;
+use kontiki_api::user::MASTERS;
+use kontiki_base::files;
+use kontiki_client::{Kubeconfig, discovery};
+use kontiki_join::certificate;
+use kontiki_json::{Value, json};
+use kontiki_pki::{CertificateSummary, Identity, kubeconfig};
+use kontiki_schema::yaml;
+
+use super::upgrade;
+use crate::cluster_access::ClusterAccess;
+use crate::output;
+use crate::program::{Command, Program, block_on};
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+/// The shortest lifetime that a CertificateSigningRequest can ask for.
+const TTL_SECONDS_MIN: u64 = 600;
+
+/// Gives a user a kubeconfig, or renews one
+#[derive(Debug, clap::Parser)]
+pub(crate) enum KubeconfigCommand {
+    /// Prints a kubeconfig for a user; `kontiki certs revoke USER` ends its access
+    Create(CreateArgs),
+    /// Replaces the certificate and the CAs in the kubeconfig of an administrator
+    Renew {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// How long the new certificate is valid [default: as long as the old one was]
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<String>,
+    },
+}
+
+impl Command for KubeconfigCommand {
+    const EXAMPLES: &str = "
+        kontiki kubeconfig create developer --role edit -n shop > developer.kubeconfig  # Access to one namespace
+        kontiki kubeconfig renew  # Before the certificate expires";
+
+    fn run(self, _: &Program) -> Result<()> {
+        block_on(run(&self))
+    }
+}
+
+/// Options of `kubeconfig create`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    access: ClusterAccess,
+    /// The name of the user
+    user: String,
+    /// A group of the user; several may be given. kubeadm:cluster-admins has all rights
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
+    /// How long the kubeconfig is valid, as in 8h or 90d
+    #[arg(long, value_name = "DURATION", default_value = "30d")]
+    ttl: String,
+    /// Binds this ClusterRole to the user, such as view, edit or admin
+    #[arg(long, value_name = "NAME")]
+    role: Option<String>,
+    /// Binds the role in this namespace only, and makes it the default of the kubeconfig
+    #[arg(long, short, value_name = "NAME")]
+    namespace: Option<String>,
+    /// The URL of the API in the kubeconfig [default: the one that this command uses]
+    #[arg(long, value_name = "URL")]
+    server: Option<String>,
+}
+
+async fn run(command: &KubeconfigCommand) -> Result<()> {
+    match command {
+        KubeconfigCommand::Create(args) => create(args).await,
+        KubeconfigCommand::Renew { access, ttl } => {
+            renew(access, ttl.as_deref(), &mut output::stdout()).await
+        }
+    }
+}
+
+/// A certificate, when it ends, and the CAs of the cluster.
+async fn issue(
+    access: &ClusterAccess,
+    user: &str,
+    groups: &[String],
+    ttl: &str,
+) -> Result<(Identity, jiff::Timestamp, String)> {
+    let ttl = kontiki_config::parse_duration(ttl).filter(|ttl| ttl.as_secs() >= TTL_SECONDS_MIN);
+    let ttl = ttl.context("--ttl is not a duration of at least 10m; write it as 8h or 90d")?;
+    ensure!(
+        groups.iter().all(|group| group != MASTERS),
+        "no rule can limit the group {MASTERS}, so only super-admin.kubeconfig on a master has it; kubeadm:cluster-admins has all rights"
+    );
+    let cas = discovery::published_cas(&access.connect()?)
+        .await
+        .context("cannot read the cluster's CAs")?;
+    let identity =
+        certificate::request_for_user(&upgrade::client(access)?, user, groups, ttl).await?;
+    let summary =
+        CertificateSummary::from_pem(&identity.cert_pem).context("the certificate has no user")?;
+    Ok((identity, summary.not_after, cas))
+}
+
+async fn create(args: &CreateArgs) -> Result<()> {
+    let CreateArgs { access, user, .. } = args;
+    ensure!(
+        !user.is_empty() && !user.starts_with("system:"),
+        "the name of a user must not be empty, or begin with system:"
+    );
+    let client = upgrade::client(access)?;
+    let resource = |plural| by_name(RBAC, "v1", plural).expect("it is in the catalogue");
+    if let Some(role) = &args.role {
+        client
+            .get::<Value>(resource("clusterroles"), "", role)
+            .await
+            .context("--role")?;
+    }
+    if let Some(namespace) = &args.namespace {
+        client
+            .get::<Value>(kontiki_api::catalogue::known::namespaces(), "", namespace)
+            .await
+            .context("--namespace")?;
+    }
+    let (identity, not_after, cas) = issue(access, user, &args.group, &args.ttl).await?;
+    let mut notes = vec![format!(
+        "The kubeconfig of {user} is valid until {not_after}."
+    )];
+    if let Some(role) = &args.role {
+        let resource = resource(if args.namespace.is_some() {
+            "rolebindings"
+        } else {
+            "clusterrolebindings"
+        });
+        let name = format!("kontiki:{user}:{role}").replace(['/', '%'], "-");
+        let binding = json!({
+            "apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": name},
+            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role},
+            "subjects": [{"apiGroup": RBAC, "kind": "User", "name": user}],
+        });
+        match client
+            .create(
+                resource,
+                args.namespace.as_deref().unwrap_or_default(),
+                &binding,
+            )
+            .await
+        {
+            Err(e) if !e.is_already_exists() => return Err(e).context("cannot bind the role"),
+            _ => notes.push(format!(
+                "Its rights come from the {} {name}.",
+                resource.kind
+            )),
+        }
+    } else if args.group.is_empty() {
+        notes.push("It has only the rights that are bound to this user; --role binds some.".into());
+    }
+    let server = args
+        .server
+        .clone()
+        .unwrap_or(Kubeconfig::read(&access.kubeconfig_path())?.server);
+    let mut config: Value = serde_json::from_str(&kubeconfig::with_identity(
+        "kontiki", &server, &cas, user, &identity,
+    ))?;
+    if let Some(namespace) = &args.namespace {
+        config["contexts"][0]["context"]["namespace"] = namespace.as_str().into();
+    }
+    output::make_private()?;
+    write!(output::stdout(), "{}", yaml::encode(&config))?;
+    Ok(writeln!(std::io::stderr(), "{}", notes.join(" "))?)
+}
+
+/// The certificate of the kubeconfig that a command uses, if it has one.
+pub(crate) fn own_certificate(access: &ClusterAccess) -> Result<Option<CertificateSummary>> {
+    let identity = Kubeconfig::read(&access.kubeconfig_path())?.identity;
+    Ok(identity.and_then(|identity| CertificateSummary::from_pem(&identity.cert_pem)))
+}
+
+pub(crate) async fn renew(
+    access: &ClusterAccess,
+    ttl: Option<&str>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let path = access.kubeconfig_path();
+    let own = own_certificate(access)?
+        .with_context(|| format!("{} has no client certificate", path.display()))?;
+    ensure!(
+        own.groups.iter().all(|group| group != MASTERS),
+        "only masters issue certificates of {MASTERS}: copy /etc/kontiki/super-admin.kubeconfig from one again"
+    );
+    let lifetime = own
+        .issued_at
+        .map(|at| own.not_after.duration_since(at).as_secs().unsigned_abs());
+    let same = lifetime.map_or("365d".into(), |seconds| {
+        format!("{}m", seconds.max(TTL_SECONDS_MIN).div_ceil(60))
+    });
+    let ttl = ttl.map_or(same, str::to_owned);
+    let issued = issue(access, &own.user, &own.groups, &ttl).await;
+    let (identity, not_after, cas) = issued.context("cannot renew it; only administrators can, and other users get a new kubeconfig from `kontiki kubeconfig create`")?;
+    replace_credentials(&path, &identity, &cas)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(writeln!(
+        out,
+        "{} has a new certificate of {}, which is valid until {not_after}",
+        path.display(),
+        own.user
+    )?)
+}
+
+/// Changes the user and the cluster of the current context, and keeps all else.
+fn replace_credentials(path: &Path, identity: &Identity, cas: &str) -> Result<()> {
+    let path = path.canonicalize()?;
+    let mut config: Value = yaml::decode_leniently(&std::fs::read_to_string(&path)?)?;
+    let position = |config: &Value, list: &str, name: &Value| {
+        let mut entries = kontiki_api::object::list(config, &[list]).iter();
+        entries
+            .position(|entry| entry["name"] == *name)
+            .with_context(|| format!("{list} has no {name}"))
+    };
+    let context =
+        config["contexts"][position(&config, "contexts", &config["current-context"])?]["context"]
+            .clone();
+    for (part, field, pem) in [
+        ("cluster", "certificate-authority", cas),
+        ("user", "client-certificate", &identity.cert_pem),
+        ("user", "client-key", &identity.key_pem),
+    ] {
+        let list = format!("{part}s");
+        let index = position(&config, &list, &context[part])?;
+        let fields = kontiki_api::object::map_mut(&mut config[&list][index], &[part]);
+        fields.remove(field);
+        fields.insert(format!("{field}-data"), STANDARD.encode(pem).into());
+    }
+    Ok(files::replace(
+        &path,
+        yaml::encode(&config),
+        path.metadata()?.permissions().mode(),
+    )?)
+}

@@ -1,0 +1,8 @@
+//! The commands that need neither a node nor a cluster to begin with.
+
+pub(crate) mod bundle;
+pub(crate) mod lab;
+pub(crate) mod machine;
+
+pub(crate) mod completion;
+pub(crate) mod version;
