@@ -30,7 +30,7 @@ use thiserror::Error;
 use crate::storage::record::Record;
 use crate::{Revision, StoreError};
 
-pub use read::{BackupReader, read_header};
+pub use read::BackupReader;
 pub use restore::{
     REVISIONS_SKIPPED_ON_RESTORE, RestoreError, Restored, check_data_dir_is_empty, first_revision,
     restore,

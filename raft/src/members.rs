@@ -18,7 +18,7 @@ pub struct Member {
     /// The address for the other masters: `HOST:PORT`.
     pub address: String,
     /// The [pin](kontiki_pki::ca::public_key_pin) of the key in its peer certificate, which the
-    /// store fills in. `None` until the member has started with a version that records it.
+    /// store fills in. `None` until the member has recorded it.
     pub key_pin: Option<String>,
 }
 
@@ -39,7 +39,7 @@ impl Member {
 }
 
 /// The name and the address. The codec has no optional fields, so the pin follows the name after a
-/// space: logs and snapshots keep their format, and earlier versions read them.
+/// space.
 #[derive(Serialize, Deserialize)]
 struct EncodedMember(String, String);
 

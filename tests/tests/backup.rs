@@ -4,8 +4,7 @@
 mod earlier_version;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_json::{Value, json};
-use kontiki_raft::backup::{BackupOptions, StoppedStore};
+use kontiki_json::Value;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
@@ -544,32 +543,4 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
     check_test_objects(&second, &token)?;
     second.kubectl(&["-n", "shop", "get", "configmap", "after"])?;
     Ok(())
-}
-
-#[test]
-fn a_snapshot_that_is_not_encrypted_is_reported_and_restored() -> Result<()> {
-    let program = process::kontiki_path()?;
-    let _host = TestHost::enter_new_network_namespace()?;
-    let mut old = TestMaster::new(&program, 1)?;
-    old.start(&["server"])?;
-    let token = create_test_objects(&old)?;
-    old.stop()?;
-    // The format of earlier versions.
-    let keys = kontiki_pki::ClusterKeys::load(&old.path("config/pki"))?;
-    let record: Value = serde_json::from_slice(&std::fs::read(old.path("data/cluster.json"))?)?;
-    let section = json!({"version": 1, "keys": keys, "settings": record["settings"]});
-    let options = BackupOptions {
-        program: "earlier".into(),
-        section: Some(section.to_string().into()),
-    };
-    let file = old.path("plain.snapshot").display().to_string();
-    let out = std::fs::File::create(&file)?;
-    StoppedStore::open(&old.path("data/store"))?.back_up(&options, |_| out)?;
-
-    let mut new = TestMaster::new(&program, 2)?;
-    run_admin_command(&new, &address(2), &["snapshot", "restore", &file])?;
-    let verified = run_admin_command(&new, &address(2), &["snapshot", "verify", &file])?;
-    ensure!(verified.contains("authenticated: no"), "{verified}");
-    new.start(&["server"])?;
-    check_test_objects(&new, &token)
 }

@@ -207,18 +207,6 @@ impl<R: Read> BackupReader<R> {
     }
 }
 
-/// Reads only the header.
-///
-/// # Errors
-/// Fails if the input is not a backup or its first frame is damaged.
-pub fn read_header(input: impl Read) -> Result<BackupHeader, BackupError> {
-    let first = FrameReader::begin(input)?.read_frame()?;
-    if first.kind != FrameKind::Header {
-        return Err(misplaced_frame_error(&first));
-    }
-    decode(&first)
-}
-
 fn decode<T: DeserializeOwned>(frame: &BackupFrame) -> Result<T, BackupError> {
     codec::decode(&frame.contents)
         .map_err(|error| damaged_frame_error(frame, format!("cannot be decoded: {error}")))

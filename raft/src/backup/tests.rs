@@ -94,7 +94,6 @@ fn records_and_sections_are_read_back() {
     let reader = BackupReader::open(bytes.as_slice()).unwrap();
     assert_eq!(reader.section(), Some(random.as_slice()));
     assert_eq!(reader.header(), &header(9));
-    assert_eq!(read_header(&bytes[..100]).unwrap(), header(9));
     // Repeated data is compressed.
     assert!(bytes.len() < 1_500_000, "{} bytes", bytes.len());
 }

@@ -55,8 +55,7 @@ pub(crate) enum PeerRequest {
     Admit(Member),
     /// To the leader: remove a member.
     Remove(u64),
-    /// To the leader: the sender's name or address has changed. Earlier versions do not support
-    /// this request.
+    /// To the leader: the sender's name or address has changed.
     Relocate(Member),
     /// Report the state of the receiver.
     State,

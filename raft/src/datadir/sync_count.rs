@@ -20,8 +20,8 @@ pub(super) const FILE: &str = "SYNCED";
 pub(crate) struct SyncCountFile(File);
 
 impl SyncCountFile {
-    /// The number of synced writes; `None` if the file is damaged. Earlier versions have no file,
-    /// and a power failure can leave a new one blank.
+    /// The number of synced writes; `None` if the file is damaged. A new directory has no file,
+    /// and a power failure can leave a new file blank.
     pub(crate) fn read(data_dir: &Path) -> io::Result<Option<u64>> {
         let path = data_dir.join(FILE);
         let bytes = files::if_exists(std::fs::read(&path))?.unwrap_or_default();

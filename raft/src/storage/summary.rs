@@ -28,8 +28,7 @@ impl StateSummary {
         self.bytes = self.bytes.saturating_sub((key.len() + row.len()) as u64);
     }
 
-    /// The summary that was written with this revision. A restored database has none, and earlier
-    /// versions neither write nor update it.
+    /// The summary that was written with this revision. A restored database has none.
     pub(super) fn stored(
         view: &DbView<'_>,
         revision: Revision,

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_an_earlier_version_delay_the_mount() {
+    fn pods_that_started_without_the_mount_delay_it() {
         with_mount(|mount| {
             assert!(mount.ensure(true).is_err());
             let staged = mount.source.join("plugins/driver/staged");

@@ -246,14 +246,11 @@ async fn start_components(
         first_recovery_key: EncryptionKey::first_recovery_key(certificates.pki.ca().key_pem())?,
         recovery_file: config.dirs().recovery_file(),
         member_id: store.node_id(),
-        masters: Arc::new(RaftMembers(store.clone())),
     };
     let encrypted = EncryptedStore::open(store.clone(), encryption, tasks)
         .context("the Secrets cannot be decrypted")?;
     let service_account_keys = ServiceAccountKeysConfig {
         peer_ca_keys_pem: cluster_keys.peer_ca_keys_pem(),
-        member_id: store.node_id(),
-        masters: Arc::new(RaftMembers(store.clone())),
         clock: Arc::new(SystemClock),
     };
     let service_account_keys = ServiceAccountKeys::new(encrypted.clone(), service_account_keys)?;
@@ -326,9 +323,7 @@ async fn start_components(
         instance_authenticator: instances.clone().map(|instances| instances as _),
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
-            // Kubelets that have joined an earlier version have certificates of the cluster CA.
-            ca_pem: cluster_keys.derived_cas_pem(Ca::kubelet_serving_ca)?
-                + &cluster_keys.trust().ca_pem,
+            ca_pem: cluster_keys.derived_cas_pem(Ca::kubelet_serving_ca)?,
         }),
         front_proxy_ca_pem: cluster_keys.derived_cas_pem(Ca::front_proxy_ca)?,
         front_proxy_certificate: certificates.front_proxy.clone(),

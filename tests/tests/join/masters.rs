@@ -24,7 +24,7 @@ fn a_master_of_another_version_or_cluster_is_refused() -> Result<()> {
     let first = start_master(1, &[])?;
     let line = join_args(&first, "server")?;
     // The cluster checks the version too, and does not rely on the joining master's own check.
-    let body = r#"{"name": "m2", "version": "v1.99.0", "peerAddress": "192.0.2.102:2380"}"#;
+    let body = r#"{"name": "m2", "version": "v1.99.0", "peerAddress": "192.0.2.102:2380", "peerKeyPin": "", "features": []}"#;
     std::fs::write(first.path("body.json"), body)?;
     let ca = first.path("config/pki/ca.crt").display().to_string();
     let file = first.path("body.json").display().to_string();

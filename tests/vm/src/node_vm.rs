@@ -390,7 +390,7 @@ impl NodeVm {
         Ok(())
     }
 
-    /// Formats the state disk as earlier versions did, with copies of files of the host. Target
+    /// Formats the state disk as ext4, with copies of files of the host. Target
     /// paths are relative to `/var`.
     ///
     /// # Errors

@@ -113,7 +113,7 @@ impl<'a, T: ?Sized> Field<'a, T> {
     }
 
     /// Whether two fields have the same value. Missing and empty values are the same, and so are
-    /// missing and null fields within them, which earlier versions have stored in either way.
+    /// missing and null fields within them, which can be stored in either way.
     pub fn equals(&self, other: Field<'_, T>) -> bool {
         let has_content = |value: &&Value| match value {
             Value::Array(items) => !items.is_empty(),

@@ -20,7 +20,7 @@ const OBJECT_BYTES: usize = 640;
 /// How much deeper than an object its managed fields nest.
 const MANAGED_FIELDS_DEPTH: usize = 5;
 /// serde_json reads an object whose first key is this as JSON in a string, and fails on any other
-/// value. Earlier versions read stored objects with serde_json, as do clients in Rust.
+/// value. Clients in Rust read objects with serde_json.
 pub const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
 /// The document exceeds the limits of depth or memory, or has a key that cannot be stored.

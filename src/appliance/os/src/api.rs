@@ -70,7 +70,7 @@ pub const PORT: u16 = 10240;
 /// The group with access, beside [`EMERGENCY_GROUP`]. The roles of the cluster do not apply,
 /// because the API has to work without a cluster.
 pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
-/// The group of the emergency kubeconfig, and the only one that earlier versions accept.
+/// The group of the emergency kubeconfig.
 pub const EMERGENCY_GROUP: &str = "system:masters";
 /// The interval of HTTP/2 keepalive pings, and their timeout. Closing the connection of a client
 /// that has vanished ends its calls, such as an upgrade.

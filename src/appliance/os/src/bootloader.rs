@@ -221,10 +221,6 @@ impl BootEntries {
     }
 
     fn write_for_grub(&self, file: &str, entry: &BootEntry) -> io::Result<()> {
-        // Disks of earlier versions have no GRUB.
-        if !self.esp.join(GRUB_DEFAULT_FILE).exists() {
-            return Ok(());
-        }
         let kernel = read_headers(&self.esp.join(entry.slot.kernel_path()))?;
         let text = entry.render_for_grub(&kernel);
         let text =
@@ -283,11 +279,30 @@ mod tests {
     /// The ESP of a disk with the node image.
     struct EspDir(tempfile::TempDir);
 
+    /// The headers of a unified kernel image with two empty sections.
+    fn kernel_headers() -> Vec<u8> {
+        let mut file = vec![0; 512];
+        let mut put = |at: usize, bytes: &[u8]| file[at..at + bytes.len()].copy_from_slice(bytes);
+        put(0, b"MZ");
+        // The offset of the signature, the signature, and the number of sections.
+        put(0x3c, &[64]);
+        put(64, b"PE");
+        put(70, &[2]);
+        put(88, b".linux");
+        put(128, b".initrd");
+        file
+    }
+
     impl EspDir {
         fn new() -> EspDir {
             let disk = EspDir(tempfile::tempdir().expect("a directory"));
             let entries = disk.entries_booted_from(Slot::A);
-            fs::create_dir_all(entries.esp.join(ENTRIES_DIR)).expect("made");
+            for dir in [ENTRIES_DIR, "EFI/kontiki", "grub"] {
+                fs::create_dir_all(entries.esp.join(dir)).expect("made");
+            }
+            for slot in [Slot::A, Slot::B] {
+                fs::write(entries.esp.join(slot.kernel_path()), kernel_headers()).expect("written");
+            }
             entries
                 .write(DEFAULT_ENTRY, &BootEntry::new(Slot::A, &[]))
                 .expect("written");

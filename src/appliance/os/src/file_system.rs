@@ -1,7 +1,7 @@
 //! Recognises, creates, repairs and mounts the file system of a disk.
 //!
 //! New ones are XFS, which has project quotas for the sizes of local volumes, and reflinks for
-//! their snapshots. Earlier versions have created ext4.
+//! their snapshots. A disk that comes with ext4 is used as it is.
 
 use std::fs::File;
 use std::io;

@@ -161,8 +161,8 @@ async fn complete_mounts(
     Ok(())
 }
 
-/// Makes `/var/run` a link to `/run`: add-ons use both names for one socket. With earlier versions
-/// pods have created a directory there, whose files were meant to end with the boot.
+/// Makes `/var/run` a link to `/run`: add-ons use both names for one socket. A directory there is
+/// removed: its files were meant to end with the boot.
 fn link_run_dir(root: &Path) -> io::Result<()> {
     let link = root.join("run");
     if link.is_symlink() {

@@ -1,6 +1,5 @@
 //! Finds a process that has outlived the agent which started it, and takes over its sockets.
 
-use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::{fs, io};
@@ -32,24 +31,6 @@ impl PidFile {
     pub fn write(&self, pid: u32) -> io::Result<()> {
         let started = start_time(pid).unwrap_or_default();
         fs::write(&self.0, format!("{pid} {started}\n"))
-    }
-
-    /// Adds the start time to a file that has only a PID, as earlier versions wrote it. PIDs are
-    /// reused, so the process has to have `argument` in its command line.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub fn add_missing_start_time(&self, argument: &OsStr) -> io::Result<()> {
-        let text = fs::read_to_string(&self.0).unwrap_or_default();
-        let Ok(pid) = text.trim().parse() else {
-            return Ok(());
-        };
-        let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let mut arguments = command.split(|b| *b == 0);
-        if arguments.any(|a| a == argument.as_encoded_bytes()) {
-            self.write(pid)?;
-        }
-        Ok(())
     }
 
     /// The process, if it still runs.

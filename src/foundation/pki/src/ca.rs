@@ -538,7 +538,7 @@ pub(crate) fn new_serial_number() -> Result<SerialNumber, Error> {
     Ok(SerialNumber::from_slice(&serial))
 }
 
-/// The time in a serial number; `None` for those of earlier versions and of other programs.
+/// The time in a serial number; `None` for those of other programs.
 pub(crate) fn issue_time(serial: &[u8]) -> Option<jiff::Timestamp> {
     let time = serial.strip_prefix(&[TIMED_SERIAL_TAG])?.first_chunk();
     let time = time.filter(|_| serial.len() == TIMED_SERIAL_BYTES)?;

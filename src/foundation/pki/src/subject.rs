@@ -58,7 +58,7 @@ pub struct CertificateSummary {
     pub fingerprint: String,
     /// The [generation](crate::Ca::generation) of its issuer.
     pub ca_generation: u32,
-    /// `None` for certificates of earlier versions.
+    /// `None` for certificates that other programs have issued.
     pub issued_at: Option<Timestamp>,
     /// The end of its validity.
     pub not_after: Timestamp,

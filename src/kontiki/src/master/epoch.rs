@@ -16,8 +16,8 @@ use kontiki_operator::epoch::{self, MasterMemory};
 use kontiki_pki::{ClusterKeys, EncryptionKey};
 use kontiki_raft::Store;
 
+use super::check_cluster_version;
 use super::store::OpenedStore;
-use super::{RaftMembers, check_cluster_version};
 use crate::declared_node::DeclaredNode;
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,8 +51,6 @@ pub(super) async fn begin_if_pending(
     peer_ca_keys_pem.extend(pending.keys.iter().flat_map(ClusterKeys::peer_ca_keys_pem));
     let token_keys = ServiceAccountKeysConfig {
         peer_ca_keys_pem: peer_ca_keys_pem.clone(),
-        member_id: store.node_id(),
-        masters: Arc::new(RaftMembers(store.clone())),
         clock: Arc::new(SystemClock),
     };
     let token_keys = ServiceAccountKeys::new(store.clone(), token_keys)?;
@@ -64,7 +62,6 @@ pub(super) async fn begin_if_pending(
             first_recovery_key: EncryptionKey::first_recovery_key(oldest.ca()?.key_pem())?,
             recovery_file: node.config.dirs().recovery_file(),
             member_id: store.node_id(),
-            masters: Arc::new(RaftMembers(store.clone())),
         };
         let group = tasks.child();
         let encrypted = EncryptedStore::open(store.clone(), config, &group)?;

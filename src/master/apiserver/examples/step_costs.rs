@@ -2,16 +2,13 @@
 //! with many roles, and the cost that encryption adds to writing a Secret to an in-memory store.
 //! Usage: `step_costs [BYTES]`, where `BYTES` is the size of the Secret.
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use kontiki_api::UserInfo;
 use kontiki_apiserver::storage::encryption::{EncryptedStore, EncryptionConfig};
-use kontiki_apiserver::storage::masters::Members;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::rbac::{PolicyResource, RbacAuthorizer};
 use kontiki_base::Tasks;
@@ -24,16 +21,6 @@ const ROLES: usize = 1000;
 /// The number of users among which the bindings are divided evenly.
 const USERS: usize = 100;
 const ROUNDS: usize = 5;
-
-struct OneMember;
-
-#[async_trait]
-impl Members for OneMember {
-    async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
-        // The only master has the member ID 1, and no time since its last response.
-        Some(BTreeMap::from([(1, None)]))
-    }
-}
 
 /// A no-op observer in place of the watch cache.
 struct NoopObserver;
@@ -120,7 +107,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         first_recovery_key: [1; 32].into(),
         recovery_file: dir.path().join("recovery.key"),
         member_id: 1,
-        masters: Arc::new(OneMember),
     };
     let plain = Arc::new(kontiki_raft::memory());
     let encrypted = EncryptedStore::open(Arc::new(kontiki_raft::memory()), config, &tasks)?;

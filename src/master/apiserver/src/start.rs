@@ -213,7 +213,7 @@ impl ApiServer {
             clock.clone(),
         )?);
         if let Some(keys) = &config.rotated_service_account_keys {
-            keys.start_applying_key_rotations(&tokens, tasks)?;
+            keys.start_applying_key_rotations(&tokens)?;
         }
         let documents = Arc::new(IssuerDocumentClient);
         let jwt = Arc::new(JwtAuthenticator::new(documents, clock.clone(), tasks));

@@ -10,8 +10,7 @@ use crate::{method_not_allowed, response_error, unknown_endpoint};
 
 /// Answers `GET service-accounts`, `POST service-accounts/rotate-key`,
 /// `POST service-accounts/retire-keys` and `POST service-accounts/import-key` with the keys, oldest
-/// first. The body of the last is a key in PEM. It has a path of its own because earlier versions
-/// would ignore the body and generate a key.
+/// first. The body of the last is a key in PEM.
 ///
 /// # Errors
 /// The request is refused, or the store is unavailable.

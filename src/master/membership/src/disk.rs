@@ -45,11 +45,9 @@ impl NodeDirs {
         }
     }
 
-    /// The recovery file, with the keys of snapshots. A master of an earlier version keeps the
-    /// file in which it has those of its earlier snapshots.
+    /// The recovery file, with the keys of snapshots.
     pub fn recovery_file(&self) -> PathBuf {
-        let earlier = Some(self.pki().join("encryption.key")).filter(|file| file.exists());
-        earlier.unwrap_or_else(|| self.pki().join(kontiki_pki::encryption::RECOVERY_FILE))
+        self.pki().join(kontiki_pki::encryption::RECOVERY_FILE)
     }
 }
 

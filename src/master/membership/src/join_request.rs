@@ -27,8 +27,7 @@ pub struct JoinRequest {
     pub version: String,
     /// The machine's address for Raft peers, as `IP:PORT`.
     pub peer_address: String,
-    /// The pin of the machine's key for Raft peers. Earlier versions do not send it.
-    #[serde(default)]
+    /// The pin of the machine's key for Raft peers.
     pub peer_key_pin: String,
     /// The machine's member id, if an interrupted join has left one on its disk.
     #[serde(default)]
@@ -36,9 +35,7 @@ pub struct JoinRequest {
     /// The cluster settings that the machine's options set explicitly.
     #[serde(default)]
     pub settings: Settings,
-    /// The features that the machine supports, as [`Feature::name`]. Earlier versions do not send
-    /// this field.
-    #[serde(default)]
+    /// The features that the machine supports, as [`Feature::name`].
     pub features: Vec<String>,
 }
 
@@ -153,7 +150,7 @@ pub fn check_and_list_peer_addresses(
     let hash = request.peer_key_pin.strip_prefix("sha256:");
     if !hash.is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit())) {
         return Err(ApiError::bad_request(format!(
-            "{} cannot join: it names no key for its peers; install the version of the masters on it",
+            "{} cannot join: the pin of its key for peers is not sha256:HEX",
             request.name
         )));
     }
@@ -287,13 +284,8 @@ mod tests {
     fn masters_that_cannot_read_the_state_are_refused() {
         let required = [Feature::EncryptedSecrets, Feature::ServiceAccountKeys];
         assert!(check_features(&request(2), &required).is_ok());
-        // Earlier versions send no features.
-        let mut request = kontiki_json::to_value(request(2)).expect("JSON");
-        request
-            .as_object_mut()
-            .expect("an object")
-            .remove("features");
-        let earlier: JoinRequest = kontiki_json::from_value(request).expect("a request");
+        let mut earlier = request(2);
+        earlier.features.clear();
         assert!(check_features(&earlier, &[]).is_ok());
         let e = check_features(&earlier, &required).expect_err("it is too old");
         assert!(

@@ -69,7 +69,6 @@ pub enum MembershipStage {
         /// The most recent list of masters that the cluster published.
         known: Vec<String>,
         /// The id of the cluster for API clients.
-        #[serde(default)]
         cluster: Option<String>,
     },
 }

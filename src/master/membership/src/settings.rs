@@ -29,7 +29,6 @@ pub struct ClusterSettings {
     pub cluster_domain: String,
     /// A default that nodes can override, so that a cluster can change its pod network node by
     /// node.
-    #[serde(default)]
     pub pod_network: PodNetworkOptions,
     /// The address of the API server that moves between the masters. Also only a default; it is
     /// stored so that joining masters inherit it.
@@ -171,7 +170,7 @@ impl ClusterSettings {
     pub fn fake() -> ClusterSettings {
         kontiki_json::from_value(kontiki_json::json!({
             "serviceClusterIpRange": "10.96.0.0/12", "clusterCidr": "10.244.0.0/16", "clusterDns": "10.96.0.10",
-            "clusterDomain": "cluster.local", "serviceNodePortRange": "30000-32767",
+            "clusterDomain": "cluster.local", "serviceNodePortRange": "30000-32767", "podNetwork": {},
         }))
         .expect("settings")
     }

@@ -73,7 +73,7 @@ impl Operator {
     }
 
     async fn record(&self) -> Result<Record, CallError> {
-        let why = "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers";
+        let why = "the cluster has no ClusterConfig: its leader does not run all controllers";
         let record = self.parts.records.read().await?;
         record.ok_or_else(|| refusal(Reason::Conflict, why))
     }

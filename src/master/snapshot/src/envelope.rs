@@ -16,13 +16,15 @@ use std::io::{self, Cursor, Read, Write};
 
 use kontiki_pki::EncryptionKey;
 use kontiki_pki::encryption::{KeyId, NONCE_AND_TAG_BYTES};
-use kontiki_raft::backup::{self, BackupHeader};
+use kontiki_raft::backup::{BackupError, BackupHeader};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::error::{Result, SnapshotError};
 
 const MAGIC: &[u8; 8] = b"KONTIKIE";
+/// The start of the content. A file that has it is not authenticated, and is refused.
+const CONTENT_MAGIC: &[u8; 8] = b"KONTIKIS";
 const FORMAT_VERSION: u8 = 1;
 const CHUNK_BYTES: usize = 256 * 1024;
 const PREAMBLE_BYTES_MAX: usize = 4096;
@@ -122,13 +124,6 @@ impl<W: Write> Write for EnvelopeWriter<W> {
     }
 }
 
-/// A snapshot whose first bytes have been read.
-pub(crate) enum OpenedSnapshot<R> {
-    /// A snapshot of an earlier version.
-    Plain(io::Chain<Cursor<Vec<u8>>, R>),
-    Encrypted(Box<EnvelopeReader<R>>),
-}
-
 /// Reads the chunks of an envelope.
 pub(crate) struct EnvelopeReader<R> {
     input: R,
@@ -144,26 +139,29 @@ fn invalid(message: String) -> io::Error {
 }
 
 /// Reads the first bytes of a snapshot.
-pub(crate) fn open<R: Read>(mut input: R) -> Result<OpenedSnapshot<R>> {
+pub(crate) fn open<R: Read>(mut input: R) -> Result<EnvelopeReader<R>> {
     let mut magic = Vec::new();
     input
         .by_ref()
         .take(MAGIC.len() as u64)
         .read_to_end(&mut magic)
         .map_err(SnapshotError::Interrupted)?;
-    if magic != MAGIC {
-        return Ok(OpenedSnapshot::Plain(Cursor::new(magic).chain(input)));
+    if magic == CONTENT_MAGIC {
+        return Err(SnapshotError::NotEncrypted);
     }
-    let mut reader = Box::new(EnvelopeReader {
+    if magic != MAGIC {
+        return Err(BackupError::NotABackup.into());
+    }
+    let mut reader = EnvelopeReader {
         input,
         hash: Sha256::new_with_prefix(MAGIC),
         offset: MAGIC.len(),
         preamble: Vec::new(),
         chunks_read: 0,
         is_at_end: false,
-    });
+    };
     reader.read_preamble().map_err(SnapshotError::Envelope)?;
-    Ok(OpenedSnapshot::Encrypted(reader))
+    Ok(reader)
 }
 
 /// The header in the first bytes of a snapshot. It is not authenticated.
@@ -171,10 +169,7 @@ pub(crate) fn open<R: Read>(mut input: R) -> Result<OpenedSnapshot<R>> {
 /// # Errors
 /// The bytes are not the beginning of a snapshot.
 pub fn read_header(first_bytes: &[u8]) -> Result<BackupHeader> {
-    match open(first_bytes)? {
-        OpenedSnapshot::Plain(input) => Ok(backup::read_header(input)?),
-        OpenedSnapshot::Encrypted(reader) => Ok(reader.key_and_header()?.1),
-    }
+    Ok(open(first_bytes)?.key_and_header()?.1)
 }
 
 impl<R: Read> EnvelopeReader<R> {
@@ -312,9 +307,7 @@ mod tests {
     /// The content, after an attacker has made the checksum match.
     fn unseal(without_checksum: &[u8], key: &EncryptionKey) -> Option<Vec<u8>> {
         let file = [without_checksum, &Sha256::digest(without_checksum)].concat();
-        let Ok(OpenedSnapshot::Encrypted(reader)) = open(&file[..]) else {
-            return None;
-        };
+        let reader = open(&file[..]).ok()?;
         let mut content = Vec::new();
         reader.decrypt(key.clone()).read_to_end(&mut content).ok()?;
         Some(content)
@@ -334,6 +327,13 @@ mod tests {
             assert_eq!(unseal(&changed, &key), None, "byte {at}");
             assert_eq!(unseal(&file[..at], &key), None, "{at} bytes");
         }
+    }
+
+    #[test]
+    fn a_file_without_an_envelope_is_refused() {
+        let refusal = |file: &[u8]| read_header(file).expect_err("refused").to_string();
+        assert!(refusal(b"KONTIKIS\x01").contains("not encrypted"));
+        assert!(refusal(b"").contains("not a Kontiki snapshot"));
     }
 
     #[test]

@@ -22,10 +22,12 @@ pub enum SnapshotError {
     Pki(#[from] kontiki_pki::Error),
     #[error(transparent)]
     Envelope(io::Error),
+    #[error("it is not encrypted, so it may be forged: only encrypted snapshots are read")]
+    NotEncrypted,
     #[error("the snapshot's keys are not usable")]
     UnusableKeys(#[source] Box<dyn Error + Send + Sync>),
     #[error(
-        "the snapshot's keys are in version {version}, but this program supports up to {supported}: use the version that created it"
+        "the snapshot's keys are in version {version}, but this program reads version {supported}: use the version that created it"
     )]
     KeysVersion { version: u32, supported: u32 },
     #[error(

@@ -14,8 +14,7 @@ pub struct RecoveryKeys {
 }
 
 impl RecoveryKeys {
-    /// Reads a recovery file. One that does not exist has no keys, and opens only the snapshots of
-    /// earlier versions that are not encrypted.
+    /// Reads a recovery file. One that does not exist has no keys.
     ///
     /// # Errors
     /// The file cannot be read, or is no recovery file.

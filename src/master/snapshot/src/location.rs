@@ -107,10 +107,6 @@ impl SnapshotLocation {
         entries.sort_by_key(|e| (last_written[&e.name.cluster], e.name.revision, e.name.time));
         for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
             match transfer::verify(destination.read(&name).await?, keys.clone()).await {
-                // One that is not authenticated can be forged with write access to the destination.
-                Ok(snapshot) if snapshot.authenticated_by.is_none() => {
-                    tracing::warn!("{name} is skipped: it is not authenticated");
-                }
                 Ok(snapshot) if is_wanted(&snapshot) => {
                     return Ok(Some((SnapshotLocation { destination, name }, snapshot)));
                 }
@@ -129,23 +125,12 @@ impl SnapshotLocation {
         Ok(self.destination.read(&self.name).await?)
     }
 
-    /// Verifies the whole snapshot, with a warning if changes to it cannot be detected.
+    /// Verifies the whole snapshot.
     ///
     /// # Errors
     /// It cannot be read, is damaged or forged, or its key is missing.
     pub async fn verify(&self, keys: &RecoveryKeys) -> Result<VerifiedSnapshot> {
         let verified = transfer::verify(self.read().await?, keys.clone()).await;
-        let verified = verified.map_err(|e| SnapshotError::At(self.to_string(), Box::new(e)))?;
-        if verified.authenticated_by.is_none() {
-            self.warn_unauthenticated();
-        }
-        Ok(verified)
-    }
-
-    /// Logs that the snapshot has the format of earlier versions.
-    fn warn_unauthenticated(&self) {
-        tracing::warn!(
-            "{self} is not encrypted as a whole, so changes to its objects cannot be detected. Use it only if you trust the place where it was kept"
-        );
+        verified.map_err(|e| SnapshotError::At(self.to_string(), Box::new(e)))
     }
 }

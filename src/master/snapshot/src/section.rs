@@ -3,14 +3,13 @@
 
 use bytes::Bytes;
 use kontiki_membership::ClusterSettings;
-use kontiki_pki::encryption::KeyId;
 use kontiki_pki::{ClusterKeys, EncryptionKey};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, SnapshotError};
 use crate::keys::RecoveryKeys;
 
-/// The format version of a section that is not encrypted.
+/// The format version of the content of a section.
 const VERSION: u32 = 1;
 /// The format version of an encrypted section.
 const VERSION_ENCRYPTED: u32 = 2;
@@ -64,12 +63,6 @@ impl KeysAndSettingsSection {
         Ok(serde_json::to_vec(&encrypted).expect("plain data").into())
     }
 
-    /// The id of the key that decrypts a section, if it is encrypted.
-    pub(crate) fn key_id(bytes: &[u8]) -> Option<KeyId> {
-        let encrypted: EncryptedSection = serde_json::from_slice(bytes).ok()?;
-        encrypted.encryption_key.parse().ok()
-    }
-
     /// Decrypts a section with one of these keys, and validates its keys.
     ///
     /// # Errors
@@ -81,20 +74,16 @@ impl KeysAndSettingsSection {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(bytes).map_err(unusable)?;
-        let mut section: KeysAndSettingsSection = match version {
-            VERSION => serde_json::from_slice(bytes).map_err(unusable)?,
-            VERSION_ENCRYPTED => {
-                let section: EncryptedSection = serde_json::from_slice(bytes).map_err(unusable)?;
-                let content = section.decrypt(keys)?;
-                serde_json::from_slice(&content).map_err(unusable)?
-            }
-            _ => {
-                return Err(SnapshotError::KeysVersion {
-                    version,
-                    supported: VERSION_ENCRYPTED,
-                });
-            }
-        };
+        if version != VERSION_ENCRYPTED {
+            return Err(SnapshotError::KeysVersion {
+                version,
+                supported: VERSION_ENCRYPTED,
+            });
+        }
+        let encrypted: EncryptedSection = serde_json::from_slice(bytes).map_err(unusable)?;
+        let content = encrypted.decrypt(keys)?;
+        let mut section: KeysAndSettingsSection =
+            serde_json::from_slice(&content).map_err(unusable)?;
         section.keys = ClusterKeys::from_json(&section.keys.to_json()).map_err(unusable)?;
         Ok(section)
     }
@@ -128,16 +117,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join(encryption::RECOVERY_FILE);
         let keys = ClusterKeys::create().expect("keys");
-        let plain = kontiki_json::json!({"version": 1, "keys": keys, "settings": settings});
-        let plain = Bytes::from(plain.to_string());
         let decode = |section: &[u8]| {
             KeysAndSettingsSection::decode(section, &RecoveryKeys::read(&file).expect("read"))
         };
         let key = EncryptionKey::generate().expect("a key");
         let encrypted = KeysAndSettingsSection::encode(&keys, &settings, &key).expect("written");
         assert!(!String::from_utf8_lossy(&encrypted).contains("PRIVATE"));
-        assert_eq!(KeysAndSettingsSection::key_id(&encrypted), Some(key.id()));
-        assert_eq!(KeysAndSettingsSection::key_id(&plain), None);
 
         let e = decode(&encrypted).expect_err("no key");
         let want = format!(
@@ -147,12 +132,9 @@ mod tests {
         );
         assert!(e.to_string().contains(&want), "{e}");
         encryption::add_to_file(&file, &[key]).expect("written");
-        for section in [&plain, &encrypted] {
-            let section = decode(section).expect("read");
-            assert_eq!((&section.keys, &section.settings), (&keys, &settings));
-        }
-        let newer = String::from_utf8_lossy(&plain).replace("\"version\":1", "\"version\":3");
-        let e = decode(newer.as_bytes()).expect_err("newer");
+        let section = decode(&encrypted).expect("read");
+        assert_eq!((&section.keys, &section.settings), (&keys, &settings));
+        let e = decode(br#"{"version": 3}"#).expect_err("newer");
         assert!(
             e.to_string().contains("use the version that created it"),
             "{e}"

@@ -11,7 +11,7 @@ use kontiki_pki::encryption::KeyId;
 use kontiki_raft::backup::{self, BackupHeader, BackupReader, BackupSummary, Restored};
 use kontiki_raft::{Member, Revision};
 
-use crate::envelope::{self, OpenedSnapshot};
+use crate::envelope;
 use crate::error::{Result, SnapshotError};
 use crate::keys::RecoveryKeys;
 use crate::section::KeysAndSettingsSection;
@@ -50,26 +50,22 @@ pub struct VerifiedSnapshot {
     pub section: KeysAndSettingsSection,
     /// The oldest release that reads it; `None` if its cluster had no version.
     pub cluster_version: Option<String>,
-    /// The key that has authenticated it; `None` if its content is not authenticated.
-    pub authenticated_by: Option<KeyId>,
+    /// The key that has authenticated it.
+    pub authenticated_by: KeyId,
 }
 
 /// A snapshot that has been read up to its first record.
 pub(crate) struct OpenedBackup {
     pub(crate) reader: BackupReader<Box<dyn Read>>,
     pub(crate) section: KeysAndSettingsSection,
-    pub(crate) authenticated_by: Option<KeyId>,
+    pub(crate) authenticated_by: KeyId,
 }
 
 pub(crate) fn open_backup(input: Box<dyn Read>, keys: &RecoveryKeys) -> Result<OpenedBackup> {
-    let (content, authenticated_by): (Box<dyn Read>, _) = match envelope::open(input)? {
-        OpenedSnapshot::Plain(input) => (Box::new(input), None),
-        OpenedSnapshot::Encrypted(reader) => {
-            let (id, _) = reader.key_and_header()?;
-            let key = keys.find(&id.to_string())?;
-            (Box::new(reader.decrypt(key)), Some(id))
-        }
-    };
+    let envelope = envelope::open(input)?;
+    let (authenticated_by, _) = envelope.key_and_header()?;
+    let key = keys.find(&authenticated_by.to_string())?;
+    let content: Box<dyn Read> = Box::new(envelope.decrypt(key));
     let reader = BackupReader::open(content)?;
     let section = reader.section().ok_or(SnapshotError::NoKeys)?;
     Ok(OpenedBackup {
@@ -112,20 +108,12 @@ pub async fn verify(
 /// The snapshot is damaged.
 pub async fn verify_checksum(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
-) -> Result<(u64, Option<KeyId>)> {
-    read_blocking(chunks, |input| match envelope::open(input)? {
-        OpenedSnapshot::Plain(input) => {
-            let backup = BackupReader::open(input)?;
-            let key = backup.section().and_then(KeysAndSettingsSection::key_id);
-            Ok((backup.verify()?.file_bytes, key))
-        }
-        OpenedSnapshot::Encrypted(reader) => {
-            let (key, _) = reader.key_and_header()?;
-            Ok((
-                reader.verify_checksum().map_err(SnapshotError::Envelope)?,
-                Some(key),
-            ))
-        }
+) -> Result<(u64, KeyId)> {
+    read_blocking(chunks, |input| {
+        let reader = envelope::open(input)?;
+        let (key, _) = reader.key_and_header()?;
+        let bytes = reader.verify_checksum().map_err(SnapshotError::Envelope)?;
+        Ok((bytes, key))
     })
     .await
 }
@@ -137,7 +125,7 @@ pub async fn verify_checksum(
 /// The snapshot is damaged, or the directory is not empty. No store is created then.
 pub async fn restore(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
-    (keys, authenticated_by): (RecoveryKeys, Option<KeyId>),
+    (keys, authenticated_by): (RecoveryKeys, KeyId),
     store: PathBuf,
     member: Member,
     replaced: Revision,

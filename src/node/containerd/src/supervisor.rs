@@ -266,11 +266,7 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
 
 /// The containerd that an earlier agent has started.
 fn find_running(config: &ContainerdConfig) -> Option<Predecessor> {
-    let pid_file = PidFile(config.pid_file());
-    if let Err(error) = pid_file.add_missing_start_time(config.config_file.as_os_str()) {
-        tracing::warn!(%error, "cannot update the PID file of containerd");
-    }
-    pid_file.running_process()
+    PidFile(config.pid_file()).running_process()
 }
 
 async fn wait_for_socket(config: &ContainerdConfig) -> Result<(), Error> {
@@ -327,23 +323,23 @@ mod tests {
     fn a_foreign_process_is_not_adopted() {
         let dir = tempfile::tempdir().expect("a directory");
         let config = ContainerdConfig::new(dir.path(), dir.path());
-        fs::write(config.pid_file(), std::process::id().to_string()).expect("written");
+        let with_other_start_time = format!("{} 0\n", std::process::id());
+        fs::write(config.pid_file(), with_other_start_time).expect("written");
         assert!(find_running(&config).is_none());
     }
 
     #[tokio::test]
-    async fn a_process_whose_file_has_no_start_time_is_adopted_and_stopped() {
+    async fn a_recorded_process_is_adopted_and_stopped() {
         let dir = tempfile::tempdir().expect("a directory");
         let config = ContainerdConfig::new(dir.path(), dir.path());
         let mut shell = std::process::Command::new("sh");
-        shell
-            .args(["-c", "echo; read line"])
-            .arg(&config.config_file);
+        shell.args(["-c", "echo; read line"]);
         shell.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = shell.spawn().expect("there is a shell");
         let output = child.stdout.as_mut().expect("piped");
         std::io::Read::read_exact(output, &mut [0]).expect("it runs");
-        fs::write(config.pid_file(), format!("{}\n", child.id())).expect("written");
+        let pid_file = PidFile(config.pid_file());
+        pid_file.write(child.id()).expect("written");
         assert_eq!(find_running(&config).map(|p| p.pid()), Some(child.id()));
         // The process is a zombie until the test waits for it.
         stop(&config).await;

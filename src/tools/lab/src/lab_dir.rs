@@ -39,11 +39,8 @@ pub(crate) struct LabConfig {
     pub(crate) disk_mib: u64,
     pub(crate) log_level: Option<String>,
     /// The number of nodes that only run a kubelet over a container runtime in memory.
-    #[serde(default)]
     pub(crate) fake_nodes: u32,
-    #[serde(default)]
     pub(crate) api_virtual_ip: Option<IpAddr>,
-    #[serde(default)]
     pub(crate) load_balancer_pool: Option<ipnet::IpNet>,
 }
 

@@ -50,10 +50,9 @@ pub(crate) struct NodeConfig {
     pub(crate) address: DualStack<IpAddr>,
     /// The port on 127.0.0.1 that is forwarded to a master's API server; 0 until it is assigned,
     /// and for workers.
-    #[serde(default)]
     pub(crate) port: u16,
     /// Whether the node has been ready with its current disk.
-    #[serde(default, rename = "settled")]
+    #[serde(rename = "settled")]
     pub(crate) has_joined: bool,
 }
 

@@ -131,7 +131,6 @@ impl FakeNodeCluster {
             );
         }
         let dir = lab.path().display().to_string();
-        // Earlier builds have several such processes.
         let node_pids = process::find_all(|_, command| {
             command.contains(" lab fake-nodes ") && command.contains(&dir)
         });

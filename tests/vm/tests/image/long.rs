@@ -146,7 +146,7 @@ fn the_iso_waits_for_a_config_and_keeps_foreign_data_until_it_is_told() -> Resul
 }
 
 #[test]
-fn the_ext4_disk_of_an_earlier_version_is_used() -> Result<()> {
+fn a_state_disk_with_ext4_is_used() -> Result<()> {
     let image = node_vm::build_test_image(&kontiki_vm::find_workspace_program("kontiki")?)?;
     let config = "apiVersion: kontiki.dev/v1\nkind: MachineConfig\nrole: master\ncluster: {init: {}}\n\
         disks: {state: /dev/vdb}\ntime: {servers: []}";

@@ -153,8 +153,8 @@ pub(super) fn decode_for_write(list: &[Value], written: &[&FieldSet]) -> Option<
         .collect()
 }
 
-/// Parses a list from a client or a webhook. It is stricter than [`decode`], which has to read what
-/// earlier versions have stored.
+/// Parses a list from a client or a webhook. It is stricter than [`decode`], which has to read
+/// whatever is stored.
 pub(super) fn decode_sent(list: Vec<Value>) -> Option<Vec<Manager>> {
     let is_complete = |entry: &Value| {
         entry["fieldsType"] == "FieldsV1" && !text(entry, &["apiVersion"]).is_empty()

@@ -48,18 +48,12 @@ pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<
     let present = entry.decode();
     let entries = missing.as_object_mut().expect("it is an object");
     entries.retain(|key, _| !ConfigMap::of(&present).data().entry(key).is_set());
-    // Earlier releases wrote the cluster CA in place of that of the front proxy.
-    for (key, trusted, misplaced) in [
-        (CLIENT_CA_KEY, &config.client_ca_pem, None),
-        (
-            FRONT_PROXY_CA_KEY,
-            &config.front_proxy_ca_pem,
-            Some(&config.client_ca_pem),
-        ),
+    for (key, trusted) in [
+        (CLIENT_CA_KEY, &config.client_ca_pem),
+        (FRONT_PROXY_CA_KEY, &config.front_proxy_ca_pem),
     ] {
         let old = ConfigMap::of(&present).data().entry(key).get();
-        let unwanted = config.retired_cas_pem.iter().chain(misplaced);
-        let new = updated_bundle(old, trusted, unwanted);
+        let new = updated_bundle(old, trusted, config.retired_cas_pem.iter());
         if split_bundle(&new).ok() != split_bundle(old).ok() {
             entries.insert(key.to_owned(), new.into());
         }

@@ -305,9 +305,8 @@ impl Engine {
         }
         for claim in &new_claims {
             let (key, is_new) = (claim_key(claim), !old_claims.contains(claim));
-            // A claim that the object already had is restored if it is missing: earlier releases
-            // could lose claims. An updated IPAddress object leaves the claim on its address to the
-            // Service that holds it.
+            // A claim that the object already had is restored if it is missing. An updated
+            // IPAddress object leaves the claim on its address to the Service that holds it.
             let can_be_held_by_other =
                 !is_new || (expected_revision != MUST_NOT_EXIST && shared_prefix.is_some());
             if can_be_held_by_other && self.claim_holder(&key)?.is_some() {

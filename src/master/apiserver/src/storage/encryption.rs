@@ -29,12 +29,9 @@ use kontiki_raft::{
     ChangePage, KeyValue, Leadership, Observer, ObserverRegistration, Op, Precondition, Range,
     RangePage, Revision, Store, StoreChange, StoreError, StoreMetrics, Txn, TxnOutcome,
 };
-use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use crate::storage::keys;
-use crate::storage::masters::Members;
 use keyring::{CurrentKeys, Keyring};
 use observer::DecryptingObserver;
 pub use offline::{ObjectDecoder, StoredObjectName, UnreadableKeys};
@@ -62,8 +59,6 @@ pub struct EncryptionConfig {
     pub recovery_file: PathBuf,
     /// The member id of this master.
     pub member_id: u64,
-    /// The members of the cluster.
-    pub masters: Arc<dyn Members>,
 }
 
 /// A store whose Secrets are encrypted.
@@ -74,8 +69,6 @@ pub struct EncryptedStore {
     /// Notified when the store's record of the cluster's keys changes, or a master's entry that
     /// lists the keys that it has.
     keys_changed: Arc<Notify>,
-    /// Set if some master does not support encryption; the check is not repeated before this time.
-    next_support_check: Mutex<Option<Instant>>,
     /// Held while the file is written.
     file_lock: tokio::sync::Mutex<()>,
 }
@@ -116,15 +109,13 @@ impl EncryptedStore {
             keyring,
             config,
             keys_changed: Arc::default(),
-            next_support_check: Mutex::default(),
             file_lock: tokio::sync::Mutex::default(),
         });
         encrypted.start_maintenance(tasks)?;
         Ok(encrypted)
     }
 
-    /// The key that encrypts what is written; `None` while a master of the cluster does not support
-    /// encryption.
+    /// The key that encrypts what is written; `None` until a new cluster has created it.
     pub fn newest_key(&self) -> Option<EncryptionKey> {
         self.keyring.key(self.keyring.current().newest_key_id()?)
     }
@@ -138,8 +129,7 @@ impl EncryptedStore {
     /// The keys for a write.
     async fn keys_for_writing(&self) -> Result<Arc<CurrentKeys>, StoreError> {
         let current = self.keyring.current();
-        let until = *self.next_support_check.lock();
-        if current.revision > Revision::ZERO || until.is_some_and(|until| Instant::now() < until) {
+        if current.revision > Revision::ZERO {
             return Ok(current);
         }
         self.create_first_key().await

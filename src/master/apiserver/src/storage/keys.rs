@@ -29,10 +29,6 @@ pub(crate) const ENCRYPTION_MASTERS: &str = "/encryption/masters/";
 /// The key of the record of rotated service account signing keys. Its value is not an API object.
 pub(crate) const SERVICE_ACCOUNT_KEYS: &[u8] = b"/service-account/keys";
 
-/// The prefix under which each master registers that it reads the rotated signing keys; its member
-/// ID follows.
-pub(crate) const SERVICE_ACCOUNT_KEY_READERS_PREFIX: &str = "/service-account/masters/";
-
 /// The key of an exclusive claim of an object of this resource.
 pub(crate) fn claim(prefix: &str, claim: &str) -> Bytes {
     let resource = prefix.strip_prefix(OBJECTS_PREFIX).unwrap_or(prefix);

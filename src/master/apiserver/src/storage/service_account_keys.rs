@@ -7,7 +7,6 @@
 //! ([`NEW_KEY_SIGNING_DELAY`]), so every token is valid on every master.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,7 +16,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_auth::serviceaccount::{
     KeyStatus, NEW_KEY_SIGNING_DELAY, RotatedKey, ServiceAccountTokens, SignatureAlgorithm,
 };
-use kontiki_base::{Backoff, Clock, Tasks};
+use kontiki_base::Clock;
 use kontiki_pki::WrappingKey;
 use kontiki_raft::{
     Observer, ObserverRegistration, Range, Revision, StatePart, Store, StoreChange, StoreError,
@@ -26,15 +25,11 @@ use kontiki_raft::{
 use serde::{Deserialize, Serialize};
 
 use crate::storage::keys;
-use crate::storage::masters::Members;
 use crate::storage::records;
 use crate::storage::store_error::store_api_error;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;
-/// The value that a master writes under its own key in the store to register that it reads the
-/// rotated keys. Versions that read only ECDSA keys write `1`.
-const READS_RSA_KEYS: &[u8] = b"2";
 /// The purpose (associated data) with which the keys are encrypted in the store.
 const PURPOSE: &[u8] = b"service account key";
 /// The maximum number of keys. None is ever removed, because Secrets can hold tokens signed by any
@@ -42,9 +37,6 @@ const PURPOSE: &[u8] = b"service account key";
 const KEYS_MAX: usize = 256;
 /// The maximum number of attempts of a rotation that conflicts with another one.
 const TRIES_MAX: usize = 8;
-/// How long a master waits before it tries again to register.
-const REGISTER_DELAY_INITIAL: Duration = Duration::from_millis(100);
-const REGISTER_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The keys as they are stored.
 #[derive(Serialize, Deserialize)]
@@ -79,10 +71,6 @@ impl StoredKey {
 pub struct ServiceAccountKeysConfig {
     /// The private keys of the peer CAs, which only masters have.
     pub peer_ca_keys_pem: Vec<String>,
-    /// The member id of this master.
-    pub member_id: u64,
-    /// The members of the cluster.
-    pub masters: Arc<dyn Members>,
     /// The clock for the creation time of keys.
     pub clock: Arc<dyn Clock>,
 }
@@ -123,12 +111,10 @@ impl ServiceAccountKeys {
         }))
     }
 
-    /// Passes the keys to the token signer and verifier, now and whenever they change, and
-    /// registers that this master does so.
+    /// Passes the keys to the token signer and verifier, now and whenever they change.
     pub(crate) fn start_applying_key_rotations(
-        self: &Arc<Self>,
+        &self,
         tokens: &Arc<ServiceAccountTokens>,
-        tasks: &Tasks,
     ) -> Result<(), StoreError> {
         let observer = Arc::new(KeysObserver {
             key_encryption_key: self.key_encryption_key.clone(),
@@ -138,26 +124,7 @@ impl ServiceAccountKeys {
         let registration = self.store.observe(range, observer)?;
         // The cell is empty, because each API server has its own `ServiceAccountKeys`.
         drop(self.observer.set((tokens.clone(), registration)));
-        let this = self.clone();
-        tasks.spawn_transient_until_cancelled("service account keys", async move {
-            let mut backoff = Backoff::new(REGISTER_DELAY_INITIAL, REGISTER_DELAY_MAX);
-            while this.register().await.is_err() {
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
-        });
         Ok(())
-    }
-
-    /// Registers that this master reads the keys. Releases without key rotation never register.
-    async fn register(&self) -> Result<(), StoreError> {
-        let key = registration_storage_key(self.config.member_id);
-        // Without a revision, `get` reads the newest state that this master has applied.
-        let registered = self.store.get(&key, None)?;
-        if registered.is_some_and(|kv| kv.value == READS_RSA_KEYS) {
-            return Ok(());
-        }
-        let txn = records::put(key, Bytes::from_static(READS_RSA_KEYS));
-        self.store.txn(txn).await.map(drop)
     }
 
     /// The keys whose tokens are valid, oldest first.
@@ -171,7 +138,7 @@ impl ServiceAccountKeys {
         Ok(observer.map_or_else(Vec::new, |(tokens, _)| tokens.keys()))
     }
 
-    /// Whether the cluster has an RSA key, which earlier versions cannot read.
+    /// Whether the cluster has an RSA key.
     pub fn has_rsa_key(&self) -> bool {
         let observer = self.observer.get();
         observer.is_some_and(|(tokens, _)| tokens.has_key_with_algorithm(SignatureAlgorithm::Rs256))
@@ -182,13 +149,12 @@ impl ServiceAccountKeys {
     ///
     /// # Errors
     /// The key is not usable, a generated key would replace an RSA key, a key that was added before
-    /// does not sign yet, a master does not support the key, or the store is unavailable.
+    /// does not sign yet, or the store is unavailable.
     pub async fn rotate(&self, key_pem: Option<&str>) -> Result<(), ApiError> {
         let now = self.config.clock.now();
         let read_index = self.store.read_index().await;
         read_index.map_err(|e| store_api_error(&e))?;
-        let (new, algorithm) = self.new_key(key_pem, now)?;
-        self.check_all_masters_support(algorithm).await?;
+        let new = self.new_key(key_pem, now)?;
         self.update_record(|record| {
             check_newest_key_signs(record, now)?;
             if record.keys.len() >= KEYS_MAX {
@@ -305,12 +271,8 @@ impl ServiceAccountKeys {
         Err(conflict("the signing keys were modified concurrently"))
     }
 
-    /// The key that a rotation adds, and how it signs.
-    fn new_key(
-        &self,
-        key_pem: Option<&str>,
-        now: Timestamp,
-    ) -> Result<(RotatedKey, SignatureAlgorithm), ApiError> {
+    /// The key that a rotation adds.
+    fn new_key(&self, key_pem: Option<&str>, now: Timestamp) -> Result<RotatedKey, ApiError> {
         let (tokens, _) = self.observer.get().ok_or_else(|| {
             ApiError::new(Reason::ServiceUnavailable, "the keys are not known yet")
         })?;
@@ -326,8 +288,8 @@ impl ServiceAccountKeys {
             }
             None => RotatedKey::generate(now)?,
         };
-        let algorithm = tokens.check_new_key(&key)?;
-        Ok((key, algorithm))
+        tokens.check_new_key(&key)?;
+        Ok(key)
     }
 
     fn encrypt(&self, key: &RotatedKey) -> Result<StoredKey, ApiError> {
@@ -337,33 +299,6 @@ impl ServiceAccountKeys {
             retires_earlier: key.retires_earlier,
             encrypted: BASE64.encode(encrypted.map_err(ApiError::internal)?),
         })
-    }
-
-    /// Checks that all masters read a key with this algorithm.
-    async fn check_all_masters_support(
-        &self,
-        algorithm: SignatureAlgorithm,
-    ) -> Result<(), ApiError> {
-        let members = self.config.masters.last_contacts().await;
-        let members = members.ok_or_else(|| {
-            let why = "the members of the cluster are not known yet";
-            ApiError::new(Reason::ServiceUnavailable, why)
-        })?;
-        for member in members.into_keys() {
-            let registered = self.store.get(&registration_storage_key(member), None);
-            let reads_key = registered
-                .map_err(|e| store_api_error(&e))?
-                .is_some_and(|kv| {
-                    algorithm == SignatureAlgorithm::Es256 || kv.value == READS_RSA_KEYS
-                });
-            if !reads_key {
-                return Err(conflict(format!(
-                    "master {member:016x} has not registered that it supports the new key: it has just started, or runs an earlier \
-                     version that would refuse the new tokens"
-                )));
-            }
-        }
-        Ok(())
     }
 }
 
@@ -381,14 +316,6 @@ fn check_newest_key_signs(record: &KeysRecord, now: Timestamp) -> Result<(), Api
 
 fn conflict(why: impl Into<String>) -> ApiError {
     ApiError::new(Reason::Conflict, why)
-}
-
-/// The storage key under which a master registers.
-fn registration_storage_key(member: u64) -> Bytes {
-    Bytes::from(format!(
-        "{}{member:016x}",
-        keys::SERVICE_ACCOUNT_KEY_READERS_PREFIX
-    ))
 }
 
 fn parse(value: &[u8]) -> Result<KeysRecord, String> {

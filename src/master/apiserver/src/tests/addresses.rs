@@ -109,8 +109,7 @@ async fn a_service_keeps_its_address_when_the_ipaddress_is_deleted() {
         .await;
     assert_eq!(refused.status, 409, "the Service still has the address");
 
-    // Earlier releases lost the store key that reserves the address here. The next update of the
-    // Service restores it.
+    // The next update of the Service restores a lost store key that reserves the address.
     let key = "/claims/core/services/ip/10.96.7.7".into();
     let lost = Txn {
         ops: vec![Op::Delete { key }],

@@ -1,13 +1,9 @@
 //! Tests that clients read encrypted Secrets as plaintext, and get errors for damaged ones, against
 //! an API server with an in-memory store.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::storage::encryption::{EncryptedStore, EncryptionConfig};
-use crate::storage::masters::Members;
-use async_trait::async_trait;
 use http::Method;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
@@ -16,17 +12,6 @@ use kontiki_raft::{Op, Store, Txn};
 use super::start_on_store;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
-
-/// A cluster with only the member 1. `None` in place of the time since its last response means that
-/// it has not responded yet.
-struct OneMember;
-
-#[async_trait]
-impl Members for OneMember {
-    async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
-        Some(BTreeMap::from([(1, None)]))
-    }
-}
 
 #[tokio::test]
 async fn clients_get_secrets_and_errors_for_damaged_ones() {
@@ -41,7 +26,6 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
             first_recovery_key: [1; 32].into(),
             recovery_file: dir.path().join("recovery.key"),
             member_id: 1,
-            masters: Arc::new(OneMember),
         };
         EncryptedStore::open(raw_store.clone(), config, &tasks).expect("it opens")
     };

@@ -1,14 +1,10 @@
 //! Tests legacy service account tokens in Secrets and the rotation of signing keys, against API
 //! servers with an in-memory store.
 
-use std::collections::BTreeMap;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
-use crate::storage::masters::Members;
 use crate::storage::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
-use async_trait::async_trait;
 use kontiki_auth::serviceaccount::NEW_KEY_SIGNING_DELAY;
 use kontiki_base::FakeClock;
 use kontiki_pki::ClusterKeys;
@@ -92,16 +88,6 @@ async fn tokens_in_secrets_are_valid_and_their_use_is_recorded() {
     c.tasks.stop().await;
 }
 
-/// The Raft members 1 and 2, which have not responded to the leader yet.
-struct TwoMembers;
-
-#[async_trait]
-impl Members for TwoMembers {
-    async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
-        Some(BTreeMap::from([(1, None), (2, None)]))
-    }
-}
-
 /// The masters of one cluster. Their clock lags, so that a new key signs at once.
 struct Masters {
     store: Arc<dyn Store>,
@@ -110,11 +96,9 @@ struct Masters {
 }
 
 impl Masters {
-    async fn start(&self, member: u64) -> (TestApiServer, Arc<ServiceAccountKeys>) {
+    async fn start(&self) -> (TestApiServer, Arc<ServiceAccountKeys>) {
         let config = ServiceAccountKeysConfig {
             peer_ca_keys_pem: self.keys.peer_ca_keys_pem(),
-            member_id: member,
-            masters: Arc::new(TwoMembers),
             clock: Arc::new(self.clock.clone()),
         };
         let keys = ServiceAccountKeys::new(self.store.clone(), config).expect("a usable key");
@@ -133,27 +117,18 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
         keys: ClusterKeys::create().expect("keys"),
         clock: FakeClock::at(jiff::Timestamp::now() - NEW_KEY_SIGNING_DELAY),
     };
-    let ((a, keys), (b, other_keys)) = (masters.start(1).await, masters.start(2).await);
+    let ((a, keys), (b, other_keys)) = (masters.start().await, masters.start().await);
     a.create_service_account("robot").await;
     let key_of = |token: &str| token.split('.').next().map(str::to_owned);
     let old = a.robot_token().await;
 
-    let rotated = async {
-        // `rotate(None)` generates a key. It is refused until each master has registered, in the
-        // background, that it reads rotated keys.
-        while let Err(e) = keys.rotate(None).await {
-            assert!(e.to_string().contains("has not registered"), "{e}");
-            tokio::task::yield_now().await;
-        }
-    };
-    let rotated = tokio::time::timeout(DEADLINE, rotated).await;
-    rotated.expect("both masters register");
+    keys.rotate(None).await.expect("a generated key");
     let refused = other_keys.rotate(None).await.expect_err("the key is new");
     assert!(refused.to_string().contains("signs from"), "{refused}");
 
     let new = b.robot_token().await;
     assert_ne!(key_of(&old), key_of(&new));
-    let (restarted, _) = masters.start(1).await;
+    let (restarted, _) = masters.start().await;
     for c in [&a, &b, &restarted] {
         assert_eq!(
             (
@@ -192,7 +167,7 @@ fn decode_jwt_part(token: &str, index: usize) -> Value {
 }
 
 #[tokio::test]
-async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
+async fn an_imported_rsa_key_signs_with_rs256() {
     let masters = Masters {
         store: Arc::new(kontiki_raft::memory()),
         keys: ClusterKeys::create().expect("keys"),
@@ -201,7 +176,7 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
     let refusal = async |keys: &ServiceAccountKeys, pem: Option<&str>| {
         keys.rotate(pem).await.expect_err("refused").to_string()
     };
-    let (a, keys) = masters.start(1).await;
+    let (a, keys) = masters.start().await;
     a.create_service_account("robot").await;
     let old = a.robot_token().await;
     for (pem, why) in [
@@ -211,21 +186,13 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
             "already has this",
         ),
         (RSA_KEY.replace("MIIE", "MIIF").as_str(), "neither an ECDSA"),
-        (RSA_KEY, "has not registered"),
     ] {
         let refusal = refusal(&keys, Some(pem)).await;
         assert!(refusal.contains(why), "{why}: {refusal}");
     }
 
-    let (b, _) = masters.start(2).await;
-    let rotated = async {
-        while let Err(e) = keys.rotate(Some(RSA_KEY)).await {
-            assert!(e.to_string().contains("has not registered"), "{e}");
-            tokio::task::yield_now().await;
-        }
-    };
-    let rotated = tokio::time::timeout(DEADLINE, rotated).await;
-    rotated.expect("both masters register");
+    let (b, _) = masters.start().await;
+    keys.rotate(Some(RSA_KEY)).await.expect("imported");
     assert!(keys.has_rsa_key());
     let new = b.robot_token().await;
     assert_eq!(decode_jwt_part(&new, 0)["alg"], "RS256");

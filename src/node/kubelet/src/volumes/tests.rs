@@ -356,18 +356,14 @@ async fn a_second_pod_waits_for_a_read_write_once_pod_volume_also_after_a_restar
 }
 
 #[tokio::test]
-async fn a_secret_has_upstreams_directory_unless_an_earlier_version_has_set_it_up() {
+async fn a_secret_has_upstreams_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
-    let secret = |name| json!({"name": name, "secret": {"secretName": "keys"}});
-    let pod = pod(json!({"volumes": [secret("old"), secret("new")]}));
+    let pod = pod(json!({"volumes": [{"name": "keys", "secret": {"secretName": "keys"}}]}));
     let volumes = dir.path().join("pods/u/volumes");
-    let old = volumes.join("kubernetes.io~projected/old");
-    fs::create_dir_all(&old).expect("created");
     let paths = set_up(&pod_volumes, &pod, &objects_with_secret()).await;
     let paths = paths.expect("set up");
-    assert_eq!(paths["old"], old);
-    assert_eq!(paths["new"], volumes.join("kubernetes.io~secret/new"));
+    assert_eq!(paths["keys"], volumes.join("kubernetes.io~secret/keys"));
 }
 
 #[tokio::test]

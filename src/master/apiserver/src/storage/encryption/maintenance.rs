@@ -16,7 +16,6 @@ use kontiki_base::{Tasks, error_chain, run_cpu_bound};
 use kontiki_pki::encryption::{self, KeyId};
 use kontiki_pki::{EncryptionKey, Error};
 use kontiki_raft::{KeyValue, Range, Revision, Store, StoreError, TxnOutcome};
-use tokio::time::Instant;
 
 use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
@@ -31,8 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REWRITE_OBJECTS_MAX: usize = 64;
 /// The maximum number of keys of a cluster: the newest, and those that the history still needs.
 const KEYS_MAX: usize = 8;
-const NO_KEY_YET: &str =
-    "there is no key yet: a master runs a version that does not support encryption";
+const NO_KEY_YET: &str = "there is no key yet";
 
 /// A failure of key maintenance, which is retried.
 #[derive(Debug, thiserror::Error)]
@@ -109,9 +107,6 @@ impl EncryptedStore {
         if !leads {
             return Ok(false);
         }
-        if current.revision == Revision::ZERO {
-            return Ok(true);
-        }
         if current.record.rewritten_at.is_none() {
             current = self.reencrypt_all(&current).await?;
         }
@@ -130,15 +125,11 @@ impl EncryptedStore {
         Ok(current.record.keys.len() > 1 || current.record.rewritten_at.is_none())
     }
 
-    /// Returns the keys, creating the first one as soon as all masters support encryption.
+    /// Returns the keys, creating the first one if there is none.
     pub(super) async fn create_first_key(&self) -> Result<Arc<CurrentKeys>, StoreError> {
         self.store.read_index().await?;
         let current = self.keyring.reload()?;
         if current.revision > Revision::ZERO {
-            return Ok(current);
-        }
-        if !self.all_masters_support_encryption().await? {
-            *self.next_support_check.lock() = Some(Instant::now() + CHECK_INTERVAL);
             return Ok(current);
         }
         let key = EncryptionKey::generate()
@@ -152,26 +143,6 @@ impl EncryptedStore {
             is_first.then_some(record)
         })
         .await
-    }
-
-    /// Whether all other masters have registered in the store which keys they have. Releases
-    /// without encryption never register.
-    async fn all_masters_support_encryption(&self) -> Result<bool, StoreError> {
-        // The time since each Raft member last responded, by member id. Only the ids are used here.
-        let members = self.config.masters.last_contacts().await;
-        let members = members.ok_or_else(|| StoreError::Unavailable {
-            reason: "the members of the cluster are not known yet".into(),
-        })?;
-        for member in members.into_keys().filter(|m| *m != self.config.member_id) {
-            if self
-                .store
-                .get(&registration_storage_key(member), None)?
-                .is_none()
-            {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Writes the recovery file of this master, and registers that it has the keys.
@@ -242,7 +213,7 @@ impl EncryptedStore {
     /// Replaces the key of snapshots, so that no copy of the recovery file opens later ones.
     ///
     /// # Errors
-    /// A master does not support encryption, or the store is unavailable.
+    /// There is no key yet, or the store is unavailable.
     pub async fn replace_recovery_key(&self) -> Result<(), ApiError> {
         let key = EncryptionKey::generate().map_err(ApiError::internal)?;
         let stored = self.keyring.wrap_key_for_record(&key, Timestamp::now());
@@ -262,7 +233,7 @@ impl EncryptedStore {
     /// the key of snapshots, which may have been derived from the cluster CA until now.
     ///
     /// # Errors
-    /// A master does not support encryption, or the store is unavailable.
+    /// There is no key yet, or the store is unavailable.
     pub async fn rewrap_keys(&self) -> Result<(), ApiError> {
         let first = &self.config.first_recovery_key;
         let first = self
@@ -356,6 +327,6 @@ impl EncryptedStore {
 }
 
 /// The storage key under which a master registers the IDs of the encryption keys that it has.
-pub(super) fn registration_storage_key(member: u64) -> Bytes {
+fn registration_storage_key(member: u64) -> Bytes {
     Bytes::from(format!("{}{member:016x}", keys::ENCRYPTION_MASTERS))
 }

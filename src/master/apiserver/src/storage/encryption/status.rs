@@ -23,7 +23,7 @@ const UNREADABLE_NAMES_MAX: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EncryptionStatus {
-    /// The keys, the newest first; none while a master does not support encryption.
+    /// The keys, the newest first; none until a new cluster has created one.
     pub keys: Vec<KeyStatus>,
     /// Whether objects are still to be encrypted with the newest key.
     pub is_rewriting: bool,

@@ -1,29 +1,19 @@
-//! Tests of encryption at rest: key rotation, upgrades and damaged values, with several masters on
+//! Tests of encryption at rest: key rotation and damaged values, with several masters on
 //! one store. They write to temporary directories. Test values start with `\x01`, the format byte
 //! of an unencrypted object.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use kontiki_base::testing::Wait;
 use kontiki_raft::backup::BackupOptions;
 use kontiki_raft::{MemoryStore, RaftStore, StatePart, StoreConfig, memory};
+use parking_lot::Mutex;
 
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 const SECRET: &str = "/registry/core/secrets/ns/a";
-
-/// The members of a cluster, by id.
-struct FakeMembers(Vec<u64>);
-
-#[async_trait]
-impl Members for FakeMembers {
-    async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
-        Some(self.0.iter().map(|id| (*id, None)).collect())
-    }
-}
 
 /// Masters that share a store and a directory.
 struct Cluster {
@@ -44,19 +34,18 @@ impl Cluster {
         }
     }
 
-    fn config(&self, member: u64, members: &[u64]) -> EncryptionConfig {
+    fn config(&self, member: u64) -> EncryptionConfig {
         EncryptionConfig {
             peer_ca_keys_pem: vec![self.peer_ca_key_pem.clone()],
             first_recovery_key: [1; 32].into(),
             recovery_file: self.dir.path().join(format!("{member}.key")),
             member_id: member,
-            masters: Arc::new(FakeMembers(members.to_vec())),
         }
     }
 
-    /// Starts a master of a cluster with these members.
-    fn start_master(&self, member: u64, members: &[u64]) -> Arc<EncryptedStore> {
-        let config = self.config(member, members);
+    /// Starts the master with this member id.
+    fn start_master(&self, member: u64) -> Arc<EncryptedStore> {
+        let config = self.config(member);
         EncryptedStore::open(self.store.clone(), config, &self.tasks).expect("the keys are usable")
     }
 
@@ -114,7 +103,7 @@ impl Observer for ValueRecorder {
 #[tokio::test]
 async fn secrets_are_encrypted_in_the_store_and_plain_for_its_readers() {
     let cluster = Cluster::new();
-    let master = cluster.start_master(1, &[1]);
+    let master = cluster.start_master(1);
     // The first write of a new cluster is encrypted already.
     put(&*master, SECRET, "\x01one").await;
     put(&*master, "/registry/core/configmaps/ns/a", "\x01two").await;
@@ -147,10 +136,7 @@ async fn secrets_are_encrypted_in_the_store_and_plain_for_its_readers() {
 async fn keys_are_replaced_while_masters_write() {
     const WRITERS: usize = 4;
     let cluster = Cluster::new();
-    let masters = [
-        cluster.start_master(1, &[1, 2]),
-        cluster.start_master(2, &[1, 2]),
-    ];
+    let masters = [cluster.start_master(1), cluster.start_master(2)];
     WAIT.until("both masters have the key", async || {
         masters[0]
             .status()
@@ -215,7 +201,7 @@ async fn keys_are_replaced_while_masters_write() {
     })
     .await;
     // A master that joins now gets the key from the store.
-    let third = cluster.start_master(3, &[1, 2, 3]);
+    let third = cluster.start_master(3);
     assert_eq!(read(&*third, SECRET), "\x01idle");
     for (n, last) in written.iter().enumerate() {
         assert_eq!(read(&*third, &format!("{SECRET}{n}")), last);
@@ -230,9 +216,9 @@ async fn keys_are_replaced_while_masters_write() {
 #[tokio::test]
 async fn a_new_recovery_key_reaches_all_masters_and_outlasts_a_rotation() {
     let cluster = Cluster::new();
-    let first = cluster.start_master(1, &[1]);
+    let first = cluster.start_master(1);
     first.initialize_keys().await;
-    let second = cluster.start_master(2, &[1, 2]);
+    let second = cluster.start_master(2);
     second.initialize_keys().await;
     let old = first.recovery_key();
     first.replace_recovery_key().await.expect("replaced");
@@ -245,44 +231,27 @@ async fn a_new_recovery_key_reaches_all_masters_and_outlasts_a_rotation() {
         second.recovery_file().await.expect("a file"),
         kontiki_pki::encryption::file_text(&[new.clone(), old])
     );
-    assert_eq!(cluster.start_master(3, &[1, 2, 3]).recovery_key(), new);
+    assert_eq!(cluster.start_master(3).recovery_key(), new);
 }
 
 #[tokio::test]
-async fn an_upgraded_cluster_is_encrypted_when_all_masters_support_it() {
+async fn an_unencrypted_value_is_read_and_encrypted() {
     let cluster = Cluster::new();
     cluster.put_raw(SECRET, "\x01old".into()).await;
-    let first = cluster.start_master(1, &[1, 2]);
-    put(&*first, &format!("{SECRET}2"), "\x01new").await;
-    assert_eq!(cluster.raw_value(&format!("{SECRET}2")).value, "\x01new");
-    assert_eq!(read(&*first, SECRET), "\x01old");
-    let status = first.status().await.expect("a status");
-    assert_eq!((status.unencrypted, status.keys.len()), (2, 0));
-    let e = first.rotate_key().await.expect_err("there is no key");
-    assert!(e.to_string().contains("does not support encryption"), "{e}");
-    WAIT.until("the first master is registered", async || {
-        let registered = cluster
-            .store
-            .get(&maintenance::registration_storage_key(1), None);
-        registered.is_ok_and(|kv| kv.is_some())
+    let master = cluster.start_master(1);
+    assert_eq!(read(&*master, SECRET), "\x01old");
+    WAIT.until("it is encrypted", async || {
+        is_reencryption_done(&master).await
     })
     .await;
-
-    let second = cluster.start_master(2, &[1, 2]);
-    WAIT.until("all is encrypted", async || {
-        let status = second.status().await.expect("a status");
-        status.unencrypted == 0 && status.keys.first().is_some_and(|k| k.secrets == 2)
-    })
-    .await;
-    assert_eq!(read(&*first, SECRET), "\x01old");
-    put(&*first, SECRET, "\x01newer").await;
     assert!(value::is_encrypted(&cluster.raw_value(SECRET).value));
+    assert_eq!(read(&*master, SECRET), "\x01old");
 }
 
 #[tokio::test]
 async fn a_value_moved_to_another_key_is_unreadable_and_can_be_discarded() {
     let cluster = Cluster::new();
-    let master = cluster.start_master(1, &[1]);
+    let master = cluster.start_master(1);
     put(&*master, SECRET, "\x01a").await;
     put(&*master, &format!("{SECRET}2"), "\x01b").await;
     let moved = cluster.raw_value(SECRET).value;
@@ -339,7 +308,7 @@ async fn neither_the_disk_nor_a_backup_contains_a_plaintext_secret() {
     let config = StoreConfig::new(dir.path().join("store"), "c");
     let store = RaftStore::open(config).await.expect("it opens");
     let store = Arc::new(store);
-    let config = cluster.config(store.node_id(), &[store.node_id()]);
+    let config = cluster.config(store.node_id());
     let master = EncryptedStore::open(store.clone(), config, &cluster.tasks).expect("it opens");
     put(&*master, SECRET, format!("\x01{secret}")).await;
     put(&*master, "/registry/core/configmaps/ns/a", public).await;
@@ -373,10 +342,10 @@ async fn neither_the_disk_nor_a_backup_contains_a_plaintext_secret() {
 #[tokio::test]
 async fn a_master_with_another_peer_ca_cannot_open_the_store() {
     let mut cluster = Cluster::new();
-    put(&*cluster.start_master(1, &[1]), SECRET, "\x01a").await;
+    put(&*cluster.start_master(1), SECRET, "\x01a").await;
     let other = kontiki_pki::Ca::create("others").expect("a CA");
     cluster.peer_ca_key_pem = other.key_pem().to_owned();
-    let config = cluster.config(1, &[1]);
+    let config = cluster.config(1);
     let opened = EncryptedStore::open(cluster.store.clone(), config, &cluster.tasks);
     let e = kontiki_base::error_chain(&opened.expect_err("another cluster"));
     assert!(e.contains("another peer-ca.key"), "{e}");

@@ -129,9 +129,7 @@ impl VolumePlugin for ProjectedPlugin {
         source: &ProjectedVolume,
     ) -> Result<PathBuf, VolumeError> {
         let files = self.files(context, source).await?;
-        // Earlier versions have put all four sources into one directory, and their pods still run.
-        let dir = Some(context.volume_dir::<Self>(name)).filter(|dir| dir.exists());
-        let dir = dir.unwrap_or_else(|| context.volumes_dir.join(source.dir_name).join(name));
+        let dir = context.volumes_dir.join(source.dir_name).join(name);
         if source.in_memory {
             // Neither the size nor the group of the tmpfs is set.
             ensure_tmpfs(&*self.mounts, &dir, None, None)?;

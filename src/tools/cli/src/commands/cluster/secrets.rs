@@ -205,8 +205,7 @@ fn describe(status: &EncryptionStatus) -> String {
     });
     let mut text = crate::report::render_table(["KEY", "CREATED", "SECRETS", "STATE"], rows);
     if status.keys.is_empty() {
-        text = "there is no key yet: a master runs a version that does not support encryption\n"
-            .to_owned();
+        text = "there is no key yet\n".to_owned();
     } else {
         let lacking_keys = status.masters.iter().filter(|m| !m.has_all_keys);
         let lacking_keys: Vec<&str> = lacking_keys.map(|m| &*m.name).collect();

@@ -87,8 +87,7 @@ struct SigningKeys {
 #[serde(rename_all = "camelCase")]
 struct SigningKey {
     id: String,
-    /// Missing in answers of earlier versions, which only have ES256.
-    algorithm: Option<String>,
+    algorithm: String,
     signs: bool,
     /// Missing for the first key of the cluster.
     signs_from: Option<String>,
@@ -112,8 +111,8 @@ pub(crate) async fn status(
 /// continues if this command is interrupted.
 ///
 /// # Errors
-/// The file cannot be read, or the server refuses: the key is not usable, the newest key does not
-/// sign yet, or a master does not support the key.
+/// The file cannot be read, or the server refuses: the key is not usable, or the newest key does
+/// not sign yet.
 pub(crate) async fn rotate_key(
     client: &RestClient,
     key_file: Option<&Path>,
@@ -191,7 +190,7 @@ fn describe(status: &SigningKeys) -> String {
             |time: &Option<String>, default: &str| time.clone().unwrap_or_else(|| default.into());
         [
             k.id.clone(),
-            text_or(&k.algorithm, "ES256"),
+            k.algorithm.clone(),
             text_or(&k.signs_from, "the beginning"),
             text_or(&k.valid_until, "they expire"),
             state.to_owned(),
@@ -214,7 +213,7 @@ mod tests {
     #[test]
     fn the_status_shows_which_key_signs() {
         let status = endpoint::parse_response(
-            br#"{"keys": [{"id": "a", "signs": true, "validUntil": "2027-01-02T03:05:05Z"},
+            br#"{"keys": [{"id": "a", "algorithm": "ES256", "signs": true, "validUntil": "2027-01-02T03:05:05Z"},
                           {"id": "b", "algorithm": "RS256", "signs": false, "signsFrom": "2026-01-02T03:05:05Z"}]}"#,
         );
         let want = "\

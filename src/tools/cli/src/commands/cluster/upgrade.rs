@@ -211,9 +211,9 @@ pub(crate) fn client(access: &ClusterAccess) -> Result<Client> {
 pub(crate) async fn config(access: &ClusterAccess) -> Result<ClusterConfig> {
     let client = client(access)?;
     let found = client.get_opt(cluster_configs(), "", CLUSTER_NAME).await;
-    found.context("cannot read the ClusterConfig")?.context(
-        "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers",
-    )
+    found
+        .context("cannot read the ClusterConfig")?
+        .context("the cluster has no ClusterConfig: its leader does not run all controllers")
 }
 
 async fn patch(access: &ClusterAccess, patch: &Value) -> Result<ClusterConfig> {

@@ -87,7 +87,7 @@ pub(crate) struct SnapshotReadArgs {
     #[arg(value_name = "SNAPSHOT")]
     snapshot: String,
     /// The cluster's recovery file [default: pki/recovery.key in the configuration directory]
-    #[arg(long, value_name = "FILE", alias = "encryption-key")]
+    #[arg(long, value_name = "FILE")]
     recovery_file: Option<PathBuf>,
 }
 
@@ -252,12 +252,10 @@ async fn save(args: &SnapshotSaveArgs, kubeconfig: &Path, config: &KontikiConfig
         format_size(bytes),
         started_at.elapsed().as_secs_f64()
     )?;
-    if let Some(key) = key {
-        writeln!(
-            out,
-            "a restore requires the recovery file with key {key}: `kontiki snapshot recovery-file` prints it. Keep it apart from the snapshots"
-        )?;
-    }
+    writeln!(
+        out,
+        "a restore requires the recovery file with key {key}: `kontiki snapshot recovery-file` prints it. Keep it apart from the snapshots"
+    )?;
     Ok(())
 }
 
@@ -389,7 +387,7 @@ async fn verify(
     let taken = snapshot_name(header).time;
     let data = json!({
         "location": location.to_string(), "cluster": header.cluster, "revision": header.revision, "time": taken, "program": header.program,
-        "keys": summary.records, "bytes": summary.file_bytes, "authenticated": verified.authenticated_by.is_some(),
+        "keys": summary.records, "bytes": summary.file_bytes, "authenticatedBy": verified.authenticated_by.to_string(),
     });
     let lines = [
         ("cluster", header.cluster.clone()),
@@ -406,9 +404,7 @@ async fn verify(
         ),
         (
             "authenticated",
-            verified
-                .authenticated_by
-                .map_or_else(|| "no".to_owned(), |key| format!("yes, by key {key}")),
+            format!("yes, by key {}", verified.authenticated_by),
         ),
     ];
     let lines = lines

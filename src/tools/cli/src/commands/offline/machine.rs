@@ -135,7 +135,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         init::tests::run_machine_init(dir.path(), false).expect("written");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect(name);
-        // Earlier versions wrote machine configs with both CA and pin.
+        // A machine config may have both the CA and its pin.
         let pin = read("master.yaml");
         let pin = pin.lines().find(|l| l.contains("caPin: ")).expect("a pin");
         let text = read(init::BOOTSTRAP_FILE).replace("cluster:\n", &format!("cluster:\n{pin}\n"));

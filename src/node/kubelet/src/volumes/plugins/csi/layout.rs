@@ -24,8 +24,6 @@ use crate::root_dir::KubeletRootDir;
 use crate::volumes::{VolumeError, dir_entry_names, file_error};
 
 const DATA_FILE: &str = "vol_data.json";
-/// The temporary file that earlier versions may have left behind.
-const TEMPORARY_DATA_FILE: &str = "..vol_data.json";
 /// The directory of the plugin's volumes in the directory of a pod.
 pub(super) const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
 const DEVICES_DIR: &str = "volumeDevices";
@@ -81,11 +79,7 @@ impl VolumeData {
 
     pub(super) fn remove(dir: &Path) -> Result<(), VolumeError> {
         let data = dir.join(DATA_FILE);
-        for path in [
-            dir.join(TEMPORARY_DATA_FILE),
-            files::temporary_path(&data),
-            data,
-        ] {
+        for path in [files::temporary_path(&data), data] {
             let removed = ignore_not_found(fs::remove_file(&path));
             removed.map_err(file_error("remove", &path))?;
         }

@@ -132,10 +132,7 @@ pub(crate) async fn restore(
     if replaces_store {
         writeln!(out, "the former store is kept in {}", kept.display())?;
     }
-    if verified
-        .authenticated_by
-        .is_some_and(|key| Some(key) != newest_key)
-    {
+    if Some(verified.authenticated_by) != newest_key {
         writeln!(
             out,
             "the snapshot is older than the newest key of the recovery file, which the cluster no longer uses: run `kontiki snapshot recovery-file --replace` again"

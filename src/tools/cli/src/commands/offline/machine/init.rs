@@ -198,9 +198,7 @@ fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<S
     let (ca, recovery_file) = if let Some(found) = snapshot {
         let keys = &found.verified.section.keys;
         let ca = Ca::from_pem(&keys.ca_cert_pem, &keys.ca_key_pem)?;
-        // The snapshot of an earlier version has another key than later ones.
-        let first = EncryptionKey::first_recovery_key(ca.key_pem())?;
-        (ca, found.keys.clone().with_key(first).file_text())
+        (ca, found.keys.file_text())
     } else {
         refuse_existing(&snapshot_beside(&args.output.join(BOOTSTRAP_FILE)))?;
         // The argument is the common name of the CA.
