@@ -1,6 +1,12 @@
 //! The keys of annotations and labels, and the class names, that several crates use. Each is
 //! defined only here.
 
+/// The group of kubelets.
+pub const NODES_GROUP: &str = "system:nodes";
+
+/// A kubelet's user name is this and the name of its node.
+pub const NODE_USER_PREFIX: &str = "system:node:";
+
 /// The annotation of a `LoadBalancer` Service with the name of the node that announces its address.
 pub const ANNOUNCED_BY_ANNOTATION: &str = "kontiki.dev/announced-by";
 

@@ -55,7 +55,7 @@ pub(crate) fn types_of_field(structs: &[String], name: &str) -> Result<Vec<&'sta
 }
 
 /// Names what has the most letters in common with `name` at its start and its end.
-fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
+pub(crate) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     let is_same = |(a, b): &(u8, u8)| a.eq_ignore_ascii_case(b);
     let scored = known.map(|other| {
         let start = name.bytes().zip(other.bytes()).take_while(is_same);

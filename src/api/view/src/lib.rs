@@ -6,6 +6,7 @@
 //! Invariants: names and types come from `facts/`, which `cargo xtask upstream` writes, and from
 //! which `kontiki-model` is generated too. The check adds no code to the binary.
 
+mod definitions;
 mod facts;
 mod syntax;
 
@@ -29,7 +30,9 @@ const PLAIN_TYPES: [&str; 14] = [
 ///   has to implement `kontiki_api::ViewOf` for the type that it has there.
 /// - `of = [core_v1::Container, core_v1::EphemeralContainer]` names several. Each field has to
 ///   exist in one of them, and to fit all that have it.
-/// - `unchecked` is for what the model lacks: custom resources, and documents other than objects.
+/// - `of = "HTTPRoute.spec.rules"`, or a list of such paths, names a part of a built-in custom
+///   resource in the crate's `definitions.txt`. Each field has to exist there; types are not checked.
+/// - `unchecked` is for what neither has, such as documents other than objects.
 ///
 /// It derives `Clone`, `Debug`, `Default`, `Deserialize`, and the traits in further arguments.
 /// `!Debug` or `!Default` leaves that trait to the caller. With `omit_empty`, empty fields are not
@@ -38,11 +41,16 @@ const PLAIN_TYPES: [&str; 14] = [
 pub fn view(arguments: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = TokenStream::new();
     let mut arguments = Arguments::parse(arguments);
-    if arguments.structs.is_empty() != arguments.is_unchecked {
-        let message = "a view needs either `of = GROUP_VERSION::Struct`, or `unchecked` if the \
-                       model lacks its kind";
+    if (arguments.structs.is_empty() && arguments.paths.is_empty()) != arguments.is_unchecked {
+        let message = "a view needs `of = GROUP_VERSION::Struct`, `of = \"Kind.path\"` for a \
+                       built-in custom resource, or else `unchecked`";
         errors.extend(error(Span::call_site(), message));
     }
+    let definitions = (!arguments.paths.is_empty()).then(definitions::read);
+    let definitions = definitions.transpose().unwrap_or_else(|why| {
+        errors.extend(error(Span::call_site(), &why));
+        None
+    });
     arguments.structs.retain(|name| {
         let problem = facts::check_struct(name).err();
         errors.extend(problem.iter().map(|why| error(Span::call_site(), why)));
@@ -59,6 +67,9 @@ pub fn view(arguments: TokenStream, item: TokenStream) -> TokenStream {
                 let mut fields = TokenStream::new();
                 for field in Field::parse_all(body.stream()) {
                     checks.extend(check(&field, &arguments.structs, &mut errors));
+                    if let Some(text) = &definitions {
+                        errors.extend(check_names(&field, text, &arguments.paths));
+                    }
                     fields.extend(serde_attributes(&field, arguments.omits_empty));
                     fields.extend(field.tokens);
                 }
@@ -137,6 +148,16 @@ fn check(field: &Field, structs: &[String], errors: &mut TokenStream) -> TokenSt
         out.extend(parse(&format!(", {}>();", facts::rust_type(ty))));
     }
     out
+}
+
+/// The errors for the names of a field that the definitions lack.
+fn check_names(field: &Field, definitions: &str, paths: &[String]) -> TokenStream {
+    if field.has_option("skip") || field.has_option("flatten") {
+        return TokenStream::new();
+    }
+    let names = field.json_names().into_iter();
+    let problems = names.filter_map(|n| definitions::check_field(definitions, paths, &n).err());
+    problems.map(|why| error(field.name.span(), &why)).collect()
 }
 
 /// A compile error that points at `span`.

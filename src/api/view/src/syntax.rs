@@ -5,6 +5,8 @@ use proc_macro::{Ident, TokenStream, TokenTree};
 pub(crate) struct Arguments {
     /// Names such as `core_v1::Pod`.
     pub(crate) structs: Vec<String>,
+    /// Paths in `definitions.txt`, such as `HTTPRoute.spec`.
+    pub(crate) paths: Vec<String>,
     pub(crate) is_unchecked: bool,
     /// All traits to derive.
     pub(crate) traits: Vec<String>,
@@ -16,6 +18,7 @@ impl Arguments {
         let traits = ["Clone", "Debug", "Default", "::serde::Deserialize"];
         let mut out = Arguments {
             structs: Vec::new(),
+            paths: Vec::new(),
             is_unchecked: false,
             traits: traits.map(String::from).into(),
             omits_empty: false,
@@ -24,8 +27,13 @@ impl Arguments {
             let mut text = String::from_iter(argument.iter().map(TokenTree::to_string));
             text.retain(|c| !c.is_whitespace());
             if let Some(list) = text.strip_prefix("of=") {
-                let names = list.trim_matches(['[', ']']).split_terminator(',');
-                out.structs.extend(names.map(String::from));
+                for name in list.trim_matches(['[', ']']).split_terminator(',') {
+                    if name.starts_with('"') {
+                        out.paths.push(name.trim_matches('"').to_owned());
+                    } else {
+                        out.structs.push(name.to_owned());
+                    }
+                }
             } else if let Some(own) = text.strip_prefix('!') {
                 out.traits.retain(|name| name != own);
             } else if text == "unchecked" {

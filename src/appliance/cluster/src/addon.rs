@@ -6,7 +6,7 @@ use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
 use serde::Serialize;
 
-#[view(unchecked)]
+#[view(of = "Addon")]
 pub struct Addon {
     pub metadata: ObjectMeta,
     pub spec: AddonSpec,
@@ -27,20 +27,20 @@ impl Addon {
     }
 }
 
-#[view(unchecked)]
+#[view(of = "Addon.spec")]
 pub struct AddonSpec {
     pub manifests: Vec<AddonManifest>,
     pub prune: bool,
 }
 
-#[view(unchecked, PartialEq, Eq)]
+#[view(of = "Addon.spec.manifests", PartialEq, Eq)]
 pub struct AddonManifest {
     pub inline: Option<String>,
     pub url: String,
     pub sha256: String,
 }
 
-#[view(unchecked)]
+#[view(of = "Addon.status")]
 pub struct AddonStatus {
     pub observed_generation: i64,
     pub uid: String,
@@ -48,7 +48,7 @@ pub struct AddonStatus {
     pub conditions: Vec<Condition>,
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Addon.status.objects", PartialEq, Eq, Serialize)]
 pub struct AddonObject {
     pub api_version: String,
     pub kind: String,

@@ -30,7 +30,7 @@ pub mod reason {
     pub const MACHINES_BEHIND: &str = "MachinesBehind";
 }
 
-#[view(unchecked)]
+#[view(of = "ClusterConfig")]
 pub struct ClusterConfig {
     pub metadata: ObjectMeta,
     pub spec: ClusterSpec,
@@ -39,6 +39,7 @@ pub struct ClusterConfig {
 
 kontiki_reconcile::impl_view!(ClusterConfig);
 
+// `rollout` is a section of the settings, which `definitions.txt` does not list.
 #[view(unchecked)]
 pub struct ClusterSpec {
     pub version: Option<String>,
@@ -50,7 +51,7 @@ pub struct ClusterSpec {
     pub settings: Settings,
 }
 
-#[view(unchecked, PartialEq, Serialize)]
+#[view(of = "ClusterConfig.status", PartialEq, Serialize)]
 pub struct ClusterStatus {
     pub observed_generation: i64,
     pub observed_retry: Option<String>,
@@ -63,7 +64,7 @@ pub struct ClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-#[view(unchecked, PartialEq, Serialize)]
+#[view(of = "ClusterConfig.status.ca", PartialEq, Serialize)]
 pub struct CaStatus {
     pub generation: u32,
     pub pin: String,

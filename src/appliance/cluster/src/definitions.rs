@@ -15,7 +15,7 @@ pub fn bundle() -> &'static DefinitionBundle {
             "group cluster-settings\n  with properties {}\ngroup machine-settings\n  with properties {}\n{}",
             schema::cluster_spec(),
             schema::machine_spec(),
-            include_str!("definitions.txt")
+            include_str!("../definitions.txt")
         );
         let hash = Sha256::digest(&source);
         let number = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]);

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
+use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_api::{ObjectMeta, view};
 use kontiki_config::Settings;
 use kontiki_config::machine::MachineRole;
@@ -21,7 +22,7 @@ pub const REMOVE_ANNOTATION: &str = "kontiki.dev/remove";
 /// With the value `true`, rollouts neither wait for this worker nor fail because of it.
 pub const SKIP_ANNOTATION: &str = "kontiki.dev/skip";
 
-#[view(unchecked)]
+#[view(of = "Machine")]
 pub struct Machine {
     pub metadata: ObjectMeta,
     pub spec: MachineSpec,
@@ -30,14 +31,14 @@ pub struct Machine {
 
 kontiki_reconcile::impl_view!(Machine);
 
-#[view(unchecked)]
+#[view(of = "Machine.spec")]
 pub struct MachineSpec {
     #[serde(flatten)]
     pub options: Settings,
 }
 
 /// The machine writes `observed`, and the leader all other fields.
-#[view(unchecked, PartialEq, Serialize)]
+#[view(of = "Machine.status", PartialEq, Serialize)]
 pub struct MachineStatus {
     #[serde(skip_serializing, deserialize_with = "report_or_none")]
     pub observed: Option<Observed>,
@@ -56,7 +57,7 @@ fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Ob
 }
 
 /// What a machine should run.
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "assignment", PartialEq, Eq, Serialize)]
 pub struct Assignment {
     pub profile: String,
     pub version: String,
@@ -74,20 +75,20 @@ impl Assignment {
     }
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.stage", PartialEq, Eq, Serialize)]
 pub struct StageRequest {
     pub version: String,
     pub attempt: String,
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.raft", PartialEq, Eq, Serialize)]
 pub struct RaftStatus {
     pub id: String,
     pub role: String,
     pub lag: u64,
 }
 
-#[view(unchecked, PartialEq, Serialize)]
+#[view(of = "Machine.status.observed", PartialEq, Serialize)]
 pub struct Observed {
     pub role: Option<MachineRole>,
     pub system: String,
@@ -139,27 +140,27 @@ impl Observed {
     }
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.observed.failure", PartialEq, Eq, Serialize)]
 pub struct AssignmentFailure {
     pub assignment: Assignment,
     pub message: String,
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.observed.stageFailure", PartialEq, Eq, Serialize)]
 pub struct StageFailure {
     pub request: StageRequest,
     pub message: String,
     pub is_retried: bool,
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.observed.certificates", PartialEq, Eq, Serialize)]
 pub struct MachineCertificate {
     pub name: String,
     #[serde(flatten)]
     pub certificate: CertificateSummary,
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.observed.clients", PartialEq, Eq, Serialize)]
 pub struct SeenClient {
     pub address: String,
     pub last_seen: Timestamp,
@@ -178,14 +179,14 @@ impl SeenClient {
     }
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.observed.disks", PartialEq, Eq, Serialize)]
 pub struct DiskReport {
     pub path: String,
     pub capacity_bytes: u64,
     pub used_percent: u64,
 }
 
-#[view(unchecked, PartialEq, Eq, Serialize)]
+#[view(of = "Machine.status.observed.backup", PartialEq, Eq, Serialize)]
 pub struct BackupReport {
     pub snapshot: Option<String>,
     pub time: Option<Timestamp>,
@@ -229,7 +230,7 @@ impl Machine {
         let is_machine = |user: &str| {
             reports
                 .clone()
-                .any(|(name, _)| user.strip_prefix("system:node:") == Some(name))
+                .any(|(name, _)| user.strip_prefix(NODE_USER_PREFIX) == Some(name))
         };
         let mut clients = Machine::seen_clients(machines);
         clients.retain(|c| {

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::{ObjectMeta, view};
 use kontiki_pki::Revocation;
 
-#[view(unchecked)]
+#[view(of = "Revocation")]
 pub struct RevocationObject {
     pub metadata: ObjectMeta,
     pub spec: RevocationSpec,
@@ -14,7 +14,7 @@ pub struct RevocationObject {
 
 kontiki_reconcile::impl_view!(RevocationObject);
 
-#[view(unchecked)]
+#[view(of = "Revocation.spec")]
 pub struct RevocationSpec {
     pub user: Option<String>,
     pub fingerprint: String,

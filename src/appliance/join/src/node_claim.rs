@@ -12,7 +12,8 @@ use bytes::Bytes;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_base::Backoff;
-use kontiki_json::json;
+use kontiki_json::{Value, json};
+use kontiki_model::coordination_v1::Lease;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
     Api, CallError, Client, Informer, ListPage, ListParams, PatchKind, Request, WatchParams,
@@ -30,16 +31,6 @@ const RENEWALS_MIN: u32 = 2;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-
-#[kontiki_api::view(of = coordination_v1::Lease)]
-struct Lease {
-    spec: Option<LeaseSpec>,
-}
-
-#[kontiki_api::view(of = coordination_v1::LeaseSpec)]
-struct LeaseSpec {
-    renew_time: Option<String>,
-}
 
 #[derive(Clone)]
 enum ClaimState {
@@ -204,8 +195,9 @@ impl NodeClaim {
     async fn renew_time(&self) -> Result<Option<String>, CallError> {
         let lease = self
             .client
-            .get_opt::<Lease>(known::leases(), LEASE_NAMESPACE, &self.name);
-        Ok(lease.await?.and_then(|lease| lease.spec?.renew_time))
+            .get_opt::<Value>(known::leases(), LEASE_NAMESPACE, &self.name);
+        let time = |lease: Value| Some(Lease::of(&lease).spec().renew_time().opt()?.to_owned());
+        Ok(lease.await?.and_then(time))
     }
 }
 

@@ -4,58 +4,24 @@ use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME};
-use kontiki_api::{ObjectMeta, interned, view};
+use kontiki_api::{ObjectMeta, interned};
+use kontiki_gateway::views::gateway_api::{Reference, RouteView};
 use kontiki_model::Field;
 use kontiki_model::networking_v1::{Ingress, IngressClass, IngressSpec};
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::views::{ServicePort, ServiceView};
 
-use crate::inquiry::{Finding, Inquiry, Outcome, resource};
+use crate::inquiry::{Finding, Inquiry, Outcome, resource, view};
 use crate::objects::Object;
 use crate::service;
 
-#[view(unchecked)]
-pub(crate) struct HttpRoute {
-    metadata: ObjectMeta,
-    spec: RouteSpec,
-    status: RouteStatus,
+fn namespace_of<'a>(reference: &'a Reference, route: &'a ObjectMeta) -> &'a str {
+    reference.namespace.as_ref().unwrap_or(&route.namespace)
 }
 
-#[view(unchecked)]
-struct RouteSpec {
-    parent_refs: Vec<Reference>,
-    rules: Vec<RouteRule>,
-}
-
-#[view(unchecked)]
-struct RouteRule {
-    backend_refs: Vec<Reference>,
-}
-
-#[view(unchecked)]
-struct Reference {
-    kind: String,
-    namespace: Option<String>,
-    name: String,
-    port: u16,
-}
-
-impl Reference {
-    fn namespace<'a>(&'a self, route: &'a ObjectMeta) -> &'a str {
-        self.namespace.as_ref().unwrap_or(&route.namespace)
-    }
-}
-
-#[view(unchecked)]
-struct RouteStatus {
-    parents: Vec<RouteParent>,
-}
-
-#[view(unchecked)]
-struct RouteParent {
-    controller_name: String,
-    conditions: Vec<Condition>,
+fn has_kind(reference: &Reference, kind: &str) -> bool {
+    reference.kind.as_deref() == Some(kind)
 }
 
 /// A port of a Service, by its name or else by its number.
@@ -149,15 +115,16 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
     }
 }
 
-pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &HttpRoute) -> Outcome {
+pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &RouteView) -> Outcome {
     let (metadata, spec, status) = (&route.metadata, &route.spec, &route.status);
     let (served, all) = (status.parents.len(), spec.parent_refs.len());
     let state = format!("is served by {served} of {all} parents");
     inquiry.enter("HTTPRoute", metadata, state)?;
     let gateways =
         interned::custom_resource("gateway.networking.k8s.io/v1", "gateways", "Gateway", true);
-    for parent in spec.parent_refs.iter().filter(|p| p.kind == "Gateway") {
-        let (namespace, name) = (parent.namespace(metadata), &parent.name);
+    let parents: Outcome<Vec<Reference>> = spec.parent_refs.iter().map(view).collect();
+    for parent in parents?.iter().filter(|p| has_kind(p, "Gateway")) {
+        let (namespace, name) = (namespace_of(parent, metadata), &parent.name);
         let found = inquiry.get::<Object>(gateways, namespace, name);
         let gateway = match found.await {
             Ok(Some(gateway)) => gateway,
@@ -179,8 +146,12 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &HttpRoute)
             ));
         }
     }
-    let mut all = status.parents.iter().flat_map(|parent| &parent.conditions);
-    if let Some(c) = all.find(|c| {
+    let all = status
+        .parents
+        .iter()
+        .flat_map(|p| p["conditions"].as_array());
+    let all: Outcome<Vec<Condition>> = all.flatten().map(view).collect();
+    if let Some(c) = all?.iter().find(|c| {
         matches!(&*c.kind, "Accepted" | "ResolvedRefs") && c.status == ConditionStatus::False
     }) {
         return Err(Finding::cause(
@@ -196,17 +167,18 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &HttpRoute)
         .rules
         .iter()
         .flat_map(|rule| &rule.backend_refs)
-        .filter(|r| r.kind == "Service");
+        .map(|backend| &backend.reference)
+        .filter(|r| has_kind(r, "Service"));
     let backends = Vec::from_iter(references.map(|r| Backend {
-        namespace: r.namespace(metadata),
+        namespace: namespace_of(r, metadata),
         name: &r.name,
         port_name: "",
-        port: r.port.into(),
+        port: r.port.unwrap_or_default().into(),
     }));
     let is_built_in = status
         .parents
         .iter()
-        .all(|parent| parent.controller_name == GATEWAY_CONTROLLER_NAME);
+        .all(|parent| parent["controllerName"] == GATEWAY_CONTROLLER_NAME);
     explain_backends(inquiry, backends, is_built_in).await
 }
 

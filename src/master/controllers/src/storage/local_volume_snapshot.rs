@@ -55,7 +55,7 @@ static DEFINITIONS: DefinitionBundle = DefinitionBundle {
     api_approval_url: "https://github.com/kubernetes-csi/external-snapshotter",
     version_annotation: "controller-gen.kubebuilder.io/version",
     version: "v8.0.0+kontiki.1",
-    definition_source: include_str!("local_volume_snapshot/definitions.txt"),
+    definition_source: include_str!("../../definitions.txt"),
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -28,7 +28,7 @@ fn resource(plural: &'static str, kind: &'static str, scope: SnapshotScope) -> &
 }
 
 /// A VolumeSnapshot.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshot")]
 pub struct VolumeSnapshot {
     pub metadata: ObjectMeta,
     pub spec: VolumeSnapshotSpec,
@@ -36,21 +36,21 @@ pub struct VolumeSnapshot {
 }
 
 /// The spec of a VolumeSnapshot.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshot.spec")]
 pub struct VolumeSnapshotSpec {
     pub source: VolumeSnapshotSource,
     pub volume_snapshot_class_name: Option<String>,
 }
 
 /// `spec.source` of a VolumeSnapshot.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshot.spec.source")]
 pub struct VolumeSnapshotSource {
     pub persistent_volume_claim_name: Option<String>,
     pub volume_snapshot_content_name: Option<String>,
 }
 
 /// The status of a VolumeSnapshot.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshot.status")]
 pub struct VolumeSnapshotStatus {
     pub bound_volume_snapshot_content_name: Option<String>,
     pub ready_to_use: Option<bool>,
@@ -58,7 +58,7 @@ pub struct VolumeSnapshotStatus {
 }
 
 /// `status.error` of a VolumeSnapshot or its content.
-#[view(unchecked, PartialEq, Eq)]
+#[view(of = "error.error", PartialEq, Eq)]
 pub struct SnapshotError {
     pub message: String,
 }
@@ -82,7 +82,7 @@ impl VolumeSnapshot {
 }
 
 /// A VolumeSnapshotContent.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshotContent")]
 pub struct VolumeSnapshotContent {
     pub metadata: ObjectMeta,
     pub spec: SnapshotContentSpec,
@@ -90,7 +90,7 @@ pub struct VolumeSnapshotContent {
 }
 
 /// The spec of a VolumeSnapshotContent.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshotContent.spec")]
 pub struct SnapshotContentSpec {
     pub driver: String,
     pub deletion_policy: String,
@@ -102,14 +102,14 @@ pub struct SnapshotContentSpec {
 
 /// `spec.source` of a VolumeSnapshotContent. Handles of local volumes and snapshots are
 /// `NODE/DIRECTORY`.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshotContent.spec.source")]
 pub struct SnapshotContentSource {
     pub volume_handle: Option<String>,
     pub snapshot_handle: Option<String>,
 }
 
 /// The status of a VolumeSnapshotContent.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshotContent.status")]
 pub struct SnapshotContentStatus {
     pub snapshot_handle: Option<String>,
     pub ready_to_use: Option<bool>,
@@ -156,7 +156,7 @@ impl VolumeSnapshotContent {
 }
 
 /// A VolumeSnapshotClass.
-#[view(unchecked)]
+#[view(of = "VolumeSnapshotClass")]
 pub struct VolumeSnapshotClass {
     pub metadata: ObjectMeta,
     pub driver: String,

@@ -17,5 +17,5 @@ pub static DEFINITIONS: DefinitionBundle = DefinitionBundle {
     api_approval_url: "https://github.com/kubernetes-sigs/gateway-api",
     version_annotation: "gateway.networking.k8s.io/bundle-version",
     version: "v1.6.0+kontiki.2",
-    definition_source: include_str!("definitions.txt"),
+    definition_source: include_str!("../../definitions.txt"),
 };

@@ -42,7 +42,7 @@ impl RouteKind {
 }
 
 /// A GatewayClass.
-#[view(unchecked, PartialEq)]
+#[view(of = "GatewayClass", PartialEq)]
 pub struct GatewayClassView {
     pub metadata: ObjectMeta,
     pub spec: GatewayClassSpec,
@@ -50,13 +50,13 @@ pub struct GatewayClassView {
 }
 
 /// `GatewayClassSpec`.
-#[view(unchecked, PartialEq)]
+#[view(of = "GatewayClass.spec", PartialEq)]
 pub struct GatewayClassSpec {
     pub controller_name: String,
 }
 
 /// A Gateway.
-#[view(unchecked, PartialEq)]
+#[view(of = "Gateway", PartialEq)]
 pub struct GatewayView {
     pub metadata: ObjectMeta,
     pub spec: GatewaySpec,
@@ -64,7 +64,7 @@ pub struct GatewayView {
 }
 
 /// `GatewaySpec`.
-#[view(unchecked, PartialEq)]
+#[view(of = "Gateway.spec", PartialEq)]
 pub struct GatewaySpec {
     pub gateway_class_name: String,
     pub listeners: Vec<ListenerView>,
@@ -73,7 +73,7 @@ pub struct GatewaySpec {
 }
 
 /// `Listener`.
-#[view(unchecked, PartialEq)]
+#[view(of = "Gateway.spec.listeners", PartialEq)]
 pub struct ListenerView {
     pub name: String,
     pub hostname: Option<String>,
@@ -84,28 +84,28 @@ pub struct ListenerView {
 }
 
 /// `ListenerTLSConfig`.
-#[view(unchecked, PartialEq)]
+#[view(of = "Gateway.spec.listeners.tls", PartialEq)]
 pub struct ListenerTls {
     pub mode: Option<String>,
     pub certificate_refs: Vec<Reference>,
 }
 
 /// `AllowedRoutes`.
-#[view(unchecked, PartialEq)]
+#[view(of = "Gateway.spec.listeners.allowedRoutes", PartialEq)]
 pub struct AllowedRoutes {
     pub namespaces: RouteNamespaces,
     pub kinds: Vec<RouteGroupKind>,
 }
 
 /// `RouteNamespaces`.
-#[view(unchecked, PartialEq)]
+#[view(of = "Gateway.spec.listeners.allowedRoutes.namespaces", PartialEq)]
 pub struct RouteNamespaces {
     pub from: Option<String>,
     pub selector: Option<LabelSelector>,
 }
 
 /// `RouteGroupKind`.
-#[view(unchecked, PartialEq)]
+#[view(of = "routeKind", PartialEq)]
 pub struct RouteGroupKind {
     pub group: Option<String>,
     pub kind: String,
@@ -113,7 +113,7 @@ pub struct RouteGroupKind {
 
 /// A reference to an object: `ParentReference`, `BackendObjectReference`, `SecretObjectReference`
 /// and others.
-#[view(unchecked, PartialEq)]
+#[view(of = "parentRef", PartialEq)]
 pub struct Reference {
     pub group: Option<String>,
     pub kind: Option<String>,
@@ -124,7 +124,7 @@ pub struct Reference {
 }
 
 /// A route of any kind.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute", PartialEq)]
 pub struct RouteView {
     pub metadata: ObjectMeta,
     pub spec: RouteSpec,
@@ -132,7 +132,7 @@ pub struct RouteView {
 }
 
 /// The spec of a route.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec", PartialEq)]
 pub struct RouteSpec {
     /// The parent references as raw JSON, because the status repeats them verbatim.
     pub parent_refs: Vec<Value>,
@@ -141,13 +141,13 @@ pub struct RouteSpec {
 }
 
 /// `RouteStatus`.
-#[view(unchecked, PartialEq)]
+#[view(of = "route.status", PartialEq)]
 pub struct RouteStatus {
     pub parents: Vec<Value>,
 }
 
 /// A rule of a route.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules", PartialEq)]
 pub struct RuleView {
     pub matches: Vec<MatchView>,
     pub filters: Vec<FilterView>,
@@ -158,7 +158,7 @@ pub struct RuleView {
 }
 
 /// `HTTPRouteMatch` and `GRPCRouteMatch`.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.matches", PartialEq)]
 pub struct MatchView {
     pub path: Option<ValueView>,
     pub headers: Vec<ValueView>,
@@ -167,7 +167,7 @@ pub struct MatchView {
 }
 
 /// `HTTPPathMatch`, `HTTPHeaderMatch` and others.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.matches.headers", PartialEq)]
 pub struct ValueView {
     #[serde(rename = "type")]
     pub type_: Option<String>,
@@ -189,7 +189,7 @@ pub enum MethodView {
 }
 
 /// `HTTPRouteFilter` and `GRPCRouteFilter`.
-#[view(unchecked, PartialEq)]
+#[view(of = "httpFilter", PartialEq)]
 pub struct FilterView {
     #[serde(rename = "type")]
     pub type_: String,
@@ -201,7 +201,7 @@ pub struct FilterView {
 }
 
 /// `HTTPHeaderFilter`.
-#[view(unchecked, PartialEq)]
+#[view(of = "headerChanges", PartialEq)]
 pub struct HeaderModifier {
     pub set: Vec<ValueView>,
     pub add: Vec<ValueView>,
@@ -209,7 +209,7 @@ pub struct HeaderModifier {
 }
 
 /// `HTTPRequestMirrorFilter`.
-#[view(unchecked, PartialEq)]
+#[view(of = "filter.requestMirror", PartialEq)]
 pub struct MirrorView {
     pub backend_ref: Reference,
     pub percent: Option<u32>,
@@ -217,14 +217,14 @@ pub struct MirrorView {
 }
 
 /// `Fraction`.
-#[view(unchecked, PartialEq)]
+#[view(of = "filter.requestMirror.fraction", PartialEq)]
 pub struct Fraction {
     pub numerator: u32,
     pub denominator: Option<u32>,
 }
 
 /// `HTTPRequestRedirectFilter`.
-#[view(unchecked, PartialEq)]
+#[view(of = "httpFilter.requestRedirect", PartialEq)]
 pub struct RedirectView {
     pub scheme: Option<String>,
     pub hostname: Option<String>,
@@ -234,21 +234,21 @@ pub struct RedirectView {
 }
 
 /// `HTTPURLRewriteFilter`.
-#[view(unchecked, PartialEq)]
+#[view(of = "httpFilter.urlRewrite", PartialEq)]
 pub struct RewriteView {
     pub hostname: Option<String>,
     pub path: Option<PathModifier>,
 }
 
 /// `HTTPPathModifier`.
-#[view(unchecked, PartialEq)]
+#[view(of = "newTarget.path", PartialEq)]
 pub struct PathModifier {
     pub replace_full_path: Option<String>,
     pub replace_prefix_match: Option<String>,
 }
 
 /// `HTTPBackendRef` and others.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.backendRefs", PartialEq)]
 pub struct BackendRefView {
     #[serde(flatten)]
     pub reference: Reference,
@@ -257,48 +257,48 @@ pub struct BackendRefView {
 }
 
 /// `HTTPRouteTimeouts`.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.timeouts", PartialEq)]
 pub struct TimeoutsView {
     pub request: Option<String>,
     pub backend_request: Option<String>,
 }
 
 /// `HTTPRouteRetry`.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.retry", PartialEq)]
 pub struct RetryView {
     pub codes: Vec<u16>,
     pub attempts: Option<u32>,
 }
 
 /// `SessionPersistence`.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.sessionPersistence", PartialEq)]
 pub struct SessionPersistence {
     pub session_name: Option<String>,
     pub cookie: Option<SessionCookie>,
 }
 
 /// `CookieConfig`.
-#[view(unchecked, PartialEq)]
+#[view(of = "HTTPRoute.spec.rules.sessionPersistence.cookie", PartialEq)]
 pub struct SessionCookie {
     pub name: Option<String>,
 }
 
 /// A ReferenceGrant.
-#[view(unchecked, PartialEq)]
+#[view(of = "ReferenceGrant", PartialEq)]
 pub struct ReferenceGrantView {
     pub metadata: ObjectMeta,
     pub spec: GrantSpec,
 }
 
 /// `ReferenceGrantSpec`.
-#[view(unchecked, PartialEq)]
+#[view(of = "ReferenceGrant.spec", PartialEq)]
 pub struct GrantSpec {
     pub from: Vec<Reference>,
     pub to: Vec<Reference>,
 }
 
 /// A BackendTLSPolicy.
-#[view(unchecked, PartialEq)]
+#[view(of = "BackendTLSPolicy", PartialEq)]
 pub struct BackendTlsPolicyView {
     pub metadata: ObjectMeta,
     pub spec: TlsPolicySpec,
@@ -306,14 +306,14 @@ pub struct BackendTlsPolicyView {
 }
 
 /// `BackendTLSPolicySpec`.
-#[view(unchecked, PartialEq)]
+#[view(of = "BackendTLSPolicy.spec", PartialEq)]
 pub struct TlsPolicySpec {
     pub target_refs: Vec<Reference>,
     pub validation: TlsValidation,
 }
 
 /// `BackendTLSPolicyValidation`.
-#[view(unchecked, PartialEq)]
+#[view(of = "BackendTLSPolicy.spec.validation", PartialEq)]
 pub struct TlsValidation {
     pub hostname: String,
     #[serde(rename = "caCertificateRefs")]
