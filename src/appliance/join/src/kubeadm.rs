@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_api::view;
+use kontiki_api::well_known::NODES_GROUP;
 use kontiki_base::DualStack;
 use kontiki_config::{Cni, NetworkMode, PortRange, ProxyMode};
 use kontiki_json::{Value, json};
@@ -129,7 +130,7 @@ fn kubelet_configuration(config: &ClusterConfiguration) -> Value {
 fn roles() -> Vec<BootstrapObject> {
     let (tokens, nodes) = (
         subject("Group", kontiki_pki::bootstrap::WORKER_JOIN_GROUP),
-        subject("Group", "system:nodes"),
+        subject("Group", NODES_GROUP),
     );
     let anonymous = subject("User", "system:anonymous");
     let csr_role = |subresource: &str| {

@@ -26,9 +26,8 @@ pub mod rotation;
 
 use std::net::IpAddr;
 
+use kontiki_api::well_known::{NODE_USER_PREFIX, NODES_GROUP};
 use kontiki_pki::{CertificateProfile, MACHINE_API_DNS_NAME};
-
-const NODES_GROUP: &str = "system:nodes";
 
 /// Name and address of a node, as its certificates have them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +62,6 @@ impl NodeIdentity {
     }
 
     fn user(&self) -> String {
-        format!("system:node:{}", self.name)
+        format!("{NODE_USER_PREFIX}{}", self.name)
     }
 }

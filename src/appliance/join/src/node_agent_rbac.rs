@@ -3,6 +3,7 @@
 //! Kubelet, service proxy, DNS and pod network are one process with the identity of the node.
 //! `NodeRestriction` limits its writes to its own node.
 
+use kontiki_api::well_known::NODES_GROUP;
 use kontiki_json::json;
 use kontiki_model::rbac_v1::PolicyRule;
 
@@ -39,7 +40,7 @@ pub fn objects() -> Vec<BootstrapObject> {
     PolicyRule::of_mut(&mut dns)
         .resource_names()
         .push_json(dns_name);
-    let nodes = json!([subject("Group", "system:nodes")]);
+    let nodes = json!([subject("Group", NODES_GROUP)]);
     // Such an object is created whenever it is missing, and its top-level `field` is reset to the
     // value given here. The namespace `""` makes a ClusterRole or ClusterRoleBinding.
     let reconciled = |object: BootstrapObject, field| BootstrapObject {

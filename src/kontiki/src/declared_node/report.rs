@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_base::Tasks;
 use kontiki_cli::raw;
 use kontiki_client::RestClient;
@@ -128,7 +129,7 @@ impl DeclaredNode {
                 .filter(|new| !is_known(new))
                 .chain(reported.iter().cloned()),
         );
-        let is_node = |c: &SeenClient| c.certificate.user.starts_with("system:node:");
+        let is_node = |c: &SeenClient| c.certificate.user.starts_with(NODE_USER_PREFIX);
         // This master has replaced its own kubeconfigs.
         let own = [
             Some(self.config.api.advertise_address),

@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
 use kontiki_cluster::reasons::MissingVirtualIp;
 use kontiki_cluster::{
@@ -349,7 +350,7 @@ impl ClusterController {
                 let node = spec
                     .user
                     .as_deref()
-                    .and_then(|u| u.strip_prefix("system:node:"));
+                    .and_then(|u| u.strip_prefix(NODE_USER_PREFIX));
                 let is_name_reused = node.is_some_and(|name| self.nodes.get("", name).is_some());
                 if !is_name_reused && spec.expires.is_some_and(|time| time < Timestamp::now()) {
                     let options = DeleteOptions::for_uid(&metadata.uid);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use kontiki_api::catalogue;
+use kontiki_api::well_known::{NODE_USER_PREFIX, NODES_GROUP};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
 use kontiki_pki::files::ReadableBy;
@@ -97,7 +98,7 @@ fn start_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
     let mut clients = Vec::new();
     for (index, &address) in (0..config.count).zip(config.addresses.iter().cycle()) {
         let name = format!("{NAME}-{}", index + 1);
-        let profile = CertificateProfile::client(&format!("system:node:{name}"), "system:nodes");
+        let profile = CertificateProfile::client(&format!("{NODE_USER_PREFIX}{name}"), NODES_GROUP);
         let identity = ca.issue(&profile);
         let client = RestClient::new(&RestClientConfig {
             masters: masters.clone(),

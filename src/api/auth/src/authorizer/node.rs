@@ -9,6 +9,7 @@ use kontiki_api::ObjectReader;
 use kontiki_api::field::selector;
 use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
+use kontiki_api::well_known::{NODE_USER_PREFIX, NODES_GROUP};
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
@@ -18,10 +19,6 @@ use kontiki_model::storage_v1::VolumeAttachment;
 use super::rbac::{PolicyRule, bootstrap_policy};
 use super::{Attributes, gateway_references};
 
-/// The group of nodes.
-pub(crate) const NODES_GROUP: &str = "system:nodes";
-/// The prefix of the user names of nodes.
-pub const NODE_USER_PREFIX: &str = "system:node:";
 /// The namespace of the leases of nodes.
 pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 

@@ -7,11 +7,10 @@
 
 use kontiki_api::ApiError;
 use kontiki_api::user::{MASTERS, UserInfo};
-use kontiki_api::well_known::NODE_NAME_USER_EXTRA;
+use kontiki_api::well_known::{NODE_NAME_USER_EXTRA, NODE_USER_PREFIX, NODES_GROUP};
 
 use super::{AUTHENTICATION_API_GROUP, with_default_groups};
 use crate::ConsistentReader;
-use crate::authorizer::node::{NODE_USER_PREFIX, NODES_GROUP};
 use crate::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use crate::serviceaccount;
 

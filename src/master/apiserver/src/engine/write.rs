@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kontiki_api::object::text;
 use kontiki_api::own_kinds;
 use kontiki_api::user::{CLUSTER_ADMINS, MASTERS};
+use kontiki_api::well_known::NODES_GROUP;
 use kontiki_api::{ApiError, Reason};
 use kontiki_json::Value;
 use kontiki_raft::StoreMetrics;
@@ -367,7 +368,7 @@ fn is_allowed_in_full_store(
     // them.
     let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes
         || is_admin
-        || call.user.is_in_group("system:nodes");
+        || call.user.is_in_group(NODES_GROUP);
     if let Some(old) = target.cached_entry() {
         let old = old.decode();
         let is_deleting =
@@ -386,7 +387,7 @@ fn is_allowed_in_full_store(
         // A lost master has to be replaceable.
         ("", "secrets") => is_admin && text(object, &["type"]) == "bootstrap.kubernetes.io/token",
         ("certificates.k8s.io", "certificatesigningrequests") | (own_kinds::GROUP, "machines") => {
-            is_admin || call.user.is_in_group("system:nodes")
+            is_admin || call.user.is_in_group(NODES_GROUP)
         }
         (own_kinds::GROUP, "revocations") => is_admin,
         ("", "events") => {

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
 use kontiki_api::certificates_v1::RequestConditionType;
 use kontiki_api::core_v1::{ConditionStatus, NodeConditionType};
+use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_base::Clock;
 use kontiki_json::json;
 use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
@@ -25,7 +26,7 @@ use kontiki_reconcile::{
 };
 
 use crate::cached_client::CachedClient;
-use crate::certificates::signers::{NODE_USER_PREFIX, Signer};
+use crate::certificates::signers::Signer;
 use crate::context::{ControllerContext, queue_of_names};
 use crate::views::{CertificateSigningRequest, CsrState, EndpointSlice, NodeView};
 use serving::ServingDecision;

@@ -6,16 +6,12 @@
 
 use kontiki_api::OpenEnum;
 use kontiki_api::certificates_v1::KeyUsage;
+use kontiki_api::well_known::{NODE_USER_PREFIX, NODES_GROUP};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
 
 use crate::views::CertificateSigningRequest;
-
-/// The group of nodes.
-pub const NODES_GROUP: &str = "system:nodes";
-/// The prefix of the user names of nodes.
-pub const NODE_USER_PREFIX: &str = "system:node:";
 
 /// A signer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::ops::ControlFlow::Continue;
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::conditions;
+use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::{DrainState, MachinePlan, Progress};
 use kontiki_cluster::{API_VERSION, Machine, MachineStatus, REMOVE_ANNOTATION};
@@ -127,7 +128,7 @@ pub(super) fn removal<'a>(
     let name = &machine.name;
     let revocation = json!({
         "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"name": format!("machine-{}", object.metadata.uid)},
-        "spec": {"user": format!("system:node:{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
+        "spec": {"user": format!("{NODE_USER_PREFIX}{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
     });
     let result = inventory.results.revocations.get(name).cloned();
     // The Node goes a pass after the revocation, so that the kubelet does not register it again.

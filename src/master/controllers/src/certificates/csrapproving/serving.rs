@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use kontiki_api::well_known::NODES_GROUP;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::{MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME};
 
-use crate::certificates::signers::{NODES_GROUP, Signer};
+use crate::certificates::signers::Signer;
 use crate::views::{CertificateSigningRequest, EndpointSlice, NodeView};
 
 /// The decision about a CertificateSigningRequest.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_api::user::MASTERS;
+use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_cluster::{
     API_VERSION, CaStatus, ClusterConfig, Machine, RevocationObject, machines, revocations,
 };
@@ -348,7 +349,7 @@ async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {
         );
         if let Some((_, node)) = known
             .iter()
-            .find(|(_, c)| is_meant(c) && c.user.starts_with("system:node:"))
+            .find(|(_, c)| is_meant(c) && c.user.starts_with(NODE_USER_PREFIX))
         {
             bail!(
                 "{} is a machine: to drain, remove and revoke it, give its Machine the annotation kontiki.dev/remove=true and delete it. --force only revokes it",
