@@ -36,8 +36,12 @@ fn check_objects(master: &TestMaster) -> Result<()> {
             Ok(())
         })?;
     }
-    // The ClusterConfig has this as `machineDefaults.maxPods`.
-    wait_for_setting(master, "kubelet.maxPods ClusterConfig 77")?;
+    // The ClusterConfig has this as `machineDefaults.evictionHard`, a list.
+    wait_for_setting(
+        master,
+        r#"kubelet.evictionHard ClusterConfig {"memory.available":"200Mi"}"#,
+    )?;
+    wait_for_setting(master, "backups.interval ClusterConfig 6h")?;
     master
         .kubectl(&["-n", "shop", "create", "secret", "generic", "later"])
         .map(drop)
@@ -53,7 +57,7 @@ fn the_data_directory_and_the_snapshot_of_an_earlier_version_are_read() -> Resul
     let dir = old.path("").display().to_string();
     process::run(
         "tar",
-        &["xf", &format!("{FIXTURES}/c1700b48.tar.gz"), "-C", &dir],
+        &["xf", &format!("{FIXTURES}/de2cc55b.tar.gz"), "-C", &dir],
     )?;
     process::run(
         &format!("{FIXTURES}/generate-keys"),
