@@ -487,7 +487,7 @@ impl Store for RaftStore {
             let remedy = if quota < self.core.quota_bytes {
                 "enlarge the disks of the masters, which limit the quota"
             } else {
-                "raise --store-quota"
+                "raise store.quota in the ClusterConfig"
             };
             let [bytes, quota] = [bytes, quota].map(|bytes| bytes.div_ceil(1 << 20));
             return Some(format!(

@@ -94,6 +94,10 @@ fn check_master(config: &Config, given: &Settings, errors: &mut FieldErrors) {
         }
     }
     let backups = &config.backups;
+    if !backups.interval.is_zero() {
+        let interval = (BackupSettings::interval, &backups.interval);
+        check_bounds(interval, (seconds(1), None), errors);
+    }
     if backups.s3_endpoint.is_some() && !backups.destination.starts_with("s3://") {
         let (key, destination) = (BackupSettings::destination, &backups.destination);
         errors.add(
@@ -105,6 +109,20 @@ fn check_master(config: &Config, given: &Settings, errors: &mut FieldErrors) {
 
 fn check_network(config: &Config, given: &Settings, errors: &mut FieldErrors) {
     let network = &config.network;
+    for (key, port) in [
+        (
+            NetworkSettings::ingress_http_port,
+            network.ingress_http_port,
+        ),
+        (
+            NetworkSettings::ingress_https_port,
+            network.ingress_https_port,
+        ),
+    ] {
+        if network.ingress_ports().is_some() && config.listening_tcp_ports().contains(&port) {
+            errors.add(key, format!("the node itself listens on {port}"));
+        }
+    }
     let built_in: [&Setting; 2] = [&NetworkSettings::mode, &NetworkSettings::mtu];
     for setting in built_in.into_iter().filter(|s| given.value(s).is_some()) {
         if network.cni == Cni::None {

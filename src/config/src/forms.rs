@@ -61,6 +61,17 @@ pub(crate) fn issuer_url(text: &str) -> Result<String, String> {
     )
 }
 
+/// The URL of a server. Logs and conditions show it, so it has no login, which the message leaves
+/// out.
+pub(crate) fn url(text: &str) -> Result<String, String> {
+    if text.contains('@') {
+        return Err("a URL must not have a login, as logs would show it; use a Secret".to_owned());
+    }
+    let rest = (text.strip_prefix("https://")).or_else(|| text.strip_prefix("http://"));
+    let is_valid = rest.is_some_and(|r| !r.is_empty() && !r.contains(['"', ' ', '\\']));
+    require(is_valid, text, "a URL; write it as https://HOST[:PORT]")
+}
+
 /// Where snapshots go.
 pub(crate) fn destination(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with('/') || text.starts_with("s3://");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kontiki_json::Value;
 
@@ -20,7 +20,7 @@ pub enum Origin {
     Default,
     /// The host, or other settings.
     Computed,
-    /// What the machine has recorded when it joined.
+    /// What the machine has recorded at its first start.
     Joined,
     /// The ClusterConfig.
     Cluster,
@@ -37,7 +37,7 @@ impl fmt::Display for Origin {
         f.write_str(match self {
             Origin::Default => "default",
             Origin::Computed => "computed",
-            Origin::Joined => "join",
+            Origin::Joined => "recorded",
             Origin::Cluster => "ClusterConfig",
             Origin::File(path) => return path.display().fmt(f),
             Origin::Flag => "flag",
@@ -83,13 +83,13 @@ impl Layers {
     /// Machine. Each source only keeps the settings that their [`Scope`] allows it.
     #[must_use]
     pub fn in_cluster(&self, cluster: &Settings, machine: &Settings) -> Layers {
-        let mut cluster = cluster.filter(|s| matches!(s.scope, Scope::Cluster | Scope::Machine));
+        let cluster = cluster.filter(|s| matches!(s.scope, Scope::Cluster | Scope::Machine));
         // A master may have further names of its own, such as a public address.
-        let own_names = self.get(ApiSettings::names);
+        let (own_names, mut both) = (self.get(ApiSettings::names), Settings::default());
         if !own_names.is_empty() {
             let mut names = BTreeSet::from_iter(own_names);
             names.extend(cluster.get_or_default(ApiSettings::names));
-            cluster.set(ApiSettings::names, &Vec::from_iter(names));
+            both.set(ApiSettings::names, &Vec::from_iter(names));
         }
         let local = self.0.iter().map(|(origin, settings)| {
             (
@@ -100,7 +100,20 @@ impl Layers {
         let machine = machine.filter(|s| matches!(s.scope, Scope::Machine | Scope::OneMachine));
         Layers(local.collect())
             .with_defaults(Origin::Cluster, cluster)
+            .overridden_by(Origin::Computed, both)
             .overridden_by(Origin::Machine, machine)
+    }
+
+    /// The values of all sources but the file, and the path of that.
+    pub fn flags_and_file(&self) -> (Settings, Option<&Path>) {
+        let (mut flags, mut file) = (Settings::default(), None);
+        for (origin, layer) in self.0.iter().rev() {
+            match origin {
+                Origin::File(path) => file = Some(path.as_path()),
+                _ => flags = flags.or(layer),
+            }
+        }
+        (flags, file)
     }
 
     /// The values that count, without defaults.

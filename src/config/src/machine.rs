@@ -71,7 +71,14 @@ fn take_settings(path: &str, section: &mut Value, own: &Value, errors: &mut Fiel
     };
     fields.retain(|name, value| {
         let (inner, is_own) = (field_path(path, name), own_names.contains(&name.as_str()));
-        if is_own && catalogue().has_section(&inner) {
+        if inner == "node.address" {
+            errors.add(&inner, "unknown field; it is now `node.ip`");
+        } else if inner == "api" && value.get("certificate").is_some() {
+            errors.add(
+                &inner,
+                "the machine API's certificates are now in `machineAPI`",
+            );
+        } else if is_own && catalogue().has_section(&inner) {
             let below = take_settings(&inner, value, json_schema::child(own, Some(name)), errors);
             taken.insert(name.clone(), below.into());
         } else if !is_own && setting_names.contains(name) {

@@ -50,12 +50,8 @@ impl RegistryConfig {
             );
         }
         for (i, mirror) in self.mirrors.iter().enumerate() {
-            let rest = (mirror.strip_prefix("https://")).or_else(|| mirror.strip_prefix("http://"));
-            if rest.is_none_or(|r| r.is_empty() || r.contains(['"', ' ', '\\'])) {
-                errors.add(
-                    format!("{path}.mirrors[{i}]"),
-                    format!("{mirror:?} is not a URL; write it as https://mirror.example.com"),
-                );
+            if let Err(why) = forms::url(mirror) {
+                errors.add(format!("{path}.mirrors[{i}]"), why);
             }
         }
         if self.username.is_some() != self.password.is_some() {

@@ -61,7 +61,8 @@ pub fn check_form(old_spec: &Value, new_spec: &Value) -> Result<(), FieldErrors>
         let fields = new_spec.get(field).and_then(Value::as_object);
         for (name, value) in fields.into_iter().flatten() {
             if old_spec.get(field).and_then(|old| old.get(name)) != Some(value) {
-                let place = earlier::setting_of(name).map(|s| format!("use spec.{s} instead"));
+                let setting = earlier::setting_of(name).filter(|s| s.scope != Scope::Local);
+                let place = setting.map(|s| format!("use spec.{s} instead"));
                 let message = place.unwrap_or_else(|| "unknown field".to_owned());
                 errors.add(format!("{field}.{name}"), message);
             }

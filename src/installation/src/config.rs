@@ -45,6 +45,17 @@ pub fn local_layers(flags: &Settings, file: Option<&Path>) -> Result<Layers> {
     Ok(flags.with_defaults(Origin::File(path), settings))
 }
 
+/// The flags of `local` with the configuration file as it is now, which the next start reads.
+///
+/// # Errors
+/// As [`local_layers`].
+pub fn reread(local: &Layers) -> Result<Layers> {
+    let (flags, file) = local.flags_and_file();
+    // Only the default file is optional.
+    let default = config_file_path(&flags, None);
+    local_layers(&flags, file.filter(|file| *file != default))
+}
+
 /// The directories of a node's assignments, which are needed before its settings are known.
 pub fn updater_dirs(local: &Layers) -> UpdaterDirs {
     UpdaterDirs {

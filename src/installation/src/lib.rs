@@ -11,6 +11,7 @@ pub mod certificates;
 pub mod checks;
 pub mod config;
 pub mod dns_sockets;
+pub mod effective_settings;
 // Raises `RLIMIT_NOFILE`.
 pub mod file_limit;
 pub mod host_check;

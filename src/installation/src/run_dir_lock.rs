@@ -26,6 +26,8 @@ pub struct RunDirLock {
 
 /// The PID file, in the run directory.
 pub(crate) const PID_FILE: &str = "kontiki.pid";
+/// The settings of the node that holds the lock, beside the PID file.
+pub(crate) const SETTINGS_FILE: &str = "settings.json";
 
 impl RunDirLock {
     /// Locks the run directory.
@@ -92,11 +94,17 @@ impl RunDirLock {
             };
             // The previous holder may have removed the file between `open` and `flock`.
             if lock.is_current_file() {
+                lock.remove_settings();
                 lock.file.set_len(0)?;
                 writeln!(lock.file, "{}", std::process::id())?;
                 return Ok(Some(lock));
             }
         }
+    }
+
+    fn remove_settings(&self) {
+        // Only a node writes them.
+        let _ = std::fs::remove_file(self.path.with_file_name(SETTINGS_FILE));
     }
 
     /// Whether the locked file is still the one at its path.
@@ -110,6 +118,7 @@ impl RunDirLock {
 impl Drop for RunDirLock {
     fn drop(&mut self) {
         if self.is_current_file() {
+            self.remove_settings();
             // A leftover file is not locked, and does not prevent a start.
             let _ = std::fs::remove_file(&self.path);
         }

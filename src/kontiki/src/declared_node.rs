@@ -19,7 +19,9 @@ use kontiki_config::{
     Settings,
 };
 use kontiki_installation::config::{self, resolve};
-use kontiki_installation::{HostRecord, KontikiConfig, RestartRequested, host_facts};
+use kontiki_installation::{
+    HostRecord, KontikiConfig, RestartRequested, effective_settings, host_facts,
+};
 use kontiki_pki::{ClusterKeys, RevocationList, ca};
 use kontiki_updater::{Applied, NodeState};
 
@@ -62,6 +64,12 @@ fn check_on_any_machine(layers: &Layers) -> Result<(), FieldErrors> {
     Documents::of(&config).map(drop)
 }
 
+fn publish_settings(config: &KontikiConfig, role: MachineRole) {
+    if let Err(error) = effective_settings::publish(config.resolved(), role) {
+        tracing::warn!(%error, "`kontiki config show` does not show the settings in effect");
+    }
+}
+
 impl DeclaredNode {
     /// Writes the files of the node's assignment. A node without one runs with the settings that
     /// its flags would give to a new cluster.
@@ -93,6 +101,7 @@ impl DeclaredNode {
         applied
             .write_files(&dirs)
             .context("the cluster's settings cannot be written")?;
+        publish_settings(&config, role);
         let revocations = RevocationList::default();
         if let Err(error) = revocations.load(&dirs.revocations()) {
             tracing::error!(%error, "revoked certificates are accepted until the cluster answers");
@@ -145,9 +154,14 @@ impl DeclaredNode {
 
     /// Applies the settings of the node's assignment that need no restart.
     fn apply_live_settings(&self) {
-        let layers = self.state.running().layers(&self.local, &self.state.dirs);
+        let applied = self.state.running();
+        let layers = applied.layers(&self.local, &self.state.dirs);
         if let Err(error) = logging::set_level(&config::log_settings(&layers).filter()) {
             tracing::error!(%error, "the log level stays");
+        }
+        // `needs_restart` has resolved it before.
+        if let Ok(config) = resolve(&self.local, Some(&applied), &self.host) {
+            publish_settings(&config, self.role);
         }
     }
 
@@ -157,7 +171,8 @@ impl DeclaredNode {
         let config = resolve(&self.local, Some(new), host)?;
         Documents::of(&config)?;
         let [before, after] = [old, new].map(|applied| applied.layers(&self.local, dirs).merged());
-        let changed: Vec<&Setting> = before.differences(&after).collect();
+        let changed = before.differences(&after);
+        let changed: Vec<&Setting> = changed.filter(|s| s.is_used_by(self.role)).collect();
         if self.role.is_master()
             && dirs.has_assignment()
             && changed

@@ -105,7 +105,7 @@ fn wrong_options_are_refused_with_the_reason() {
     for (args, want) in [
         (
             &["up", "--kubelet-port", "70000"][..],
-            "70000 is not between 0 and 65535",
+            "is not between 0 and 65535",
         ),
         (
             &["up", "--network-pod-cidr", "10.0.0.0/99"],
@@ -163,7 +163,9 @@ fn config_show_names_the_origin_of_each_value_and_no_secret() {
     let path = dir.path().to_str().expect("text");
     let text = "kubelet: {maxPods: 5}\ncluster: {init: {workerToken: abcdef.0123456789abcdef}}";
     std::fs::write(dir.path().join("config.yaml"), text).expect("written");
-    let line = format!("config show --config-dir {path} --data-dir {path} --node-ip 192.0.2.1");
+    let line = format!(
+        "config show --config-dir {path} --data-dir {path} --run-dir {path} --node-ip 192.0.2.1"
+    );
     let out = kontiki(&Vec::from_iter(line.split(' ')));
     let text = String::from_utf8(out.stdout).expect("text");
     let rows = text

@@ -127,7 +127,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     m2.stop()?;
     let text = m2.run_failing(&["server", "--network-domain", "other.test"])?;
     assert!(
-        text.contains("clusterDomain is example.test and not other.test"),
+        text.contains("network.domain is example.test and not other.test"),
         "{text}"
     );
     m2.start(&["server"])?;

@@ -294,7 +294,7 @@ async fn growth_is_refused_from_the_quota_on_until_keys_are_deleted() {
     let store = cluster.store(0);
     assert_eq!(store.growth_refusal(), None);
     cluster.put(0, "large", &"x".repeat(1000)).await;
-    assert!(store.growth_refusal().unwrap().contains("--store-quota"));
+    assert!(store.growth_refusal().unwrap().contains("store.quota"));
     let ops = vec![Op::Delete {
         key: "large".into(),
     }];

@@ -31,7 +31,7 @@ const PLAIN_TYPES: [&str; 14] = [
 /// - `of = [core_v1::Container, core_v1::EphemeralContainer]` names several. Each field has to
 ///   exist in one of them, and to fit all that have it.
 /// - `of = "HTTPRoute.spec.rules"`, or a list of such paths, names a part of a built-in custom
-///   resource in the crate's `definitions.txt`. Each field has to exist there; types are not checked.
+///   resource in the crate's `definitions.txt`. Only the names of fields are checked.
 /// - `unchecked` is for what neither has, such as documents other than objects.
 ///
 /// It derives `Clone`, `Debug`, `Default`, `Deserialize`, and the traits in further arguments.

@@ -55,6 +55,10 @@ pub trait RunningNode: Send + Sync + 'static {
     /// It would not start.
     async fn needs_restart(&self, applied: &Applied) -> Result<bool, String>;
 
+    /// Checks that the node could start again as it runs, although its file may have been edited.
+    /// Otherwise a trial could not be undone.
+    async fn check_can_restart(&self) -> Result<(), String>;
+
     /// Applies the settings that need no restart, from an assignment that has just been adopted.
     fn apply_live_settings(&self);
 
@@ -327,6 +331,9 @@ impl Agent {
                 compares_checks,
             } => (reboots, compares_checks),
         };
+        if let Err(error) = node.check_can_restart().await {
+            return Ok(Err(Refusal::InvalidOptions { error }));
+        }
         applied.was_healthy = node.check_health().await?.is_none();
         if compares_checks {
             let failures = node.failed_checks().await?;

@@ -14,7 +14,7 @@ use super::file_mode;
 use crate::registry::RegistryConfig;
 use crate::secret::SecretString;
 use crate::sections::{Cloud, CloudSettings};
-use crate::setting::Effect;
+use crate::setting::{Audience, Effect, Setting};
 use crate::settings::Settings;
 
 /// The time server of machines whose config names none.
@@ -109,6 +109,18 @@ pub enum MachineRole {
     Worker,
     /// Both.
     MasterWorker,
+}
+
+impl Setting {
+    /// Whether a node with this role reads it. What the leader reads does not count.
+    pub fn is_used_by(&self, role: MachineRole) -> bool {
+        match self.audience {
+            Audience::All => true,
+            Audience::Masters => role.is_master(),
+            Audience::Workers => role.runs_pods(),
+            Audience::Leader => false,
+        }
+    }
 }
 
 impl MachineRole {

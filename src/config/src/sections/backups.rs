@@ -20,7 +20,7 @@ crate::settings! {
     /// Scheduled snapshots.
     #[section("backups", Masters)]
     pub struct BackupSettings {
-        /// Interval between snapshots of the state; 0 to disable them
+        /// Interval between snapshots of the state; 0s to disable them
         #[setting(Cluster, Restart)]
         pub interval: Duration = "12h",
         /// Number of snapshots to keep
@@ -31,7 +31,7 @@ crate::settings! {
             form(forms::destination), flag(Some(directory_or_url)), shown_as("DIR|URL"))]
         pub destination: String,
         /// URL of the S3-compatible service, as in `https://HOST:9000`
-        #[setting(Cluster, Restart, computed("Amazon S3"), shown_as("URL"))]
+        #[setting(Cluster, Restart, computed("Amazon S3"), form(forms::url), shown_as("URL"))]
         pub s3_endpoint: Option<String>,
         /// Region of the S3-compatible service
         #[setting(Cluster, Restart, computed("us-east-1"), shown_as("NAME"))]

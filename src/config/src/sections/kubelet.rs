@@ -7,6 +7,7 @@ use std::time::Duration;
 use kontiki_json::Map;
 
 use crate::forms;
+use crate::setting::Audience::All;
 use crate::setting::Section;
 use crate::value::choice;
 use crate::value::kinds::{Reserved, Size, ThresholdValue};
@@ -87,7 +88,7 @@ crate::settings! {
     #[section("kubelet", Workers)]
     pub struct KubeletSettings {
         /// Port of the kubelet
-        #[setting(Machine, Restart)]
+        #[setting(Machine, Restart, used_by(All))]
         pub port: u16 = "10250",
         /// Maximum number of pods on this node, whose /24 of pod addresses holds 250
         #[setting(Machine, Restart, range(1, 250))]
@@ -132,7 +133,7 @@ crate::settings! {
         #[setting(Machine, Restart)]
         pub system_reserved: Reserved,
         /// Hard eviction thresholds, below which pods are evicted immediately
-        #[setting(Machine, Restart)]
+        #[setting(Machine, Restart, used_by(All))]
         pub eviction_hard: BTreeMap<Signal, ThresholdValue> =
             "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
              imagefs.available<15%,imagefs.inodesFree<5%",

@@ -99,7 +99,7 @@ crate::settings! {
         #[setting(Cluster, Restart)]
         pub mode: NetworkMode = "vxlan",
         /// MTU of pods
-        #[setting(Machine, Restart, used_by(Workers), shown_as("BYTES"),
+        #[setting(Machine, Restart, used_by(Workers), range(576, 65_535), shown_as("BYTES"),
             computed("the largest that fits the link between the nodes"))]
         pub mtu: Option<u32>,
         /// Bridge of the pod network
@@ -175,7 +175,8 @@ crate::settings! {
         #[setting(Machine, Restart, used_by(All))]
         pub mode: ProxyMode = "auto",
         /// Address of the service proxy's /healthz and /livez
-        #[setting(Machine, Restart, computed("0.0.0.0:10256, with IPv6 [::]:10256"))]
+        #[setting(Machine, Restart, used_by(All),
+            computed("0.0.0.0:10256, with IPv6 [::]:10256"))]
         pub healthz_bind_address: SocketAddr = "0.0.0.0:10256",
         /// Address of the service proxy's /metrics
         #[setting(Machine, Restart)]

@@ -98,7 +98,7 @@ crate::settings! {
         #[setting(Cluster, Restart, used_by(Masters), shown_as("ARN|EMAIL"))]
         pub worker_identity: Option<String>,
         /// URL that receives a master's requests to the APIs of its cloud, for an emulator
-        #[setting(Local, Restart, used_by(Masters), shown_as("URL"))]
+        #[setting(Local, Restart, used_by(Masters), form(forms::url), shown_as("URL"))]
         pub api_url: Option<String>,
         /// With external, a cloud controller manager initialises this Node and sets its addresses
         #[setting(Local, Restart)]

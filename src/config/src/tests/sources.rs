@@ -125,7 +125,7 @@ fn a_machine_overrides_its_flags_which_override_the_cluster_where_their_scope_al
         ("kubelet.podPidsLimit", "2 /c"),
         ("kubelet.port", "3 Machine"),
         ("store.quota", "\"8Gi\" ClusterConfig"),
-        ("api.names", "[\"lb\",\"own\"] ClusterConfig"),
+        ("api.names", "[\"lb\",\"own\"] computed"),
         ("profile", "\"none\" default"),
         ("dataDir", "\"/var/lib/kontiki\" default"),
         ("node.name", "\"raft-1\" computed"),

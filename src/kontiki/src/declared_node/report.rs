@@ -12,7 +12,7 @@ use kontiki_cli::raw;
 use kontiki_client::RestClient;
 use kontiki_cluster::checks::{CheckFailure, HealthReport};
 use kontiki_cluster::{BackupReport, MachineCertificate, Observed, Profile, SeenClient};
-use kontiki_installation::host_facts;
+use kontiki_installation::{config, host_facts};
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_operator::RecordStore;
 use kontiki_pki::{CertificateSummary, files};
@@ -170,6 +170,15 @@ impl RunningNode for ReportingNode {
         self.0
             .needs_restart(applied, &host)
             .map_err(|e| format!("{e:#}"))
+    }
+
+    async fn check_can_restart(&self) -> Result<(), String> {
+        let check = async {
+            let local = config::reread(&self.0.local)?;
+            let host = host_facts::read_for(&local).await;
+            config::resolve(&local, Some(&self.0.state.running()), &host)
+        };
+        check.await.map(drop).map_err(|e| format!("{e:#}"))
     }
 
     fn apply_live_settings(&self) {

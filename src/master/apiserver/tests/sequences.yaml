@@ -1,5 +1,5 @@
 # Sequences of requests with the answers of kube-apiserver 1.36.2, for rules that depend on other objects, on the user or on earlier requests.
-# The name of a case is that of its namespace. `serve/sequences.rs` describes the steps.
+# The name of a case is that of its namespace. `src/tests/sequences.rs` describes the steps.
 
 a-service-takes-its-endpoints:
   - {send: POST ~/services, body: {metadata: &a {name: a}, spec: &service {ports: [{port: 81}]}}}

@@ -260,7 +260,7 @@ impl VirtualIp {
     fn report_conflict(&self, owner: Mac) {
         let message = format!(
             "the virtual IP {} of the API server belongs to another machine, with the MAC address {owner}: remove it there, or set \
-             another --api-virtual-ip on every master",
+             another api.virtualIP in the ClusterConfig",
             self.address
         );
         tracing::error!("{message}");

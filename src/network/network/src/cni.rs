@@ -239,7 +239,7 @@ fn find_conflict(conf_dir: &Path) -> Option<String> {
             "is ignored, as the built-in pod network runs"
         };
         Some(format!(
-            "{} {effect}: start the nodes with --network-cni none to use that network, or remove it and the file",
+            "{} {effect}: set network.cni to none in the ClusterConfig to use that network, or remove it and the file",
             path.display()
         ))
     })

@@ -106,7 +106,7 @@ impl fmt::Display for ExclusionReason {
                 local,
             } if mode == local => write!(
                 f,
-                "{address} is on another link, which {mode} cannot reach; start the nodes with --network-mode vxlan"
+                "{address} is on another link, which {mode} cannot reach; set network.mode to vxlan in the ClusterConfig"
             ),
             ExclusionReason::NoTransport { mode, local, .. } => write!(
                 f,

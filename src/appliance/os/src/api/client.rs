@@ -47,7 +47,7 @@ pub enum ClientError {
     Address(String),
     /// The machine cannot be reached, or its certificate is not of this cluster's CA.
     #[error(
-        "cannot connect to the machine API of {address}. Check that the machine is on, that port {PORT} is open, and that its machine config has the `api` field of this cluster, or in maintenance mode that --code is right. Its console shows its status"
+        "cannot connect to the machine API of {address}. Check that the machine is on, that port {PORT} is open, and that its machine config has the `machineAPI` field of this cluster, or in maintenance mode that --code is right. Its console shows its status"
     )]
     Unreachable {
         /// The address.

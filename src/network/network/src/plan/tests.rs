@@ -109,7 +109,7 @@ fn vxlan_and_host_gw_use_one_transport_for_all_nodes() {
         ["10.244.0.0/16", "10.244.3.0/24 via 192.0.2.3 eth0"]
     );
     let why = plan.excluded_nodes["n2"].to_string();
-    assert!(why.contains("--network-mode vxlan"), "{why}");
+    assert!(why.contains("network.mode to vxlan"), "{why}");
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn assign_node_addresses(
 ) -> LoadBalancerPlan {
     if let Some(reason) = reserved_port(service, cluster) {
         return LoadBalancerPlan::error(format!(
-            "{reason}; use another port, or configure an address pool (--network-load-balancer-pool)"
+            "{reason}; use another port, or configure an address pool (network.loadBalancerPool in the ClusterConfig)"
         ));
     }
     let ports: BTreeSet<_> = protocols_and_ports(service).collect();
@@ -172,7 +172,7 @@ fn assign_node_addresses(
             && reserved_port(other, cluster).is_none()
         {
             return LoadBalancerPlan::error(format!(
-                "port {port}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--network-load-balancer-pool)",
+                "port {port}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (network.loadBalancerPool in the ClusterConfig)",
                 other.metadata.key()
             ));
         }
@@ -209,7 +209,7 @@ fn assign_pool_addresses(
     let usable: Vec<IpNet> = families.into_iter().filter_map(|f| pools.get(f)).collect();
     if usable.is_empty() {
         return LoadBalancerPlan::error(format!(
-            "the pool {pools} has no {families} addresses; add a range to --network-load-balancer-pool"
+            "the pool {pools} has no {families} addresses; add a range to network.loadBalancerPool in the ClusterConfig"
         ));
     }
     let is_older = |s: &Service| age_order(&s.metadata) < age_order(&service.metadata);

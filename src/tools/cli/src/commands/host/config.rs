@@ -2,14 +2,15 @@
 
 use std::io::{ErrorKind, Write};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kontiki_config::flags::show;
-use kontiki_config::{Audience, catalogue, machine, schema};
+use kontiki_config::machine::{self, MachineRole};
+use kontiki_config::{Config, schema};
+use kontiki_installation::effective_settings::{self, EffectiveSetting};
 use kontiki_installation::{config, host_facts};
 use kontiki_json::Value;
 use kontiki_membership::MembershipRecord;
 use kontiki_updater::Applied;
-use serde::Serialize;
 
 use crate::node::{self, NodeReportArgs};
 use crate::output;
@@ -20,7 +21,7 @@ use crate::report::render_table;
 #[derive(Debug, clap::Parser)]
 pub(crate) enum ConfigCommand {
     /// Prints each setting of this node with its value, and where that comes from
-    #[command(mut_args = show(node::is_directory))]
+    #[command(mut_args = show(|s| node::is_directory(s) || *s == Config::run_dir))]
     Show(Box<NodeReportArgs>),
     /// Prints the JSON Schema of config.yaml
     Schema {
@@ -47,13 +48,6 @@ impl Command for ConfigCommand {
     }
 }
 
-#[derive(Serialize)]
-struct ShownSetting {
-    setting: String,
-    value: Option<Value>,
-    origin: String,
-}
-
 async fn print_settings(args: &NodeReportArgs) -> Result<()> {
     let (local, dirs) = args.node.begin()?;
     // Without the assignment, defaults would be shown in the place of the cluster's values.
@@ -62,26 +56,32 @@ async fn print_settings(args: &NodeReportArgs) -> Result<()> {
         unreadable.is_none_or(|e| e.kind() != ErrorKind::PermissionDenied),
         "what the cluster has assigned to this node cannot be read; use sudo"
     );
-    let host = host_facts::read_for(&local).await;
-    let config = config::resolve(&local, Applied::read(&dirs).as_ref(), &host)?;
-    let is_worker = MembershipRecord::read(&dirs.data)?.is_some_and(|r| r.worker_name().is_some());
-    let used = catalogue()
-        .settings
-        .iter()
-        .filter(|setting| match setting.audience {
-            Audience::All | Audience::Workers => true,
-            Audience::Masters => !is_worker,
-            Audience::Leader => false,
-        });
-    let all = Vec::from_iter(used.map(|setting| {
-        let (value, origin) = config.resolved().value_of(setting);
-        ShownSetting {
-            setting: setting.to_string(),
-            value: value.map(|value| setting.shown(&value)),
-            origin: origin.to_string(),
+    let running = effective_settings::of_running_node(&dirs.run);
+    let running = running.context("the settings of the running node cannot be read")?;
+    let all = if let Some((settings, started)) = running {
+        let file = config::config_file_path(&args.node.settings, args.node.config.as_deref());
+        if std::fs::metadata(&file)
+            .and_then(|m| m.modified())
+            .is_ok_and(|time| time > started)
+        {
+            tracing::warn!(
+                "{} has changed, which counts from the node's next start",
+                file.display()
+            );
         }
-    }));
-    let row = |shown: &ShownSetting| {
+        settings
+    } else {
+        let run_dir = dirs.run.display();
+        tracing::warn!("no node runs in {run_dir}; these are the settings for its next start");
+        let host = host_facts::read_for(&local).await;
+        let config = config::resolve(&local, Applied::read(&dirs).as_ref(), &host)?;
+        let role = match MembershipRecord::read(&dirs.data)? {
+            Some(record) if record.worker_name().is_some() => MachineRole::Worker,
+            _ => MachineRole::MasterWorker,
+        };
+        effective_settings::list(config.resolved(), role)
+    };
+    let row = |shown: &EffectiveSetting| {
         let value = match &shown.value {
             Some(Value::String(text)) => text.clone(),
             Some(value) => value.to_string(),

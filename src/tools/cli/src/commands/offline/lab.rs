@@ -183,7 +183,7 @@ pub(crate) struct UpArgs {
     api_virtual_ip: Option<std::net::IpAddr>,
     /// Addresses for LoadBalancer Services, such as 192.0.2.224/28 [default: those of the nodes]
     #[arg(long, value_name = "CIDR")]
-    load_balancer_pool: Option<ipnet::IpNet>,
+    network_load_balancer_pool: Option<ipnet::IpNet>,
     /// The address families of the network and the cluster: IPv4, IPv6, or both, with the primary
     /// one first
     #[arg(long, value_name = "FAMILY[,FAMILY]", default_value = "IPv4")]
@@ -313,7 +313,7 @@ async fn up(args: &UpArgs) -> Result<()> {
         disk_mib: args.disk_size,
         log_level: args.log_level.clone(),
         api_virtual_ip: args.api_virtual_ip,
-        load_balancer_pool: args.load_balancer_pool,
+        load_balancer_pool: args.network_load_balancer_pool,
         ip_families: args.ip_families,
     };
     let status = kontiki_lab::up(&options, &mut |line| {

@@ -20,7 +20,7 @@ use crate::commands::cluster::token::{self, INITIAL_TOKEN_TTL, JoinRole, TokenSp
 const TOKEN_ATTEMPTS_MAX: usize = 60;
 const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What reading a snapshot needs. The credentials of a bucket come from the environment.
+/// What reading a snapshot needs.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct SnapshotAccess {
     /// The cluster's recovery file [default: recovery.key]
@@ -28,10 +28,13 @@ pub(crate) struct SnapshotAccess {
     recovery_file: Option<PathBuf>,
     /// URL of the S3-compatible service, as in https://HOST:9000 [default: Amazon S3]
     #[arg(long, value_name = "URL")]
-    snapshot_s3_endpoint: Option<String>,
+    backups_s3_endpoint: Option<String>,
     /// Region of the S3-compatible service [default: us-east-1]
     #[arg(long, value_name = "NAME")]
-    snapshot_s3_region: Option<String>,
+    backups_s3_region: Option<String>,
+    /// File with the credentials of the bucket [default: those of the environment]
+    #[arg(long, value_name = "FILE")]
+    backups_s3_credentials_file: Option<PathBuf>,
 }
 
 /// A snapshot that is whole.
@@ -45,12 +48,14 @@ impl SnapshotAccess {
     /// Refuses these options without a snapshot.
     pub(super) fn ensure_is_unused(&self) -> Result<()> {
         let bucket = self
-            .snapshot_s3_endpoint
+            .backups_s3_endpoint
             .as_ref()
-            .or(self.snapshot_s3_region.as_ref());
+            .or(self.backups_s3_region.as_ref());
         ensure!(
-            self.recovery_file.is_none() && bucket.is_none(),
-            "--recovery-file and --snapshot-s3-… are for reading the snapshot of --from-snapshot"
+            self.recovery_file.is_none()
+                && bucket.is_none()
+                && self.backups_s3_credentials_file.is_none(),
+            "--recovery-file and --backups-s3-… are for reading the snapshot of --from-snapshot"
         );
         Ok(())
     }
@@ -60,9 +65,9 @@ impl SnapshotAccess {
         let default = dir.join(kontiki_pki::encryption::RECOVERY_FILE);
         let keys = RecoveryKeys::read_existing(self.recovery_file.as_ref().unwrap_or(&default))?;
         let bucket = BucketOptions {
-            endpoint: self.snapshot_s3_endpoint.clone(),
-            region: self.snapshot_s3_region.clone(),
-            credentials_file: None,
+            endpoint: self.backups_s3_endpoint.clone(),
+            region: self.backups_s3_region.clone(),
+            credentials_file: self.backups_s3_credentials_file.clone(),
         };
         let (location, verified) = SnapshotLocation::find(snapshot, &bucket, &keys).await?;
         Ok(FoundSnapshot {
