@@ -105,7 +105,7 @@ fn wrong_options_are_refused_with_the_reason() {
     for (args, want) in [
         (
             &["up", "--kubelet-port", "70000"][..],
-            "is not between 0 and 65535",
+            "\"70000\" is not between 0 and 65535",
         ),
         (
             &["up", "--network-pod-cidr", "10.0.0.0/99"],
