@@ -18,6 +18,8 @@ use crate::pod::view::volume::VolumeSource;
 /// The maximum age of a cached object. Changes reach the volumes of running pods within about this
 /// time.
 pub const CACHE_AGE_MAX: Duration = Duration::from_secs(50);
+/// The maximum age for a new volume or container, and after a change of the pod.
+pub const RECENT_AGE_MAX: Duration = Duration::from_secs(1);
 /// When the cache holds this many objects, the objects that were not fetched recently are dropped.
 const CACHED_MAX: usize = 4096;
 /// The same happens when the cached data has this size.

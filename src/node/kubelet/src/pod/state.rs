@@ -263,6 +263,8 @@ pub struct PodState {
     pub terminating: CancellationToken,
     /// The state of the volumes, cgroup and logs.
     pub setup: PodSetupState,
+    /// When the pod object first changed since the last update of its volumes.
+    pub changed_at: Option<Timestamp>,
     /// Whether DRA drivers still have to unprepare the pod's ResourceClaims.
     pub has_prepared_claims: bool,
     /// The limits of the pod's control group, once this kubelet has set them.
@@ -362,6 +364,7 @@ impl PodState {
         {
             *refreshed_at = Timestamp::UNIX_EPOCH;
         }
+        self.changed_at = self.changed_at.map(|at| at.min(now));
     }
 
     /// Whether the pod is removed from both the API server and this node.

@@ -193,6 +193,12 @@ impl PodWorkers {
                 // Environment variables and sub-paths can refer to annotations.
                 locked_state.clear_start_backoffs();
             }
+            if locked_state.pod.metadata.resource_version != pod.metadata.resource_version {
+                // Upstream updates the volumes at each sync. Its causes all change the object: a
+                // write by a client, a container's start or exit, and a new result of a probe.
+                let now = self.context.clock.now();
+                locked_state.changed_at.get_or_insert(now);
+            }
             locked_state.pod = pod.clone();
             if pod.metadata.is_deleting() {
                 locked_state.terminating.cancel();

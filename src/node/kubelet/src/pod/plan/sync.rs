@@ -10,6 +10,7 @@ use kontiki_api::pod::InitContainer;
 use kontiki_host::cgroups::CgroupLimits;
 
 use super::{PlanInput, PodCommand, PodWorkerPlan};
+use crate::pod::config_cache::RECENT_AGE_MAX;
 use crate::pod::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::restart_rounds;
 use crate::pod::state::{PodOperation, PodSetupState, PodState, PodWorkerState};
@@ -21,7 +22,7 @@ use crate::runtime::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason, SandboxStatus,
 };
 
-/// How often volumes that project API objects are updated.
+/// How often the volumes of a pod that does not change are updated.
 const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of containers kept for each name: the current container, and the previous one for its
 /// status and log.
@@ -126,7 +127,16 @@ fn is_initialized(input: &PlanInput<'_>, index: usize) -> bool {
         || later.any(|c| latest(&c.name).is_some())
 }
 
-/// Whether a running pod has reached the time for the periodic update of its volumes.
+/// The time of the next update of a pod's volumes. After a change of the pod it waits until the
+/// objects that were cached before have expired, which also joins a burst of changes.
+fn next_volume_refresh(state: &PodState, refreshed_at: Timestamp) -> Timestamp {
+    match state.changed_at {
+        Some(changed_at) => saturating_add(changed_at, RECENT_AGE_MAX),
+        None => saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL),
+    }
+}
+
+/// Whether a running pod has reached the time for the update of its volumes.
 pub(crate) fn is_volume_refresh_due(state: &PodState, now: Timestamp) -> bool {
     let PodSetupState::Ready { refreshed_at, .. } = state.setup else {
         return false;
@@ -134,14 +144,14 @@ pub(crate) fn is_volume_refresh_due(state: &PodState, now: Timestamp) -> bool {
     state.worker_state == PodWorkerState::Sync
         && state.running_operations.is_empty()
         && !state.pod.spec.volumes.is_empty()
-        && saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL) <= now
+        && next_volume_refresh(state, refreshed_at) <= now
 }
 
 fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at: Timestamp) {
     if input.pod.spec.volumes.is_empty() || input.is_in_progress(&PodOperation::RefreshVolumes) {
         return;
     }
-    let due = saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL);
+    let due = next_volume_refresh(input.state, refreshed_at);
     if due > input.now {
         plan.wake_no_later_than(due);
     } else {

@@ -13,6 +13,7 @@ use crate::testing::kubelet::TestKubelet;
 
 mod lifecycle;
 mod metrics;
+mod volume_refresh;
 
 #[tokio::test]
 async fn an_exit_is_reported_although_the_runtime_lists_it_only_after_its_event() {

@@ -5,24 +5,26 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::{CancellationToken, error_chain};
+use kontiki_base::error_chain;
 use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
 
 use super::PodExecutor;
-use crate::pod::config_cache::{self, ConfigReferences};
+use crate::pod::config_cache::{CACHE_AGE_MAX, ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::state::{PodSetupState, PodState, RetryDelay, StatusReason};
 use crate::pod::view::volume::Volume;
 use crate::pod::view::{Pod, Qos, resources};
 use crate::runtime::logs;
+use crate::runtime::runtime_status::ContainerState;
 use crate::volumes::{VolumeError, VolumeInputs, VolumePaths};
 
 const SET_UP_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(500),
     max: Duration::from_secs(122),
 };
-/// The maximum age of the cached ConfigMaps and Secrets that new volumes are created from.
-const SET_UP_CACHE_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long a container waits for current files. It then starts with the old ones, so that it does
+/// not depend on the API server.
+const REFRESH_BEFORE_START_TIMEOUT: Duration = Duration::from_secs(2);
 const CPU_SHARES_BEST_EFFORT: u64 = 2;
 
 impl PodExecutor {
@@ -65,7 +67,7 @@ impl PodExecutor {
         let references = ConfigReferences::from_volumes(&trimmed_pod);
         let objects = self
             .config_cache
-            .get(&metadata.namespace, &references, SET_UP_CACHE_AGE_MAX)
+            .get(&metadata.namespace, &references, RECENT_AGE_MAX)
             .await
             .map_err(|e| error_chain(&e))?;
         let (downward, terminating) = {
@@ -151,18 +153,47 @@ impl PodExecutor {
 
     /// Updates the volumes that project API objects. The update is cancelled if the pod terminates.
     pub(super) async fn refresh_volumes(&self, state: &Mutex<PodState>, pod: &Pod) {
-        let terminating = {
+        let age_max = {
             let mut locked_state = state.lock();
+            let now = self.context.clock.now();
             if let PodSetupState::Ready { refreshed_at, .. } = &mut locked_state.setup {
-                *refreshed_at = self.context.clock.now();
+                *refreshed_at = now;
             }
-            locked_state.terminating.clone()
+            // The pod can have changed again since this update was planned.
+            let is_outdated =
+                locked_state.pod.metadata.resource_version != pod.metadata.resource_version;
+            match std::mem::replace(&mut locked_state.changed_at, is_outdated.then_some(now)) {
+                Some(_) => RECENT_AGE_MAX,
+                None => CACHE_AGE_MAX,
+            }
         };
-        let result = tokio::select! {
-            () = terminating.cancelled() => return,
-            result = self.try_refresh_volumes(state, pod, &terminating) => result,
+        let terminating = state.lock().terminating.clone();
+        let refresh = self.refresh_and_report(state, pod, age_max);
+        terminating.run_until_cancelled(refresh).await;
+    }
+
+    /// Updates the volumes that project API objects before a container that follows an exited one.
+    /// A later update would miss programs that read their files once, and mounts of sub-paths.
+    pub(super) async fn refresh_volumes_before_start(&self, state: &Mutex<PodState>, pod: &Pod) {
+        let follows_exit = {
+            let locked_state = state.lock();
+            let mut containers = locked_state.runtime.observed.containers.iter();
+            containers.any(|c| c.state == ContainerState::Exited)
         };
-        if let Err(error) = result {
+        if !follows_exit {
+            return;
+        }
+        let mut pod = pod.clone();
+        pod.spec.volumes.retain(|v| v.source.projects_api_objects());
+        let refresh = self.refresh_and_report(state, &pod, Duration::ZERO);
+        let refresh = tokio::time::timeout(REFRESH_BEFORE_START_TIMEOUT, refresh);
+        if refresh.await.is_err() {
+            tracing::warn!("cannot update a pod's volumes in time for the start of a container");
+        }
+    }
+
+    async fn refresh_and_report(&self, state: &Mutex<PodState>, pod: &Pod, age_max: Duration) {
+        if let Err(error) = self.try_refresh_volumes(state, pod, age_max).await {
             tracing::warn!(error, "cannot update a pod's volumes");
             self.context.record_warning(pod, "FailedMount", error);
         }
@@ -172,25 +203,22 @@ impl PodExecutor {
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
-        terminating: &CancellationToken,
+        age_max: Duration,
     ) -> Result<(), String> {
         let context = &self.context;
         let pod = &*without_unused_volumes(pod);
         let references = ConfigReferences::from_volumes(pod);
         let objects = self
             .config_cache
-            .get(
-                &pod.metadata.namespace,
-                &references,
-                config_cache::CACHE_AGE_MAX,
-            )
+            .get(&pod.metadata.namespace, &references, age_max)
             .await
             .map_err(|e| error_chain(&e))?;
         let downward = self.downward_context(state.lock().runtime.observed.ips());
+        let terminating = state.lock().terminating.clone();
         let inputs = VolumeInputs {
             objects: &objects,
             downward_api: &downward,
-            terminating,
+            terminating: &terminating,
         };
         let refreshed = context.volumes.refresh(pod, inputs).await;
         refreshed.map_err(|e| error_chain(&e))

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use super::PodExecutor;
 use super::hooks::run_hook;
 use crate::images::reference::is_pull_failure;
-use crate::pod::config_cache::ConfigReferences;
+use crate::pod::config_cache::{ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::crash_backoff::CrashBackoff;
 use crate::pod::events;
 use crate::pod::probe::ProbeTarget;
@@ -47,8 +47,6 @@ const START_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(1),
     max: Duration::from_secs(30),
 };
-/// The maximum age of the cached ConfigMaps and Secrets that a container is created from.
-pub(super) const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
 const POST_START_HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The fields of [`crate::pod::plan::PodCommand::StartContainer`] that identify the new container.
@@ -107,11 +105,16 @@ impl PodExecutor {
             return;
         };
         let terminating = state.lock().terminating.clone();
+        let prepare = async {
+            let images = self.pull_images(pod, container).await?;
+            self.refresh_volumes_before_start(state, pod).await;
+            Ok(images)
+        };
         let images = tokio::select! {
             biased;
             () = terminating.cancelled() => return,
             // The future is boxed because it is large.
-            images = Box::pin(self.pull_images(pod, container)) => images,
+            images = Box::pin(prepare) => images,
         };
         // The start is not cancelled from here on, because the runtime would keep a half-created
         // container.
@@ -320,7 +323,7 @@ impl PodExecutor {
         let references = ConfigReferences::from_env(pod);
         let objects = self
             .config_cache
-            .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
+            .get(&pod.metadata.namespace, &references, RECENT_AGE_MAX)
             .await
             .map_err(|e| config_error(error_chain(&e)))?;
         let target = container

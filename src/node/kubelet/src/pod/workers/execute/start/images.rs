@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use crate::images::pulled_images::{NamedImage, PullCredentials, RecordedPull};
 use crate::images::reference::{ImageReference, pull_failure_reason_and_message, pull_policy};
 use crate::images::{registry_credentials, registry_mirrors};
-use crate::pod::config_cache::{ConfigObjects, ConfigReferences};
+use crate::pod::config_cache::{ConfigObjects, ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::events;
 use crate::pod::view::volume::VolumeSource;
 use crate::pod::view::{Container, Pod};
 use crate::pod::workers::execute::PodExecutor;
-use crate::pod::workers::execute::start::{CONFIG_AGE_MAX, ContainerStartError};
+use crate::pod::workers::execute::start::ContainerStartError;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
 
 /// How long the runtime may take to list an image that the image source has loaded.
@@ -296,7 +296,7 @@ impl PodExecutor {
         };
         let objects = self
             .config_cache
-            .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
+            .get(&pod.metadata.namespace, &references, RECENT_AGE_MAX)
             .await
             .unwrap_or_else(|e| {
                 let error = error_chain(&e);
