@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, Stream, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
@@ -73,27 +74,30 @@ fn stream_id(index: usize) -> u32 {
     u32::try_from(2 * index + 1).expect("there are few streams")
 }
 
-/// Closes a WebSocket with its closing handshake.
+/// Closes a WebSocket with its closing handshake, whichever side begins it. Clients treat a close
+/// without a reply as a failure.
 pub(super) async fn close(mut to: impl SinkExt<Message> + Unpin, mut from: impl Stream + Unpin) {
     let frame = CloseFrame {
         code: CloseCode::Normal,
         reason: "".into(),
     };
-    if to.send(Message::Close(Some(frame))).await.is_ok() {
-        drop(
-            tokio::time::timeout(CLOSE_TIMEOUT, async {
-                while from.next().await.is_some() {}
-            })
-            .await,
-        );
-    }
+    let is_sent = to.send(Message::Close(Some(frame))).await.is_ok();
+    let handshake = async {
+        if is_sent {
+            while from.next().await.is_some() {}
+        } else {
+            // If the client has closed first, the reply is already queued.
+            drop(to.flush().await);
+        }
+    };
+    drop(tokio::time::timeout(CLOSE_TIMEOUT, handshake).await);
 }
 
 /// Forwards all streams until the runtime or the client closes them.
 pub(super) async fn run(
-    client: ClientSocket,
+    client: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
     protocol: ChannelProtocol,
-    runtime: RuntimeStreams,
+    runtime: Framed<impl AsyncRead + AsyncWrite + Unpin, Codec>,
     streams: RequestedStreams,
 ) {
     let (mut to_runtime, mut from_runtime) = runtime.split();
@@ -121,13 +125,12 @@ pub(super) async fn run(
         return;
     }
     let (pings, pending_pings) = mpsc::channel(PINGS_MAX);
-    let is_complete = tokio::select! {
-        () = forward_input(&mut from_client, protocol, &mut to_runtime, streams, pending_pings) => false,
-        complete = forward_output(&mut from_runtime, protocol, &mut to_client, streams, &pings) => complete,
-    };
-    if is_complete {
-        close(to_client, from_client).await;
+    tokio::select! {
+        () = forward_input(&mut from_client, protocol, &mut to_runtime, streams, pending_pings) => {}
+        () = forward_output(&mut from_runtime, protocol, &mut to_client, streams, &pings) => {}
     }
+    drop((to_runtime, from_runtime));
+    close(to_client, from_client).await;
 }
 
 /// Queues a ping from the runtime, which [`next_message`] answers.
@@ -191,15 +194,14 @@ async fn forward_input(
     }
 }
 
-/// Forwards data from the runtime to the client, and the status at the end. Returns false if the
-/// client has disconnected.
+/// Forwards data from the runtime to the client, and the status at the end.
 async fn forward_output(
     from: &mut (impl Stream<Item = std::io::Result<SpdyFrame>> + Unpin),
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Message> + Unpin),
     streams: RequestedStreams,
     pings: &mpsc::Sender<u32>,
-) -> bool {
+) {
     let mut status = BytesMut::new();
     loop {
         match from.next().await {
@@ -211,7 +213,7 @@ async fn forward_output(
                 } else if let Some(c @ (channels::STDOUT | channels::STDERR)) = channel
                     && to.send(protocol.encode(c, &data)).await.is_err()
                 {
-                    return false;
+                    return;
                 }
             }
             Some(Ok(SpdyFrame::Ping { id })) => queue_ping(pings, id),
@@ -226,12 +228,8 @@ async fn forward_output(
         status.freeze()
     };
     // Older protocols send nothing on success.
-    match protocol.encode_status(status) {
-        Some(result) => to
-            .send(protocol.encode(channels::ERROR, &result))
-            .await
-            .is_ok(),
-        None => true,
+    if let Some(result) = protocol.encode_status(status) {
+        drop(to.send(protocol.encode(channels::ERROR, &result)).await);
     }
 }
 
@@ -248,6 +246,7 @@ fn missing_status() -> Bytes {
 #[cfg(test)]
 mod tests {
     use futures::{sink, stream};
+    use tokio_tungstenite::tungstenite::protocol::Role;
 
     use super::*;
 
@@ -338,19 +337,33 @@ mod tests {
         );
     }
 
+    #[tokio::test]
+    async fn the_close_of_a_client_is_answered() {
+        let (near, far) = tokio::io::duplex(4096);
+        let (runtime, _peer) = tokio::io::duplex(4096);
+        let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let server = WebSocketStream::from_raw_socket(far, Role::Server, None).await;
+        client.close(None).await.expect("sent");
+        let runtime = Framed::new(runtime, Codec::default());
+        run(server, protocol("v4.channel.k8s.io"), runtime, TTY).await;
+        let received: Vec<_> = client.collect().await;
+        assert!(
+            matches!(received[..], [.., Ok(Message::Close(_))]),
+            "{received:?}"
+        );
+    }
+
     async fn forwarded(name: &str, frames: Vec<SpdyFrame>) -> Vec<Message> {
         let (mut messages, (pings, _pinged)) = (Vec::new(), mpsc::channel(1));
         let mut from = stream::iter(frames.into_iter().map(Ok));
-        assert!(
-            forward_output(
-                &mut from,
-                protocol(name),
-                &mut collector(&mut messages),
-                TTY,
-                &pings
-            )
-            .await
-        );
+        forward_output(
+            &mut from,
+            protocol(name),
+            &mut collector(&mut messages),
+            TTY,
+            &pings,
+        )
+        .await;
         messages
     }
 
