@@ -13,6 +13,7 @@ pub(crate) mod listener;
 pub(crate) mod negotiate;
 pub(crate) mod openapi;
 mod pod_addresses;
+mod pretty;
 pub(crate) mod respond;
 pub(crate) mod router;
 pub(crate) mod sessions;

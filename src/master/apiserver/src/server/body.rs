@@ -5,7 +5,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
@@ -16,6 +16,7 @@ use kontiki_base::CancellationToken;
 use crate::engine::Watch;
 use crate::metrics::WatchMetrics;
 use crate::server::list_body::{FRAME_BYTES, ListBody};
+use crate::server::pretty::JsonIndenter;
 use crate::server::watch_encoder::WatchEncoder;
 
 /// The seats of a request; see [`Body::hold_seats`].
@@ -33,6 +34,8 @@ pub(crate) enum Body {
     Large(Box<(Bytes, HeldSeats)>),
     /// A list of stored objects.
     List(Box<ListBody>),
+    /// One of the bodies above, as indented JSON.
+    Indented(Box<IndentedBody>),
     /// The events of a watch.
     Watch(Box<WatchBody>),
     /// The body of a forwarded response.
@@ -44,12 +47,29 @@ impl Body {
         Body::Full(None)
     }
 
+    /// Indents a body of JSON, unless it is a watch or is forwarded.
+    pub(super) fn indented(self) -> Body {
+        match self {
+            Body::Full(Some(_)) | Body::Large(_) | Body::List(_) => {
+                Body::Indented(Box::new(IndentedBody {
+                    compact: self,
+                    unread: Bytes::new(),
+                    indenter: JsonIndenter::default(),
+                }))
+            }
+            Body::Full(None) | Body::Indented(_) | Body::Watch(_) | Body::Stream(_) => self,
+        }
+    }
+
     /// The bytes that the body keeps in memory, if it is sent in several parts and has a known end,
     /// so that the client is expected to read it without pausing.
     pub(crate) fn memory_if_finite_in_parts(&self) -> Option<usize> {
         match self {
             Body::Large(large) => Some(large.0.len()),
             Body::List(list) => Some(list.memory_bytes()),
+            Body::Indented(body) => {
+                Some(FRAME_BYTES + body.compact.memory_if_finite_in_parts().unwrap_or(0))
+            }
             Body::Full(_) | Body::Watch(_) | Body::Stream(_) => None,
         }
     }
@@ -62,6 +82,7 @@ impl Body {
                 *self = Body::Large(Box::new((std::mem::take(bytes), Box::new(seats))));
             }
             Body::List(list) => list.seats = Some(Box::new(seats)),
+            Body::Indented(body) => body.compact.hold_seats(seats),
             Body::Watch(watch) => watch.seats = Some(Box::new(seats)),
             Body::Full(_) | Body::Large(_) | Body::Stream(_) => {}
         }
@@ -81,7 +102,7 @@ impl Body {
                 };
                 Body::Stream(stream.map_err(keep).boxed())
             }
-            finite @ (Body::Full(_) | Body::Large(_) | Body::List(_)) => finite,
+            finite @ (Body::Full(_) | Body::Large(_) | Body::List(_) | Body::Indented(_)) => finite,
         }
     }
 }
@@ -110,6 +131,7 @@ impl http_body::Body for Body {
                 Poll::Ready(frame((!piece.is_empty()).then_some(piece)))
             }
             Body::List(l) => l.poll_chunk(cx).map(frame),
+            Body::Indented(body) => body.poll_frame(cx),
             Body::Watch(w) => w.poll_chunk(cx).map(frame),
             Body::Stream(s) => Pin::new(s).poll_frame(cx),
         }
@@ -120,6 +142,7 @@ impl http_body::Body for Body {
             Body::Full(b) => b.is_none(),
             Body::Large(large) => large.0.is_empty(),
             Body::List(l) => l.is_complete(),
+            Body::Indented(body) => body.unread.is_empty() && body.compact.is_end_stream(),
             Body::Watch(_) => false,
             Body::Stream(s) => s.is_end_stream(),
         }
@@ -130,9 +153,33 @@ impl http_body::Body for Body {
             Body::Full(b) => SizeHint::with_exact(b.as_ref().map_or(0, Bytes::len) as u64),
             Body::Large(large) => SizeHint::with_exact(large.0.len() as u64),
             Body::List(l) => l.size_hint(),
-            Body::Watch(_) => SizeHint::default(),
+            Body::Indented(_) | Body::Watch(_) => SizeHint::default(),
             Body::Stream(s) => s.size_hint(),
         }
+    }
+}
+
+/// JSON that is indented while it is sent.
+pub(crate) struct IndentedBody {
+    compact: Body,
+    /// The rest of the last frame of `compact`.
+    unread: Bytes,
+    indenter: JsonIndenter,
+}
+
+impl IndentedBody {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if self.unread.is_empty() {
+            match ready!(http_body::Body::poll_frame(Pin::new(&mut self.compact), cx)) {
+                Some(Ok(frame)) => self.unread = frame.into_data().unwrap_or_default(),
+                end => return Poll::Ready(end),
+            }
+        }
+        let indented = self.indenter.next_frame(&mut self.unread);
+        Poll::Ready(Some(Ok(Frame::data(indented))))
     }
 }
 

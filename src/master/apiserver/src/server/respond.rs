@@ -19,7 +19,9 @@ use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
 use crate::server::body::Body;
 use crate::server::list_body::ListBody;
-use crate::server::negotiate::{AcceptedMediaType, MediaFormat, Transform, negotiate_format};
+use crate::server::negotiate::{
+    AcceptedMediaType, MediaFormat, Transform, header_text, negotiate_format,
+};
 use crate::server::table;
 use crate::storage::cache::Entry;
 
@@ -85,7 +87,7 @@ pub(crate) fn with_etag(
     document: impl FnOnce() -> Response<Body>,
 ) -> Response<Body> {
     let etag = format!("\"{tag}\"");
-    let known = super::negotiate::header_text(request, http::header::IF_NONE_MATCH);
+    let known = header_text(request, http::header::IF_NONE_MATCH);
     let mut response = if known.is_some_and(|known| known.contains(&etag)) {
         empty(StatusCode::NOT_MODIFIED)
     } else {
@@ -135,6 +137,16 @@ pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Bo
             .insert(RETRY_AFTER, HeaderValue::from(e.0.retry_after_seconds));
     }
     r
+}
+
+/// Indents a response if it is uncompressed JSON.
+pub(crate) fn indented(response: Response<Body>) -> Response<Body> {
+    let headers = response.headers();
+    let content_type = header_text(headers, CONTENT_TYPE).unwrap_or_default();
+    if content_type.starts_with("application/json") && !headers.contains_key(CONTENT_ENCODING) {
+        return response.map(Body::indented);
+    }
+    response
 }
 
 /// Adds a `Warning` header for each warning.

@@ -44,6 +44,7 @@ use crate::server::flowcontrol::{FlowControl, FlowControlRequest, estimated_seat
 use crate::server::health::Health;
 use crate::server::negotiate::header_text;
 use crate::server::openapi::OpenApi;
+use crate::server::pretty;
 use crate::server::respond::{self, ResponseFormat, TerminatedByServer};
 use crate::server::watch_encoder::{WatchEncoder, error_event};
 use crate::server::websocket::Handshake;
@@ -163,6 +164,9 @@ impl Router {
         };
         if is_head {
             *response.body_mut() = Body::empty();
+        }
+        if pretty::is_requested(&query) && !labels.is_long_running() {
+            response = respond::indented(response);
         }
         let headers = response.headers_mut();
         headers
@@ -511,7 +515,7 @@ impl Router {
         } = self.dispatcher.dispatch(request).await;
         let format = ResponseFormat {
             accepted,
-            gzip: header(ACCEPT_ENCODING).contains("gzip"),
+            gzip: header(ACCEPT_ENCODING).contains("gzip") && !pretty::is_requested(query),
             now: self.clock.now(),
         };
         let is_watch = path.verb(&head.method, query) == "watch";

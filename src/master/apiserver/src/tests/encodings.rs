@@ -92,3 +92,42 @@ async fn a_long_list_has_the_items_of_its_pages_in_each_representation() {
         assert_eq!(object(&long)["metadata"]["name"], "c1");
     }
 }
+
+#[tokio::test]
+async fn json_is_indented_on_request() {
+    let c = start_apiserver().await;
+    let mut object = configmap("a");
+    // The value needs several frames, and is large enough to be compressed.
+    object["data"]["x"] = "{\"a\": [1, {}]}\\".repeat(10_000).into();
+    c.send_as_admin(Method::POST, CONFIGMAPS, object).await;
+    let (found, missing) = (format!("{CONFIGMAPS}/a"), format!("{CONFIGMAPS}/b"));
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    // A `Value` sorts its keys, and the server does not.
+    let lines = |text: &str| {
+        let lines = text
+            .lines()
+            .map(|line| line.trim_end_matches(',').to_owned());
+        let mut lines: Vec<String> = lines.collect();
+        lines.sort();
+        lines
+    };
+    for path in [CONFIGMAPS, &found, &missing, "/apis", "/api/v1/pods"] {
+        let request = Request::get(format!("{path}?pretty=true")).header("host", "localhost");
+        let request = request.header("accept-encoding", "gzip");
+        let request = request.body(Full::default()).expect("a request");
+        sender.ready().await.expect("connected");
+        let response = sender.send_request(request).await.expect("an answer");
+        let body = response.into_body().collect().await.expect("a body");
+        let body = body.to_bytes();
+        let value: Value = serde_json::from_slice(&body).expect("JSON");
+        let text = std::str::from_utf8(&body).expect("text");
+        assert!(lines(text) == lines(&format!("{value:#}")), "{path}");
+        let path = format!("{path}?pretty=false");
+        let compact = c.send_as_admin(Method::GET, &path, Value::Null).await;
+        assert!(!compact.body.trim_ascii_end().contains(&b'\n'), "{path}");
+        for field in ["data", "items", "message"] {
+            assert!(compact.json()[field] == value[field], "{path}: {field}");
+        }
+    }
+    c.tasks.stop().await;
+}
