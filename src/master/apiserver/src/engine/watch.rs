@@ -2,6 +2,7 @@
 //! replaying older events from the store's history.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use kontiki_api::field::selector;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, labels};
 use kontiki_raft::Store;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::Engine;
 use super::list::{parse_revision, parse_selectors};
@@ -29,6 +31,9 @@ pub(super) use replay::WatchReplayer;
 const WATCH_TIME_MIN: Duration = Duration::from_secs(1800);
 /// The interval of bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// The last bookmark is sent this long before the timeout, as upstream: a client can have the same
+/// timeout, and resumes from that bookmark.
+const LAST_BOOKMARK_LEAD: Duration = Duration::from_secs(2);
 
 /// The options of a watch.
 #[derive(Clone, Debug, Default)]
@@ -131,8 +136,8 @@ pub(crate) struct Watch {
     has_failed: bool,
     /// The revision of the bookmark that follows the initial events, until it is sent.
     initial_events_end_revision: Option<u64>,
-    bookmark_interval: Option<tokio::time::Interval>,
-    deadline: std::pin::Pin<Box<tokio::time::Sleep>>,
+    next_bookmark: Option<Pin<Box<Sleep>>>,
+    deadline: Pin<Box<Sleep>>,
     /// The revision up to which events have been sent; bookmarks carry it.
     sent_revision: u64,
 }
@@ -184,19 +189,12 @@ impl Engine {
         let timeout = options
             .timeout
             .unwrap_or_else(|| WATCH_TIME_MIN.mul_f64(1.0 + rand::random::<f64>()));
-        let bookmarks = options.bookmarks.then(|| {
-            let mut interval = tokio::time::interval_at(
-                tokio::time::Instant::now() + BOOKMARK_INTERVAL,
-                BOOKMARK_INTERVAL,
-            );
-            interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            interval
-        });
+        let deadline = Box::pin(sleep(timeout));
+        let next_bookmark = options.bookmarks.then(|| bookmark_timer(&deadline));
         let initial_events_end_revision = (options.initial_events == Some(true)
             && options.bookmarks)
             .then_some(subscription.revision);
         let sent_revision = subscription.revision;
-        let deadline = Box::pin(tokio::time::sleep(timeout));
         Ok(Watch {
             store: self.store.clone(),
             subscription,
@@ -204,11 +202,18 @@ impl Engine {
             conversion,
             has_failed: false,
             initial_events_end_revision,
-            bookmark_interval: bookmarks,
+            next_bookmark: next_bookmark.flatten(),
             deadline,
             sent_revision,
         })
     }
+}
+
+/// The timer of the next bookmark of a watch with this deadline; `None` after the last one.
+fn bookmark_timer(deadline: &Sleep) -> Option<Pin<Box<Sleep>>> {
+    let now = Instant::now();
+    let last = deadline.deadline().checked_sub(LAST_BOOKMARK_LEAD)?;
+    (now < last).then(|| Box::pin(sleep_until(last.min(now + BOOKMARK_INTERVAL))))
 }
 
 impl Watch {
@@ -303,9 +308,10 @@ impl Watch {
             Poll::Pending if !self.is_queue_drained() => return Poll::Pending,
             Poll::Pending => {}
         }
-        if let Some(i) = &mut self.bookmark_interval
-            && i.poll_tick(cx).is_ready()
+        if let Some(timer) = &mut self.next_bookmark
+            && timer.as_mut().poll(cx).is_ready()
         {
+            self.next_bookmark = bookmark_timer(&self.deadline);
             self.sent_revision = self.sent_revision.max(applied);
             return Poll::Ready(Some(WatchItem::bookmark(self.sent_revision)));
         }

@@ -136,3 +136,26 @@ async fn every_read_refuses_a_resource_version_that_is_no_number() {
     }
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_watch_gets_a_bookmark_before_its_timeout() {
+    let c = start_apiserver().await;
+    let created = c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"));
+    let created = created.await.json();
+    let revision = |object: &Value| {
+        let text = object["metadata"]["resourceVersion"].as_str();
+        text.expect("a version").parse::<u64>().expect("a number")
+    };
+    let path = format!(
+        "{CONFIGMAPS}?watch=1&labelSelector=none&allowWatchBookmarks=true&timeoutSeconds=3\
+         &resourceVersion={}&pretty=true",
+        revision(&created) - 1
+    );
+    let response = c.send_as_admin(Method::GET, &path, Value::Null).await;
+    // Clients read events line by line, so `pretty` has no effect.
+    assert_eq!(memchr::memchr_iter(b'\n', &response.body).count(), 1);
+    let event = response.json();
+    assert_eq!(event["type"], "BOOKMARK");
+    assert!(revision(&event["object"]) >= revision(&created));
+    c.tasks.stop().await;
+}
