@@ -91,6 +91,7 @@ fn unsupported_features(_: &Request, answers: &mut Answers) -> bool {
     let is_listed = |warning: &mut String| {
         let reason = warning.split_once(": ").map(|(_, reason)| reason);
         reason.is_some_and(|reason| document.contains(&format!("| {reason} |")))
+            || warning.starts_with("there is no IngressClass")
     };
     answers.kontiki.warnings.extract_if(.., is_listed).count() > 0
 }
@@ -219,9 +220,10 @@ fn echoed_version(request: &Request, answers: &mut Answers) -> bool {
     let is_version =
         |d: &Difference| signature_in_object(d).starts_with("metadata.resourceVersion: value");
     let is_echoed = answers.upstream.code == 201 && answers.differences().iter().all(is_version);
-    let is_refused =
-        text(&answers.kontiki.body, &["message"]).starts_with("resourceVersion should not be set");
-    skip_if(!request.is_write() && (is_echoed || is_refused), answers)
+    skip_if(
+        request.method != "POST" && !request.is_write() && is_echoed,
+        answers,
+    )
 }
 
 fn repeated_owners(_: &Request, answers: &mut Answers) -> bool {

@@ -849,3 +849,9 @@ the-indexes-of-a-scaled-down-job-cannot-overlap:
   - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic, body: {spec: {completions: 2, parallelism: 2}}}
   - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic/status, body: {status: {completedIndexes: "0"}}, status: 422}
   - {send: PATCH /apis/batch/v1/namespaces/default/jobs/elastic/status, body: {status: {completedIndexes: "1"}}}
+
+a-dry-run-creates-a-copy-with-its-version:
+  - {send: "POST ~/configmaps?dryRun=All", body: &copy {metadata: {name: a, resourceVersion: "7"}}, status: 201, has: {/metadata/resourceVersion: "7"}}
+  - {send: POST ~/configmaps, body: *copy, status: 500}
+  - {send: POST ~/configmaps, body: {metadata: {name: a}}}
+  - {send: "POST ~/configmaps?dryRun=All", body: *copy, status: 409, has: {/reason: AlreadyExists}}

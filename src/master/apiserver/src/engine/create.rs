@@ -170,13 +170,16 @@ impl Engine {
         let validated = self.validate(&request, call).await?;
         let mut new = request.object.take().unwrap_or_default();
         call.add_object_warnings(kind, "", &new, None);
-        if parse_resource_version(&new).is_ok_and(|revision| revision > 0) {
-            return Err(ApiError::new(
-                Reason::Unknown,
-                "resourceVersion should not be set on objects to be created",
-            ));
+        // Upstream checks the version in its storage, which a dry run does not reach.
+        if !call.options.dry_run {
+            if parse_resource_version(&new).is_ok_and(|revision| revision > 0) {
+                return Err(ApiError::new(
+                    Reason::Unknown,
+                    "resourceVersion should not be set on objects to be created",
+                ));
+            }
+            metadata::get_mut(&mut new).remove("resourceVersion");
         }
-        metadata::get_mut(&mut new).remove("resourceVersion");
         if kind.crd_converter.is_some() && new.get("status").is_none() {
             // The strategy has removed the status, also a defaulted one. Upstream restores that
             // whenever it reads the object.
