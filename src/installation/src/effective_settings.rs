@@ -8,10 +8,10 @@ use std::time::SystemTime;
 use kontiki_config::machine::MachineRole;
 use kontiki_config::{Resolved, catalogue};
 use kontiki_json::Value;
-use rustix::process::{Pid, test_kill_process};
+use rustix::process::test_kill_process;
 use serde::{Deserialize, Serialize};
 
-use crate::run_dir_lock::{PID_FILE, SETTINGS_FILE};
+use crate::run_dir_lock::{PID_FILE, SETTINGS_FILE, holder};
 
 /// One setting, without a secret.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,16 +53,11 @@ pub fn publish(resolved: &Resolved, role: MachineRole) -> io::Result<()> {
 /// They cannot be read.
 pub fn of_running_node(run_dir: &Path) -> io::Result<Option<(Vec<EffectiveSetting>, SystemTime)>> {
     let read = || {
-        let (text, pid_file) = (
-            std::fs::read(run_dir.join(SETTINGS_FILE))?,
-            run_dir.join(PID_FILE),
-        );
-        let pid = std::fs::read_to_string(&pid_file)?.trim().parse().ok();
-        let pid = pid.and_then(Pid::from_raw);
-        if pid.is_none_or(|pid| test_kill_process(pid).is_err()) {
+        let text = std::fs::read(run_dir.join(SETTINGS_FILE))?;
+        if holder(run_dir)?.is_none_or(|pid| test_kill_process(pid).is_err()) {
             return io::Result::Ok(None);
         }
-        let started = std::fs::metadata(&pid_file)?.modified()?;
+        let started = std::fs::metadata(run_dir.join(PID_FILE))?.modified()?;
         Ok(Some((serde_json::from_slice(&text)?, started)))
     };
     match read() {

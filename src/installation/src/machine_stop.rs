@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use kontiki_base::CancellationToken;
 use kontiki_kubelet::Kubelet;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::run_dir_lock::PID_FILE;
+use crate::run_dir_lock::holder;
 
 /// The file with the reply of the node process.
 const ANSWER_FILE: &str = "node-shutdown";
@@ -54,8 +54,7 @@ pub async fn terminate_pods(run_dir: &Path, kubelet: Option<&Kubelet>, token: &C
 pub async fn request_pod_termination(run_dir: &Path) {
     let answer_file = run_dir.join(ANSWER_FILE);
     let _ = std::fs::remove_file(&answer_file);
-    let pid = std::fs::read_to_string(run_dir.join(PID_FILE)).unwrap_or_default();
-    let pid = pid.trim().parse().ok().and_then(Pid::from_raw);
+    let pid = holder(run_dir).unwrap_or_default();
     if pid.is_none_or(|pid| kill_process(pid, Signal::POWER).is_err()) {
         return;
     }
@@ -80,6 +79,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+    use crate::run_dir_lock::PID_FILE;
 
     #[tokio::test]
     async fn shutdown_waits_until_the_pods_are_terminated() {

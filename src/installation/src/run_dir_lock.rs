@@ -29,6 +29,12 @@ pub(crate) const PID_FILE: &str = "kontiki.pid";
 /// The settings of the node that holds the lock, beside the PID file.
 pub(crate) const SETTINGS_FILE: &str = "settings.json";
 
+/// The process that the PID file of a run directory names, which may have ended since.
+pub(crate) fn holder(run_dir: &Path) -> std::io::Result<Option<Pid>> {
+    let text = std::fs::read_to_string(run_dir.join(PID_FILE))?;
+    Ok(text.trim().parse().ok().and_then(Pid::from_raw))
+}
+
 impl RunDirLock {
     /// Locks the run directory.
     ///
@@ -54,9 +60,8 @@ impl RunDirLock {
         if let Some(lock) = RunDirLock::try_acquire(&config.run_dir)? {
             return Ok(lock);
         }
-        let path = config.run_dir.join(PID_FILE);
-        let text = std::fs::read_to_string(&path)?;
-        let Some(pid) = text.trim().parse().ok().and_then(Pid::from_raw) else {
+        let Some(pid) = holder(&config.run_dir)? else {
+            let path = config.run_dir.join(PID_FILE);
             bail!("{} does not hold a process id", path.display())
         };
         for signal in [Signal::TERM, Signal::KILL] {

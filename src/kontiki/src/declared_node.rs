@@ -159,9 +159,9 @@ impl DeclaredNode {
         if let Err(error) = logging::set_level(&config::log_settings(&layers).filter()) {
             tracing::error!(%error, "the log level stays");
         }
-        // `needs_restart` has resolved it before.
-        if let Ok(config) = resolve(&self.local, Some(&applied), &self.host) {
-            publish_settings(&config, self.role);
+        match resolve(&self.local, Some(&applied), &self.host) {
+            Ok(config) => publish_settings(&config, self.role),
+            Err(error) => tracing::warn!("`kontiki config show` keeps the old settings: {error:#}"),
         }
     }
 
