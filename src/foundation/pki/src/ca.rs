@@ -60,7 +60,7 @@ pub struct Ca {
 pub struct Identity {
     /// The certificate.
     pub cert_pem: String,
-    /// The private key (PKCS #8).
+    /// The private key: PKCS #8, unless it was read from a kubeconfig.
     pub key_pem: String,
 }
 

@@ -14,6 +14,7 @@ const USER: &str = "kubernetes-admin";
 /// forwarded to any of them.
 pub(crate) fn render(admin: &Kubeconfig, cluster_port: u16, masters: &[(String, u16)]) -> String {
     let identity = admin.identity.as_ref();
+    let key = identity.map(|i| kontiki_pki::kubeconfig::client_key(&i.key_pem));
     let data = |pem: Option<&String>| pem.map(|p| STANDARD.encode(p));
     let names: Vec<(&str, u16)> = std::iter::once((CLUSTER_CONTEXT, cluster_port))
         .chain(masters.iter().map(|(name, port)| (name.as_str(), *port)))
@@ -37,7 +38,7 @@ pub(crate) fn render(admin: &Kubeconfig, cluster_port: u16, masters: &[(String, 
         "clusters": clusters,
         "users": [{"name": USER, "user": {
             "client-certificate-data": data(identity.map(|i| &i.cert_pem)),
-            "client-key-data": data(identity.map(|i| &i.key_pem)),
+            "client-key-data": data(key.as_ref()),
         }}],
         "contexts": contexts,
         "current-context": CLUSTER_CONTEXT,

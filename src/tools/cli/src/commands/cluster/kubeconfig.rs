@@ -227,7 +227,11 @@ fn replace_credentials(path: &Path, identity: &Identity, cas: &str) -> Result<()
     for (part, field, pem) in [
         ("cluster", "certificate-authority", cas),
         ("user", "client-certificate", &identity.cert_pem),
-        ("user", "client-key", &identity.key_pem),
+        (
+            "user",
+            "client-key",
+            &kubeconfig::client_key(&identity.key_pem),
+        ),
     ] {
         let list = format!("{part}s");
         let index = position(&config, &list, &context[part])?;
