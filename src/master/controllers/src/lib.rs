@@ -302,7 +302,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
         root_ca::start(c, &config.root_ca_pem);
     })),
     ("service-cidr-controller", Plain(servicecidrs::start)),
-    ("service-lb-controller", Configured(|c, config, _| {
+    (service_lb::NAME, Configured(|c, config, _| {
         service_lb::start(c, config.load_balancers.clone());
     })),
     ("serviceaccount-controller", Plain(serviceaccount::start)),
@@ -409,6 +409,9 @@ impl Controllers {
                 Configured(start) => start(&context, config, cluster_cidr),
             }
             running.get_or_create(&[("name", *name)]).set(1);
+        }
+        if !enabled.is_empty() && !enabled.contains(&service_lb::NAME) {
+            service_lb::start_withdrawal(&context);
         }
         let token = tasks.token().clone();
         tasks.spawn("controllers", async move {

@@ -35,7 +35,8 @@ use plan::{IngressNode, LoadBalancerCluster, LoadBalancerPlan};
 
 /// One worker, so that no address is assigned twice.
 const WORKERS: usize = 1;
-const NAME: &str = "service-lb-controller";
+/// The name of the controller.
+pub(crate) const NAME: &str = "service-lb-controller";
 
 /// The source of load balancer addresses.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +52,8 @@ pub struct LoadBalancerConfig {
 struct ServiceLbController {
     services: CachedClient<Service>,
     nodes: Informer<NodeView>,
-    slices: ManagedEndpointSlices,
+    /// All slices. The first part has the informer of the EndpointSlice controller.
+    slices: [ManagedEndpointSlices; 2],
     recorder: EventRecorder,
     config: LoadBalancerConfig,
 }
@@ -60,7 +62,10 @@ struct ServiceLbController {
 pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let services = context.cached_client::<Service>(known::services(), NAME);
     let nodes = context.informer::<NodeView>(known::nodes());
-    let slices = ManagedEndpointSlices::managed_by(context, MANAGED_BY_VALUE, NAME);
+    let slices = [
+        ManagedEndpointSlices::managed_by(context, MANAGED_BY_VALUE, NAME),
+        ManagedEndpointSlices::not_managed_by(context, MANAGED_BY_VALUE, NAME),
+    ];
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, s) = (queue.clone(), services.informer.clone());
     services.add_event_handler(move |e| {
@@ -78,14 +83,15 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         }
         enqueue_all(&q, &s);
     });
-    let (q, s) = (queue.clone(), services.informer.clone());
-    // Called with the key of a Service whenever one of its EndpointSlices changes.
-    slices.add_slice_change_handler(move |key| {
-        let service = s.get(&key.0, &key.1);
-        if service.is_some_and(|s| plan::is_managed_load_balancer(&s)) {
-            q.add(key);
-        }
-    });
+    for part in &slices {
+        let (q, s) = (queue.clone(), services.informer.clone());
+        part.add_slice_change_handler(move |key| {
+            let service = s.get(&key.0, &key.1);
+            if service.is_some_and(|s| plan::is_managed_load_balancer(&s)) {
+                q.add(key);
+            }
+        });
+    }
     let controller = ServiceLbController {
         services,
         nodes,
@@ -94,6 +100,36 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         config,
     };
     context.run(&queue, WORKERS, controller);
+}
+
+/// Ends the announcements of a cluster in which this controller is disabled. A node would otherwise
+/// also answer for the address that another load balancer gives the Service.
+pub(crate) fn start_withdrawal(context: &ControllerContext) {
+    let services = context.cached_client::<Service>(known::services(), NAME);
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
+    let q = queue.clone();
+    services.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
+    context.run(&queue, WORKERS, Withdrawal(services));
+}
+
+struct Withdrawal(CachedClient<Service>);
+
+#[async_trait]
+impl Reconciler<ControllerKey> for Withdrawal {
+    fn name(&self) -> &'static str {
+        "service-lb-withdrawal"
+    }
+
+    async fn reconcile(&self, (namespace, name): &ControllerKey) -> Result<Action, CallError> {
+        let service = self.0.get(namespace, name);
+        if service.is_some_and(|s| s.metadata.annotations.contains_key(ANNOUNCED_BY_ANNOTATION)) {
+            let patch = json!({"metadata": {"annotations": {ANNOUNCED_BY_ANNOTATION: null}}});
+            self.0
+                .patch_by_name((namespace, name), NO_SUBRESOURCE, &patch)
+                .await?;
+        }
+        Ok(Action::AwaitChange)
+    }
 }
 
 /// Whether the Service may have released or claimed an address or port that another Service wants.
@@ -153,7 +189,8 @@ impl Reconciler<ControllerKey> for ServiceLbController {
         tokio::join!(
             self.services.wait_for_sync(),
             self.nodes.wait_for_sync(),
-            self.slices.wait_for_sync()
+            self.slices[0].wait_for_sync(),
+            self.slices[1].wait_for_sync()
         );
         let service = self.services.get(&key.0, &key.1);
         let Some(service) = service.filter(|s| !s.metadata.is_deleting()) else {
@@ -189,7 +226,7 @@ impl Reconciler<ControllerKey> for ServiceLbController {
 impl ServiceLbController {
     /// The nodes that have a ready endpoint of a Service.
     fn nodes_with_endpoints(&self, key: &ControllerKey) -> BTreeSet<String> {
-        let slices = self.slices.for_service(key);
+        let slices = Vec::from_iter(self.slices.iter().flat_map(|part| part.for_service(key)));
         let endpoints = slices.iter().flat_map(|s| &s.endpoints);
         let ready = endpoints.filter(|e| e.conditions.ready != Some(false));
         ready.filter_map(|e| e.node_name.clone()).collect()

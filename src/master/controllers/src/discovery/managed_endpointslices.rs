@@ -26,8 +26,29 @@ impl ManagedEndpointSlices {
         managed_by: &str,
         field_manager: &'static str,
     ) -> ManagedEndpointSlices {
+        Self::selected(context, format!("{MANAGED_BY}={managed_by}"), field_manager)
+    }
+
+    /// The slices of all other controllers, and those of users.
+    pub(crate) fn not_managed_by(
+        context: &ControllerContext,
+        managed_by: &str,
+        field_manager: &'static str,
+    ) -> ManagedEndpointSlices {
+        Self::selected(
+            context,
+            format!("{MANAGED_BY}!={managed_by}"),
+            field_manager,
+        )
+    }
+
+    fn selected(
+        context: &ControllerContext,
+        label_selector: String,
+        field_manager: &'static str,
+    ) -> ManagedEndpointSlices {
         let selection = Selection {
-            label_selector: format!("{MANAGED_BY}={managed_by}"),
+            label_selector,
             ..Selection::default()
         };
         let slices: ManagedEndpointSlices =

@@ -6,6 +6,7 @@ use super::fixture;
 use crate::ControllersConfig;
 use crate::core::service_lb::LoadBalancerConfig;
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
@@ -91,6 +92,36 @@ async fn an_address_of_the_pool_moves_to_another_node() {
     put_node(&fake, "n1", "192.0.2.1", "Unknown");
     fake.wait_for(services, "the same address at another node", |s| {
         ingress(s) == ["192.0.2.129"] && is_announced_by(s, "n2")
+    })
+    .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_service_with_slices_of_its_own_is_announced_until_the_controller_is_disabled() {
+    let fake = FakeApi::default();
+    put_node(&fake, "n1", "192.0.2.1", "True");
+    put_node(&fake, "n2", "192.0.2.2", "True");
+    let ports = json!([{"protocol": "TCP", "port": 80}]);
+    put_service(
+        &fake,
+        &json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports}),
+    );
+    let metadata = json!({"name": "own", "namespace": "default", "labels": {"kubernetes.io/service-name": "web"}});
+    let endpoints = json!([{"addresses": ["192.0.2.2"], "nodeName": "n2"}]);
+    fake.put(
+        known::endpointslices(),
+        json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
+    );
+    let announcer =
+        |all: &[Value]| all[0]["metadata"]["annotations"][ANNOUNCED_BY_ANNOTATION].clone();
+    let tasks = start(&fake, Some("192.0.2.224/28"));
+    fake.wait_for(known::services(), "announced", |all| announcer(all) == "n2")
+        .await;
+    tasks.stop().await;
+    let tasks = start_controllers(&fake, &["ttl"], ControllersConfig::default());
+    fake.wait_for(known::services(), "withdrawn", |all| {
+        announcer(all).is_null()
     })
     .await;
     tasks.stop().await;

@@ -187,7 +187,9 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     // on take precedence over all Services.
     let exceptions = [
         format!("{by_address} @{LOCAL_VIPS} accept"),
-        format!("{PORT_KEY} @{HOST_PORTS} {ip} daddr != {cidr} fib daddr type local accept"),
+        format!(
+            "{PORT_KEY} @{HOST_PORTS} {ip} daddr != {cidr} {ip} daddr != @{ASSIGNED_LB_IPS} fib daddr type local accept"
+        ),
         format!(
             "{by_address} @{SOURCE_RESTRICTED_IPS} {by_address_and_source} != @{ALLOWED_SOURCES} drop"
         ),
