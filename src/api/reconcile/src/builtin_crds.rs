@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_api::object::{name, text};
 use kontiki_api::{Resource, catalogue};
 use kontiki_base::{Backoff, Tasks, error_chain};
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 
 use crate::api::{Api, CallError, PatchKind};
 use crate::client::Client;
@@ -24,6 +24,9 @@ const ATTEMPTS_BEFORE_WARNING: u32 = 10;
 const MANAGER: &str = "kubectl";
 /// The marker in the version of Kontiki's own definitions. A number follows it.
 const VERSION_MARKER: &str = "+kontiki.";
+/// Every definition in a `k8s.io` group has this annotation, so the upstream project's definitions
+/// overwrite it, whichever tool installs them.
+const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
 /// The definitions of one API group.
 #[derive(Debug)]
@@ -35,11 +38,10 @@ pub struct DefinitionBundle {
     /// The URL of the API's upstream project, for the approval annotation that definitions in
     /// `k8s.io` groups require. It is empty for other groups.
     pub api_approval_url: &'static str,
-    /// The name of the version annotation. The upstream project's definitions have it too, so
-    /// installing them overwrites it.
+    /// The name of the version annotation.
     pub version_annotation: &'static str,
-    /// The value of the version annotation, as in `v1.6.0+kontiki.1`. Definitions with another
-    /// value of this form are replaced.
+    /// The version, as in `v1.6.0+kontiki.1`. Definitions with another value of this form are
+    /// replaced.
     pub version: &'static str,
     /// The resources, in the format that `builtin_crds/description.rs` explains.
     pub definition_source: &'static str,
@@ -122,21 +124,29 @@ impl DefinitionBundle {
         Ok(())
     }
 
+    /// The annotations of each definition. Programs compare the version annotation of an upstream
+    /// project with its releases, so the whole version is in the fragment of the approval URL.
+    fn annotations(&self) -> Value {
+        if self.api_approval_url.is_empty() {
+            return json!({self.version_annotation: self.version});
+        }
+        let release = self.version.split(VERSION_MARKER).next();
+        let url = format!("{}#{}", self.api_approval_url, self.version);
+        json!({self.version_annotation: release, APPROVAL_ANNOTATION: url})
+    }
+
     /// Whether another version of Kontiki has installed this definition. Definitions that a user
     /// has installed are never replaced.
     fn is_outdated(&self, definition: &Value) -> bool {
-        let version = text(
-            definition,
-            &["metadata", "annotations", self.version_annotation],
-        );
+        let annotation = |name| text(definition, &["metadata", "annotations", name]);
+        let in_url = annotation(APPROVAL_ANNOTATION).split_once('#');
+        let version = in_url.map_or(annotation(self.version_annotation), |(_, version)| version);
         version != self.version && version.contains(VERSION_MARKER)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_json::json;
-
     use super::*;
 
     const BUNDLE: DefinitionBundle = DefinitionBundle {
@@ -155,6 +165,18 @@ mod tests {
         for version in [BUNDLE.version, "v1.4.0", "v1.7.0", ""] {
             assert!(!BUNDLE.is_outdated(&with(version)), "{version}");
         }
+        let mut installed = BUNDLE.definitions().remove(0);
+        assert_eq!(installed["metadata"]["annotations"]["release"], "v1.6.0");
+        let next = DefinitionBundle {
+            version: "v1.6.0+kontiki.2",
+            ..BUNDLE
+        };
+        assert!(!BUNDLE.is_outdated(&installed) && next.is_outdated(&installed));
+        installed["metadata"]["annotations"][APPROVAL_ANNOTATION] = "https://example.com/1".into();
+        assert!(
+            !next.is_outdated(&installed),
+            "the same release, from upstream"
+        );
     }
 
     #[test]

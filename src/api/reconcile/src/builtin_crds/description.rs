@@ -104,11 +104,8 @@ fn definition<'a>(
     let (kind, plural, short, scope) = (word(), word(), word(), word());
     let mut metadata = json!({
         "name": format!("{plural}.{}", bundle.group),
-        "annotations": {bundle.version_annotation: bundle.version},
+        "annotations": bundle.annotations(),
     });
-    if !bundle.api_approval_url.is_empty() {
-        metadata["annotations"]["api-approved.kubernetes.io"] = bundle.api_approval_url.into();
-    }
     let versions = words.map(|word| {
         let version = word.trim_end_matches('*');
         let mut entry = VersionGenerator { groups, version }.entry(body, &mut metadata);
