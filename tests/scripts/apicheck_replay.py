@@ -140,6 +140,13 @@ def granted_ports(step):
             del service["metadata"]["annotations"]
 
 
+def missing_ingress_class(step):
+    headers = step.ours["headers"]
+    warnings = [w for w in headers.pop("warning", []) if "there is no IngressClass" not in w]
+    if warnings:
+        headers["warning"] = warnings
+
+
 def controllers_check(step):
     remove_items(step.ours, lambda line: line in ("[+]scheduler-and-controllers ok", "/readyz/scheduler-and-controllers"))
 
@@ -189,6 +196,7 @@ CAUSES = {
     kubelet_client_binding: KONTIKI,
     administrators_binding: KONTIKI,
     granted_ports: KONTIKI,
+    missing_ingress_class: KONTIKI,
     controllers_check: KONTIKI,
     debug_pages: KONTIKI,
     custom_openapi_details: KONTIKI,

@@ -1,6 +1,7 @@
 //! Cluster test of the built-in gateway: after one `kubectl apply` on a new lab (a local cluster of
 //! `kontiki lab`), the nginx sample answers through an Ingress and through a Gateway with a
-//! certificate, on ports 80 and 443 of the worker. The primary family is IPv6.
+//! certificate, on ports 80 and 443 of the worker. The primary family is IPv6. With an address
+//! pool, two Gateways serve the same port and hostname.
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use kontiki_pki::ca::{Ca, CertificateProfile};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::sample::SAMPLE_MANIFEST;
 use kontiki_tests::wait;
+use xtask::process::Run;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const HOSTNAME: &str = "www.example.com";
@@ -89,6 +91,79 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
         }
     }
     wait::until("shared watches", DEADLINE, || check_shared_watches(&lab))
+}
+
+#[test]
+fn gateways_with_a_pool_are_independent() -> Result<()> {
+    let flags = [
+        "--workers",
+        "1",
+        "--network-load-balancer-pool",
+        "192.0.2.224/28",
+    ];
+    let lab = TestLab::start_with_masters(1, &flags)?;
+    let gateways = [("a", "192.0.2.230"), ("b", "192.0.2.231")];
+    for (name, ip) in gateways {
+        let listeners =
+            ["HTTP", "UDP"].map(|p| json!({"name": p.to_lowercase(), "protocol": p, "port": 8080}));
+        let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": name}});
+        let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
+            {"apiVersion": GATEWAY_API, "kind": "Gateway", "metadata": {"name": name},
+                "spec": {"gatewayClassName": "kontiki", "addresses": [{"value": ip}], "listeners": listeners}},
+            {"apiVersion": GATEWAY_API, "kind": "HTTPRoute", "metadata": {"name": name},
+                "spec": {"parentRefs": [{"name": name}], "hostnames": [HOSTNAME], "rules": [{"filters": [redirect]}]}},
+        ]});
+        let apply = || {
+            lab.kubectl_command("apply -f -")
+                .read_with_input(&objects.to_string())
+        };
+        wait::until("the definitions", DEADLINE, apply)?;
+    }
+    let check_answers = || {
+        lab.kubectl(&[
+            "wait",
+            "--for=condition=Programmed",
+            "gateway/a",
+            "gateway/b",
+        ])?;
+        gateways.into_iter().try_for_each(|(name, ip)| {
+            let mut curl = lab.exec_command("master-1");
+            curl.args([
+                "curl",
+                "-sSi",
+                "-m",
+                "5",
+                "--noproxy",
+                "*",
+                "--connect-to",
+                &format!("::{ip}:"),
+            ]);
+            let response = curl.arg(format!("http://{HOSTNAME}:8080/")).read()?;
+            ensure!(
+                response.contains(&format!("location: http://{name}:8080/")),
+                "{response}"
+            );
+            Ok(())
+        })
+    };
+    wait::until("each Gateway answers", DEADLINE, check_answers)?;
+    lab.kubectl(&["delete", "service", "a-gateway"])?;
+    wait::until("the Service is back", DEADLINE, check_answers)?;
+
+    lab.kubectl(&[
+        "annotate",
+        "gatewayclass",
+        "kontiki",
+        "kontiki.dev/gateway-addresses=nodes",
+    ])?;
+    wait::until("the older Gateway has the nodes", DEADLINE, || {
+        let reasons = "-o=jsonpath={.items[*].status.listeners[0].conditions[0].reason}";
+        let reasons = lab.kubectl(&["get", "gateways", reasons])?;
+        let services = lab.kubectl(&["get", "services", "-o=name"])?;
+        ensure!(reasons.trim() == "Accepted HostnameConflict", "{reasons}");
+        ensure!(!services.contains("gateway"), "{services}");
+        Ok(())
+    })
 }
 
 /// The worker's kubelet, service proxy, DNS server and gateway share one watch of each kind.

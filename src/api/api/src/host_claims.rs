@@ -11,7 +11,7 @@ use kontiki_json::Value;
 use crate::ObjectMeta;
 use crate::object::{list, text};
 
-/// A JSON object with the time (RFC 3339) of each hostname, and of each parent of a route, that an
+/// A JSON object with the time (RFC 3339) of each hostname, listener and parent of a route that an
 /// update has added.
 pub const HOSTS_ADDED_ANNOTATION: &str = "kontiki.dev/hosts-added";
 /// The other namespaces that may use the object's hostnames, separated by commas; `*` for all.
@@ -43,6 +43,12 @@ impl HostClaims {
     /// When the object got this hostname, as RFC 3339 in UTC.
     pub fn since(&self, hostname: &str) -> &str {
         self.added_at.get(hostname).unwrap_or(&self.created_at)
+    }
+
+    /// When a Gateway or a ListenerSet got a listener with these values, as RFC 3339 in UTC.
+    pub fn listener_since(&self, protocol: &str, port: u16, hostname: &str) -> &str {
+        let of_listener = self.since(&listener_key(protocol, port.into(), hostname));
+        of_listener.max(self.since(hostname))
     }
 
     /// When a route of this namespace got this entry of its `parentRefs`, as RFC 3339 in UTC.
@@ -83,17 +89,21 @@ fn parent_key(route_namespace: &str, parent: &Value) -> String {
     format!("{group}/{kind}/{namespace}/{name}/{section}/{port}")
 }
 
-/// The class that an Ingress or a Gateway names.
-fn class(object: &Value) -> Option<&str> {
+/// The key of a listener in the annotation, which no hostname can equal.
+fn listener_key(protocol: &str, port: u64, hostname: &str) -> String {
+    format!("{protocol}:{port}/{hostname}")
+}
+
+/// The class that an Ingress or a Gateway names, or the Gateway that a ListenerSet names.
+fn class(object: &Value) -> Option<&Value> {
     let classes = [
-        text(object, &["spec", "gatewayClassName"]),
-        text(object, &["spec", "ingressClassName"]),
-        text(
-            object,
-            &["metadata", "annotations", "kubernetes.io/ingress.class"],
-        ),
+        &object["spec"]["gatewayClassName"],
+        &object["spec"]["parentRef"],
+        &object["spec"]["ingressClassName"],
+        &object["metadata"]["annotations"]["kubernetes.io/ingress.class"],
     ];
-    classes.into_iter().find(|name| !name.is_empty())
+    let mut classes = classes.into_iter();
+    classes.find(|class| !class.is_null() && class.as_str() != Some(""))
 }
 
 /// The value of [`HOSTS_ADDED_ANNOTATION`] after an update at the time `now`; `None` if the object
@@ -108,6 +118,10 @@ pub fn hosts_added(old: &Value, new: &Value, now: &str) -> Option<String> {
         let parents = list(object, &["spec", "parentRefs"]).iter();
         let mut keys = hostnames(object);
         keys.extend(parents.map(|parent| parent_key(namespace, parent)));
+        keys.extend(list(object, &["spec", "listeners"]).iter().map(|listener| {
+            let [protocol, hostname] = ["protocol", "hostname"].map(|f| text(listener, &[f]));
+            listener_key(protocol, listener["port"].as_u64().unwrap_or(0), hostname)
+        }));
         keys
     };
     let (mut before, after) = (keys(old), keys(new));

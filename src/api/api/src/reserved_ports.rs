@@ -8,7 +8,7 @@ use crate::meta::ObjectMeta;
 /// The reserved ports that a Service of type LoadBalancer may have on the addresses of nodes, such
 /// as `80,443`. Setting it needs the verb `use` on `services/grantedports`.
 pub const GRANTED_PORTS_ANNOTATION: &str = "kontiki.dev/granted-ports";
-/// The ports that the gateway of a Node serves, such as `80,443`.
+/// The ports that the gateway of a Node serves, such as `53/udp,80,443`.
 pub const GATEWAY_PORTS_ANNOTATION: &str = "kontiki.dev/gateway-ports";
 /// The ports on which other programs of a Node's machine listen, such as `22,9100`.
 pub const LISTENING_PORTS_ANNOTATION: &str = "kontiki.dev/listening-ports";
@@ -58,10 +58,14 @@ pub fn needs_grant(
     }
 }
 
-/// The ports in the value of one of this module's annotations.
+/// Follows the number of a UDP port in [`GATEWAY_PORTS_ANNOTATION`].
+pub const UDP_SUFFIX: &str = "/udp";
+
+/// The numbers of the ports in the value of one of this module's annotations.
 pub fn parse(annotation: &str) -> BTreeSet<u16> {
     let items = annotation.split(',');
-    items.filter_map(|port| port.trim().parse().ok()).collect()
+    let numbers = items.map(|port| port.trim().trim_end_matches(UDP_SUFFIX));
+    numbers.filter_map(|number| number.parse().ok()).collect()
 }
 
 /// The ports in an object's `annotation`, which is one of this module's; empty if it is not set.
@@ -71,7 +75,7 @@ pub fn in_annotation(metadata: &ObjectMeta, annotation: &str) -> BTreeSet<u16> {
 }
 
 /// The value of one of this module's annotations.
-pub fn format(ports: impl IntoIterator<Item = u16>) -> String {
+pub fn format(ports: impl IntoIterator<Item = impl ToString>) -> String {
     let ports: Vec<String> = ports.into_iter().map(|port| port.to_string()).collect();
     ports.join(",")
 }

@@ -52,8 +52,28 @@ pub const INGRESS_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// The annotation that is `true` on the default IngressClass.
 pub const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
+/// The name of the IngressClass that clusters have from the start.
+pub const INGRESS_CLASS_NAME: &str = "kontiki";
+
+/// The warning for an Ingress that names a class without an IngressClass, in a cluster with or
+/// without the built-in gateway.
+pub fn missing_class_warning(class: &str, has_gateway: bool) -> String {
+    let mut warning = format!(
+        "there is no IngressClass {class:?}, so no controller serves this Ingress. Install its controller"
+    );
+    if has_gateway {
+        warning += &format!(
+            ", use the class {INGRESS_CLASS_NAME:?}, or create the IngressClass with the controller {GATEWAY_CONTROLLER_NAME}"
+        );
+    }
+    warning
+}
+
 /// The controller name in the IngressClasses and GatewayClasses of the built-in gateway.
 pub const GATEWAY_CONTROLLER_NAME: &str = "kontiki.dev/gateway";
+/// The label, without a value, of the Service that gives a Gateway of the built-in gateway its own
+/// address, and of its EndpointSlices.
+pub const GATEWAY_SERVICE_LABEL: &str = "kontiki.dev/gateway-service";
 
 /// The deprecated form of `spec.storageClassName` of claims and volumes, which takes precedence
 /// over the field.

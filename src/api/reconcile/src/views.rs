@@ -173,6 +173,8 @@ pub struct LoadBalancerStatus {
 #[view(of = core_v1::LoadBalancerIngress, PartialEq, Serialize)]
 pub struct LoadBalancerIngress {
     pub ip: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub hostname: String,
     /// `VIP` or missing if packets arrive with this destination address, else `Proxy`.
     pub ip_mode: OpenEnum<LoadBalancerIPMode>,
 }

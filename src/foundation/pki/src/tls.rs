@@ -4,6 +4,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     ClientCertVerifierBuilder, ClientHello, ResolvesServerCert, WebPkiClientVerifier,
 };
@@ -14,8 +15,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 pub use crate::pem::certificates;
 use crate::{Error, Identity};
+use alt_names::AltNameVerifier;
 use self_signed::SelfSignedVerifier;
 
+mod alt_names;
 mod self_signed;
 
 /// Parses the private key of a PEM text.
@@ -151,6 +154,23 @@ pub fn mutual_grpc_server(identity: &Identity, client_ca_pem: &str) -> Result<Se
     )
 }
 
+/// A verifier that requires a client certificate of this CA.
+///
+/// # Errors
+/// The PEM is not usable.
+pub fn required_client_verifier(ca_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    build_verifier(client_verifier(ca_pem)?)
+}
+
+fn build_verifier(
+    verifier: ClientCertVerifierBuilder,
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    verifier.build().map_err(|e| Error::Parse {
+        what: "client CA",
+        why: e.to_string(),
+    })
+}
+
 fn client_verifier(ca_pem: &str) -> Result<ClientCertVerifierBuilder, Error> {
     Ok(WebPkiClientVerifier::builder_with_provider(
         Arc::new(roots(ca_pem)?),
@@ -163,14 +183,10 @@ fn server_with_verifier(
     verifier: ClientCertVerifierBuilder,
     alpn: &[&str],
 ) -> Result<ServerConfig, Error> {
-    let verifier = verifier.build().map_err(|e| Error::Parse {
-        what: "client CA",
-        why: e.to_string(),
-    })?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Tls)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(build_verifier(verifier)?)
         .with_cert_resolver(Arc::new(certificate.clone()));
     config.alpn_protocols = alpn.iter().map(|p| p.as_bytes().to_vec()).collect();
     Ok(config)
@@ -206,6 +222,22 @@ pub fn pinned_key_verifier(pin: &str) -> Arc<dyn ServerCertVerifier> {
     Arc::new(KeyVerifier {
         pin: Some(pin.to_owned()),
     })
+}
+
+/// Accepts a server with a certificate of this CA that has one of these DNS names or URIs, whatever
+/// name the client has asked for.
+///
+/// # Errors
+/// The PEM is not usable.
+pub fn alt_name_verifier(
+    ca_pem: &str,
+    names: &[String],
+) -> Result<Arc<dyn ServerCertVerifier>, Error> {
+    Ok(Arc::new(AltNameVerifier {
+        roots: roots(ca_pem)?,
+        names: names.to_vec(),
+        algorithms: provider().signature_verification_algorithms,
+    }))
 }
 
 /// Accepts a server by its key alone.

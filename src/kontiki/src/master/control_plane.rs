@@ -86,7 +86,8 @@ impl LeaderCallbacks for ControlPlane {
             let clock: Arc<dyn Clock> = Arc::new(SystemClock);
             leases::start_renewal(&self.holder_identity, &api, &clock, metrics, group);
             if let Some(ports) = loops.gateway {
-                GatewayControllers::start(ports, &api, informers, &clock, group)?;
+                let has_pool = loops.controllers.load_balancers.pool.is_some();
+                GatewayControllers::start(ports, has_pool, &api, informers, &clock, group)?;
             } else {
                 GatewayControllers::start_cleanup_of_disabled_gateway(&api, group);
             }

@@ -9,7 +9,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_config::GatewayMode;
-use kontiki_gateway::config::ListenerProtocol;
+use kontiki_gateway::config::{ListenerProtocol, SocketPort};
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::{
     ConfigReceiver, Gateway, GatewayConfig, GatewayOptions, GatewayProxy, GatewayProxyOptions,
@@ -25,8 +25,8 @@ const METRICS_ADDRESS: SocketAddr =
 /// The ports of the proxy's last configuration.
 #[derive(Clone, Debug)]
 pub(super) struct AppliedPorts {
-    pub(super) http: BTreeSet<u16>,
-    pub(super) unbound: BTreeSet<u16>,
+    pub(super) http: BTreeSet<SocketPort>,
+    pub(super) unbound: BTreeSet<SocketPort>,
 }
 
 /// `None` until the proxy has a configuration.
@@ -37,9 +37,9 @@ struct RecordingProxy(GatewayProxy, GatewayPorts);
 
 #[async_trait]
 impl ConfigReceiver for RecordingProxy {
-    async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
+    async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
         let mut listeners = config.listeners.clone();
-        listeners.retain(|_, protocol| *protocol == ListenerProtocol::Http);
+        listeners.retain(|_, listener| listener.protocol == ListenerProtocol::Http);
         let unbound = self.0.apply(config).await;
         *self.1.lock() = Some(AppliedPorts {
             http: listeners.into_keys().collect(),

@@ -14,6 +14,7 @@ use kontiki_base::HasIpFamily;
 use kontiki_cluster::checks::{CHECK_TIME_MAX, CheckFailure, HealthReport};
 use kontiki_cluster::health::{PEERS_MAX, PODS_PER_PEER_MAX};
 use kontiki_config::{HealthCheck, ProxyMode};
+use kontiki_gateway::config::SocketPort;
 use kontiki_host::neighbours::ping::ping;
 use kontiki_installation::{KontikiConfig, network_probes};
 use kontiki_json::{Value, json};
@@ -221,14 +222,14 @@ impl NodeChecks {
             return Ok(());
         };
         for port in [http_port, https_port] {
-            if ports.unbound.contains(&port) {
+            if ports.unbound.contains(&SocketPort::tcp(port)) {
                 return Err(format!(
                     "port {port} is in use by another process; stop that, or give Ingresses another port in spec.network"
                 ));
             }
         }
         let port = http_port;
-        if !ports.http.contains(&port) {
+        if !ports.http.contains(&SocketPort::tcp(port)) {
             return Ok(());
         }
         // The kernel accepts a connection also for a process that hangs, but does not close it.

@@ -144,7 +144,9 @@ async fn measure() -> Result<(), Error> {
 
 fn config(port: u16, backend: SocketAddr, certificate: TlsCertificate) -> GatewayConfig {
     let mut config = GatewayConfig::default();
-    config.listeners.insert(port, ListenerProtocol::Tls);
+    config
+        .listeners
+        .extend([ListenerProtocol::Tls.listener(port)]);
     let endpoints = GatewayBackend {
         endpoints: vec![backend],
         ..GatewayBackend::default()
@@ -165,7 +167,8 @@ fn config(port: u16, backend: SocketAddr, certificate: TlsCertificate) -> Gatewa
     };
     let host = VirtualHost {
         fallbacks: Vec::new(),
-        tls: Some(TlsMode::Terminate(certificate)),
+        listener_hostname: None,
+        tls: Some(TlsMode::from(certificate)),
         routes: vec![route],
     };
     config.hosts.insert(key, host);

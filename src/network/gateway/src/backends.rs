@@ -9,7 +9,7 @@ use kontiki_api::core_v1::{Protocol, ServiceType};
 use kontiki_api::discovery_v1::AddressType;
 use kontiki_base::HasIpFamily;
 
-use crate::config::{BackendProtocol, EndpointAffinity, GatewayBackend};
+use crate::config::{BackendProtocol, BackendTls, EndpointAffinity, GatewayBackend};
 use crate::problem::Problem;
 use crate::views::{EndpointSliceView, EndpointView, ObjectName, ServicePort, ServiceView};
 
@@ -50,15 +50,8 @@ pub struct BackendRef {
     pub protocol: ProtocolChoice,
     /// The name of the session affinity cookie.
     pub cookie: Option<String>,
-}
-
-/// The TLS settings of a BackendTLSPolicy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackendTls {
-    /// The name for SNI and certificate verification.
-    pub hostname: String,
-    /// The CA certificates, as PEM.
-    pub ca_pem: String,
+    /// The Gateway whose certificate the proxy presents to the endpoints.
+    pub tls_client: Option<ObjectName>,
 }
 
 impl BackendRef {
@@ -70,6 +63,7 @@ impl BackendRef {
             is_udp: false,
             protocol: ProtocolChoice::FromAppProtocol,
             cookie: None,
+            tls_client: None,
         }
     }
 
@@ -86,6 +80,9 @@ impl BackendRef {
             ProtocolChoice::H2c => "+h2c",
             ProtocolChoice::Https => "+https",
         });
+        if let Some(gateway) = &self.tls_client {
+            out = format!("{out}+client={gateway}");
+        }
         if let Some(cookie) = &self.cookie {
             out.push_str("+cookie=");
             out.push_str(cookie);
@@ -135,21 +132,15 @@ impl BackendRef {
         &self,
         service: Option<&ServiceView>,
         slices: &[Arc<EndpointSliceView>],
-        tls: Option<&BackendTls>,
+        tls: Option<BackendTls>,
     ) -> GatewayBackend {
         let Ok(port) = self.find_service_port(service) else {
             return GatewayBackend::default();
         };
         let app_protocol = port.app_protocol.as_deref().unwrap_or_default();
         let protocol = match (self.protocol, tls, app_protocol) {
-            (_, Some(tls), _) => BackendProtocol::Https {
-                hostname: Some(tls.hostname.clone()),
-                ca_pem: Some(tls.ca_pem.clone()),
-            },
-            (ProtocolChoice::Https, ..) => BackendProtocol::Https {
-                hostname: None,
-                ca_pem: None,
-            },
+            (_, Some(tls), _) => BackendProtocol::Https(Some(tls)),
+            (ProtocolChoice::Https, ..) => BackendProtocol::Https(None),
             (ProtocolChoice::H2c, ..) | (_, _, "kubernetes.io/h2c" | "grpc") => {
                 BackendProtocol::H2c
             }

@@ -24,7 +24,9 @@ pub const BUDGET: Budget = Budget {
     namespace_max: 128 << 10,
     unit: "KiB of gateway configuration",
 };
-/// Listeners of the Gateways in one namespace.
+/// The certificates, keys and CAs of one listener, as PEM. Each hostname has a copy.
+pub(crate) const LISTENER_TLS_BYTES_MAX: usize = 256 << 10;
+/// Listeners of the Gateways and ListenerSets in one namespace.
 pub(crate) const NAMESPACE_LISTENERS_MAX: usize = 256;
 /// Endpoints of all backends of one Service. Each port and each session cookie is a backend.
 pub(crate) const SERVICE_ENDPOINTS_MAX: usize = 1 << 16;
@@ -99,7 +101,7 @@ pub(crate) fn ingress_size(
             "auth-secret" => settings_bytes += secret_bytes(value, users_bytes),
             "use-regex" | "rewrite-target" => has_regex_paths = true,
             "canary-by-cookie" | "canary-by-header-pattern" => route_bytes += 2 * REGEX_BYTES,
-            "enable-cors" => route_bytes += 4 * ROUTE_BYTES,
+            "enable-cors" => route_bytes += 2 * ROUTE_BYTES,
             _ => {}
         }
         // These are not copied into routes.

@@ -9,19 +9,70 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use kontiki_api::reserved_ports::UDP_SUFFIX;
 use serde::{Deserialize, Serialize};
 
 /// Everything that the proxy serves.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GatewayConfig {
     /// The ports to listen on.
-    pub listeners: BTreeMap<u16, ListenerProtocol>,
+    pub listeners: BTreeMap<SocketPort, ProxyListener>,
     /// Virtual hosts of HTTP, HTTPS and TLS listeners, by port and hostname.
     pub hosts: BTreeMap<HostKey, VirtualHost>,
     /// The backends of TCP and UDP listeners, by port.
-    pub streams: BTreeMap<u16, Vec<WeightedBackend>>,
+    pub streams: BTreeMap<SocketPort, Vec<WeightedBackend>>,
     /// Backends by the name that routes refer to.
     pub backends: BTreeMap<String, GatewayBackend>,
+}
+
+/// A TCP or UDP port of the node. Its text is `80` or `53/udp`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct SocketPort {
+    /// The number.
+    pub number: u16,
+    /// Whether it is a UDP port.
+    pub is_udp: bool,
+}
+
+impl SocketPort {
+    /// The TCP port with this number.
+    pub fn tcp(number: u16) -> SocketPort {
+        ListenerProtocol::Tcp.port(number)
+    }
+}
+
+impl std::fmt::Display for SocketPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let suffix = if self.is_udp { UDP_SUFFIX } else { "" };
+        write!(f, "{}{suffix}", self.number)
+    }
+}
+
+impl From<SocketPort> for String {
+    fn from(port: SocketPort) -> String {
+        port.to_string()
+    }
+}
+
+impl TryFrom<String> for SocketPort {
+    type Error = std::num::ParseIntError;
+    fn try_from(text: String) -> Result<SocketPort, Self::Error> {
+        Ok(SocketPort {
+            number: text.trim_end_matches(UDP_SUFFIX).parse()?,
+            is_udp: text.ends_with(UDP_SUFFIX),
+        })
+    }
+}
+
+/// How a port is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxyListener {
+    /// The protocol.
+    pub protocol: ListenerProtocol,
+    /// The port that clients connect to, for redirects and `X-Forwarded-Port`. It differs from that
+    /// of the socket if a Service forwards the connections.
+    pub public_port: u16,
 }
 
 /// The protocol of a port.
@@ -35,6 +86,23 @@ pub enum ListenerProtocol {
     Tcp,
     /// UDP datagrams.
     Udp,
+}
+
+impl ListenerProtocol {
+    /// The port with this number that the protocol uses.
+    pub fn port(self, number: u16) -> SocketPort {
+        let is_udp = self == ListenerProtocol::Udp;
+        SocketPort { number, is_udp }
+    }
+
+    /// A listener that clients reach at the port of its socket.
+    pub fn listener(self, number: u16) -> (SocketPort, ProxyListener) {
+        let listener = ProxyListener {
+            protocol: self,
+            public_port: number,
+        };
+        (self.port(number), listener)
+    }
 }
 
 /// A port and a hostname: `www.example.com`, `*.example.com`, or empty for all hostnames. The most
@@ -90,6 +158,10 @@ pub struct VirtualHost {
     /// match, in this order.
     #[serde(default)]
     pub fallbacks: Vec<String>,
+    /// The hostname of the Gateway's listener that serves this host, if one does. Over TLS,
+    /// requests get the status 421 unless the handshake was made with the same listener.
+    #[serde(default)]
+    pub listener_hostname: Option<String>,
 }
 
 /// The port, on which nothing listens, of the hosts that hold the routes of wildcards. Copying
@@ -99,14 +171,46 @@ pub const SHARED_ROUTES_PORT: u16 = 0;
 /// How TLS connections to a hostname are handled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TlsMode {
-    /// The proxy terminates TLS with this certificate.
-    Terminate(TlsCertificate),
+    /// The proxy terminates TLS, and serves HTTP.
+    Terminate(TlsTermination),
+    /// The proxy terminates TLS, and forwards the stream to these backends.
+    TerminateStream(TlsTermination, Vec<WeightedBackend>),
     /// The connection is forwarded unchanged to these backends.
     Passthrough(Vec<WeightedBackend>),
 }
 
+/// How the proxy terminates TLS.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TlsTermination {
+    /// A client gets the first certificate for the name that it asks for, else the first of all.
+    pub certificates: Vec<TlsCertificate>,
+    /// The CAs, as PEM, of the certificates that clients are asked for; `None` asks for none.
+    pub client_ca_pem: Option<String>,
+    /// Whether clients without such a certificate are admitted too.
+    pub admits_all_clients: bool,
+}
+
+impl TlsTermination {
+    /// The size of the PEM texts, in bytes.
+    pub fn bytes(&self) -> usize {
+        let certificates = self.certificates.iter();
+        let certificates = certificates.map(|c| c.chain_pem.len() + c.key_pem.len());
+        certificates.sum::<usize>() + self.client_ca_pem.as_ref().map_or(0, String::len)
+    }
+}
+
+impl From<TlsCertificate> for TlsMode {
+    /// HTTPS with one certificate, for all clients.
+    fn from(certificate: TlsCertificate) -> TlsMode {
+        TlsMode::Terminate(TlsTermination {
+            certificates: vec![certificate],
+            ..TlsTermination::default()
+        })
+    }
+}
+
 /// A certificate with its key.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsCertificate {
     /// The chain, as PEM.
     pub chain_pem: String,
@@ -140,6 +244,8 @@ pub struct HttpRoute {
     pub retries: u32,
     /// The status codes that lead to a retry.
     pub retry_on: Vec<u16>,
+    /// The time before each retry.
+    pub retry_backoff: Option<Duration>,
 }
 
 /// The conditions under which a route matches a request.
@@ -215,8 +321,28 @@ pub enum Filter {
         /// The lines of an htpasswd file, as `NAME:HASH`.
         users: Vec<String>,
     },
+    /// Answers preflight requests, and adds the headers of CORS to responses.
+    Cors(CorsPolicy),
     /// Responds with this status, for example 500 if a route refers to a missing Service.
     Respond(u16),
+}
+
+/// What pages of other origins may do (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
+/// Methods and headers are separated by commas, and `*` stands for all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorsPolicy {
+    /// The allowed origins, such as `https://*.example.com:8443`, or `*`.
+    pub origins: Vec<String>,
+    /// Whether requests may carry cookies and passwords.
+    pub allows_credentials: bool,
+    /// The allowed methods.
+    pub methods: String,
+    /// The allowed headers of requests.
+    pub headers: String,
+    /// The headers of responses that scripts may read.
+    pub exposed_headers: String,
+    /// For how long a browser may cache the answer to a preflight request.
+    pub max_age_seconds: u32,
 }
 
 /// A redirect. Fields that are `None` keep the value of the request.
@@ -289,14 +415,21 @@ pub enum BackendProtocol {
     Http1,
     /// HTTP/2 with prior knowledge (`appProtocol: kubernetes.io/h2c`, gRPC).
     H2c,
-    /// HTTP over TLS.
-    Https {
-        /// The name for SNI and certificate verification.
-        hostname: Option<String>,
-        /// The CA certificates to verify with, as PEM; `None` accepts every certificate, as
-        /// ingress-nginx does.
-        ca_pem: Option<String>,
-    },
+    /// TLS. Without settings every certificate is accepted, as ingress-nginx does.
+    Https(Option<BackendTls>),
+}
+
+/// How the proxy and the endpoints of a backend authenticate each other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendTls {
+    /// The name for SNI. The endpoint's certificate must have it, unless `alt_names` has entries.
+    pub hostname: String,
+    /// DNS names and URIs, of which the endpoint's certificate must have one.
+    pub alt_names: Vec<String>,
+    /// The CA certificates, as PEM.
+    pub ca_pem: String,
+    /// The certificate that the proxy presents.
+    pub client_certificate: Option<TlsCertificate>,
 }
 
 /// How the endpoint for a request is chosen.

@@ -1,13 +1,14 @@
 //! Starts the controllers of the gateway, the built-in implementation of Ingress and the Gateway
 //! API. They run on the leading master, install the Gateway API CRDs and the default classes, write
-//! the status of Ingresses, Gateways and routes, and record Events for Ingress settings that have
-//! no effect.
+//! the status of Ingresses, Gateways and routes, give Gateways their Services, and record Events
+//! for settings that have no effect.
 
 mod addresses;
 // Creates the Gateway API CRDs and the GatewayClass `kontiki`.
 mod definitions;
 mod events;
 mod gateway_class;
+mod gateway_services;
 mod gateway_status;
 mod ingress_class;
 mod ingress_status;
@@ -27,6 +28,7 @@ use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 use addresses::GatewayAddresses;
 use events::ProblemEventReporter;
+use gateway_services::GatewayServices;
 use gateway_status::GatewayStatusWriter;
 use ingress_status::ServedIngresses;
 
@@ -39,12 +41,14 @@ pub struct GatewayControllers;
 
 impl GatewayControllers {
     /// Starts the controllers, which run until the task group stops. The ports are the proxies'
-    /// HTTP and HTTPS ports for Ingresses.
+    /// HTTP and HTTPS ports for Ingresses. `has_pool` says whether Services of type LoadBalancer
+    /// get addresses of their own.
     ///
     /// # Errors
     /// The default certificate cannot be created.
     pub fn start(
         (http_port, https_port): (u16, u16),
+        has_pool: bool,
         api: &Arc<dyn Api>,
         informers: &SharedInformerFactory,
         clock: &Arc<dyn Clock>,
@@ -55,7 +59,7 @@ impl GatewayControllers {
         let roots = SharedInformerFactory::new(api.clone(), tasks.clone());
         let is_gateway_enabled = true;
         ingress_class::start(&roots, is_gateway_enabled, tasks);
-        gateway_class::start(&roots, clock, tasks);
+        gateway_class::start(has_pool, &roots, clock, tasks);
         let addresses = GatewayAddresses::watch(informers, tasks);
         let recorder = start_recorder(api, clock, tasks);
         let served_ingresses = ingress_status::start(
@@ -94,6 +98,7 @@ impl GatewayControllers {
                 status: GatewayStatusWriter {
                     client: client.clone(),
                     addresses: addresses.clone(),
+                    services: GatewayServices::new(client.clone()),
                     clock: clock.clone(),
                 },
             };
@@ -231,6 +236,7 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         GatewayControllers::start(
             (80, 443),
+            false,
             &api.api(),
             &api.informers(&tasks),
             &clock,
@@ -283,6 +289,7 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         GatewayControllers::start(
             (80, 443),
+            false,
             &api.api(),
             &api.informers(&tasks),
             &clock,
@@ -309,6 +316,7 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         GatewayControllers::start(
             (80, 443),
+            false,
             &api.api(),
             &api.informers(&tasks),
             &clock,
@@ -339,6 +347,14 @@ mod tests {
             })
         };
         api.wait_for(known::events(), "written", is_reported).await;
+        let names_the_class = |events: &[Value]| {
+            let mut events = events
+                .iter()
+                .filter(|e| e["reason"] == "IngressClassNotFound");
+            events.any(|e| e["involvedObject"]["name"] == "nginx")
+        };
+        api.wait_for(known::events(), "written", names_the_class)
+            .await;
 
         let annotations = json!({"kontiki.dev/granted-ports": "80,443"});
         let traefik = json!({

@@ -11,7 +11,7 @@ use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, ObjectRef};
 
 use crate::certificates;
-use crate::config::GatewayConfig;
+use crate::config::{GatewayConfig, SocketPort};
 use crate::plan::PlanOptions;
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
@@ -33,7 +33,7 @@ pub struct GatewayOptions {
 #[async_trait]
 pub trait ConfigReceiver: Send + Sync + 'static {
     /// Serves this configuration from now on. Returns the ports that cannot be bound.
-    async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16>;
+    async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort>;
 }
 
 /// The gateway of a node.
@@ -102,7 +102,7 @@ struct NodeObserver {
     /// Whether this observer has sent a configuration to the proxy yet.
     is_applied: bool,
     /// Ports that could not be bound. They are retried with the next change, and once a minute.
-    unbound_ports: BTreeSet<u16>,
+    unbound_ports: BTreeSet<SocketPort>,
 }
 
 #[async_trait]
@@ -113,7 +113,7 @@ impl PlanObserver for NodeObserver {
         }
         let started = tokio::time::Instant::now();
         let config = update.plan.config();
-        let ports: Vec<u16> = config.listeners.keys().copied().collect();
+        let ports: Vec<SocketPort> = config.listeners.keys().copied().collect();
         let unbound_ports = self.proxy.apply(config.clone()).await;
         tracing::debug!(hosts = config.hosts.len(), took = ?started.elapsed(), "the gateway configuration is applied");
         for port in unbound_ports.difference(&self.unbound_ports) {
@@ -122,7 +122,7 @@ impl PlanObserver for NodeObserver {
         let served = ports
             .into_iter()
             .filter(|port| !unbound_ports.contains(port));
-        let served: Vec<u16> = served.collect();
+        let served: Vec<SocketPort> = served.collect();
         let served = (!served.is_empty()).then(|| reserved_ports::format(served));
         self.ports_annotator.set(served);
         self.unbound_ports = unbound_ports;
@@ -140,8 +140,8 @@ impl PlanObserver for NodeObserver {
 }
 
 impl NodeObserver {
-    fn report_port_in_use(&self, port: u16) {
-        tracing::warn!(port, "a gateway port is in use by another process");
+    fn report_port_in_use(&self, port: SocketPort) {
+        tracing::warn!(%port, "a gateway port is in use by another process");
         let node_ref = ObjectRef::node(&self.node_name);
         let message =
             format!("the gateway cannot listen on port {port}, which is in use by another process");
@@ -169,8 +169,12 @@ mod tests {
 
     #[async_trait]
     impl ConfigReceiver for FakeProxy {
-        async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
-            let unbound_ports = config.listeners.keys().copied().filter(|port| *port == 443);
+        async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
+            let unbound_ports = config
+                .listeners
+                .keys()
+                .copied()
+                .filter(|port| port.number == 443);
             let unbound_ports = unbound_ports.collect();
             self.0.send_replace(Some(config));
             unbound_ports

@@ -7,18 +7,18 @@ pub mod backend_tls;
 pub mod condition;
 // The CustomResourceDefinitions of the Gateway API.
 pub mod definitions;
+pub mod gateways;
 pub mod listeners;
+mod references;
 pub mod routes;
-mod rules;
+pub mod rules;
 // The translated listeners and routes, indexed by hostname.
 pub mod state;
 
 use kontiki_api::Resource;
 use kontiki_api::interned;
 
-use crate::objects::GatewayObjects;
-use crate::views::ObjectName;
-use crate::views::gateway_api::{Reference, RouteKind};
+use crate::views::gateway_api::RouteKind;
 
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -44,6 +44,11 @@ pub fn gateway_classes() -> &'static Resource {
 /// The resource `gateways`.
 pub fn gateways() -> &'static Resource {
     resource("v1", "gateways", "Gateway", true)
+}
+
+/// The resource `listenersets`.
+pub fn listener_sets() -> &'static Resource {
+    resource("v1", "listenersets", "ListenerSet", true)
 }
 
 /// The resource `backendtlspolicies`.
@@ -73,31 +78,6 @@ fn resource(
         verbs: vec!["get", "list", "patch", "watch"],
         subresources: Vec::new(),
     })
-}
-
-/// Whether an object of this kind and namespace may refer to another one: it is in the same
-/// namespace, or a ReferenceGrant allows it.
-fn is_reference_permitted(
-    from: (&str, &str),
-    to: (&str, &ObjectName),
-    objects: &dyn GatewayObjects,
-) -> bool {
-    let ((from_kind, from_namespace), (to_kind, to)) = (from, to);
-    if from_namespace == to.namespace {
-        return true;
-    }
-    let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    let is_from = |r: &Reference| {
-        (&*text(&r.group), &*text(&r.kind)) == (GROUP, from_kind)
-            && text(&r.namespace) == from_namespace
-    };
-    let is_to = |r: &Reference| {
-        (&*text(&r.group), &*text(&r.kind)) == ("", to_kind)
-            && (r.name.is_empty() || r.name == to.name)
-    };
-    let grants = objects.reference_grants(&to.namespace);
-    let mut grants = grants.iter();
-    grants.any(|g| g.spec.from.iter().any(is_from) && g.spec.to.iter().any(is_to))
 }
 
 /// Whether `wider` matches `hostname`: `*.example.com` matches `www.example.com` and

@@ -23,8 +23,7 @@ use crate::backends::{BackendRef, PortRef};
 use crate::budget::{LENT_ROUTE_BYTES_MAX, text_bytes};
 use crate::certificates::{NamedCertificate, names_cover, secret_text};
 use crate::config::{
-    Filter, HeaderChanges, HttpRoute, PathMatch, Redirect, RequestMatch, TlsCertificate,
-    ValueMatch, WeightedBackend,
+    Filter, HttpRoute, PathMatch, Redirect, RequestMatch, TlsCertificate, WeightedBackend,
 };
 use crate::precedence::{Precedence, RankedRoute};
 use crate::problem::Problem;
@@ -181,18 +180,18 @@ impl IngressTranslation<'_> {
                     (hostname, path) => Some(Filter::Rewrite { hostname, path }),
                 };
                 host.routes
-                    .extend(self.routes(condition, rewrite, &path.backend));
+                    .push(self.route(condition, rewrite, &path.backend));
             }
             if let Some(root) = self.settings.app_root.clone() {
                 host.routes.extend(self.app_root_route(root));
             }
             if let Some(backend) = &spec.default_backend {
-                host.default_route = self.routes(PathMatch::default(), None, backend).pop();
+                host.default_route = Some(self.route(PathMatch::default(), None, backend));
             }
             self.add_host(&rule.host, &host);
         }
         if let (true, Some(backend)) = (spec.rules.is_empty(), &spec.default_backend) {
-            let fallback = self.routes(PathMatch::default(), None, backend).pop();
+            let fallback = Some(self.route(PathMatch::default(), None, backend));
             let host = IngressHost {
                 default_route: fallback,
                 ..IngressHost::default()
@@ -324,35 +323,16 @@ impl IngressTranslation<'_> {
         None
     }
 
-    /// The route for a path, preceded by a route for CORS preflight requests if CORS is enabled.
-    fn routes(
+    /// The route for a path.
+    fn route(
         &mut self,
         path: PathMatch,
         rewrite: Option<Filter>,
         backend: &IngressBackend,
-    ) -> Vec<IngressRoute> {
+    ) -> IngressRoute {
         self.route_count += 1;
         let mut filters = self.filters.clone();
-        let mut out = Vec::new();
-        if let Some(cors) = self.settings.cors.clone() {
-            let any = |name: &str| (name.to_owned(), ValueMatch::Regex(".*".into()));
-            let matches = RequestMatch {
-                path: path.clone(),
-                method: Some("OPTIONS".into()),
-                headers: vec![any("origin"), any("access-control-request-method")],
-                query: Vec::new(),
-            };
-            let changes = |set| {
-                Filter::ResponseHeaders(HeaderChanges {
-                    set,
-                    ..HeaderChanges::default()
-                })
-            };
-            let all_headers = [cors.headers.clone(), cors.preflight_headers].concat();
-            let preflight_filters = vec![changes(all_headers), Filter::Respond(204)];
-            out.push(self.route(matches, preflight_filters, Vec::new()));
-            filters.push(changes(cors.headers));
-        }
+        filters.extend(self.settings.cors.clone().map(Filter::Cors));
         let matches = RequestMatch {
             path,
             ..RequestMatch::default()
@@ -372,11 +352,10 @@ impl IngressTranslation<'_> {
             }
             filters.push(Filter::Respond(503));
         }
-        out.push(self.route(matches, filters, backends));
-        out
+        self.ranked_route(matches, filters, backends)
     }
 
-    fn route(
+    fn ranked_route(
         &self,
         matches: RequestMatch,
         filters: Vec<Filter>,
@@ -435,7 +414,7 @@ impl IngressTranslation<'_> {
             status: 302,
             ..Redirect::default()
         });
-        Some(self.route(matches, vec![redirect], Vec::new()))
+        Some(self.ranked_route(matches, vec![redirect], Vec::new()))
     }
 }
 

@@ -1,21 +1,28 @@
 //! The fields of Nodes that determine the addresses in the status of Ingresses and Gateways. No
 //! I/O.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::core_v1::NodeAddressType;
+use kontiki_api::host_claims::list_items;
+use kontiki_api::reserved_ports::GATEWAY_PORTS_ANNOTATION;
 use kontiki_api::well_known::{GATEWAY_NODE_ROLE_ANNOTATION, NODE_ROLE_LABEL_PREFIX};
 use kontiki_base::IpFamily;
 use kontiki_reconcile::views::NodeView;
 
-use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
+use crate::config::SocketPort;
 
 /// An address of a node, with the ports that its gateway serves.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NodeGatewayAddress {
+    /// The address for clients.
     pub(crate) ip: IpAddr,
-    pub(crate) ports: Vec<u16>,
+    pub(crate) ports: BTreeSet<SocketPort>,
+    /// The address for other nodes.
+    pub(crate) internal_ip: IpAddr,
+    pub(crate) node: String,
 }
 
 /// Whether the node has the role that an IngressClass or a GatewayClass asks for, if any.
@@ -40,8 +47,9 @@ pub(crate) fn roles(node: &NodeView) -> Vec<String> {
 /// The node's address for clients in each address family, with the ports that its gateway
 /// serves. Empty if the node is not ready or serves no ports.
 pub(crate) fn addresses_with_served_ports(node: &NodeView) -> Vec<NodeGatewayAddress> {
-    let ports = reserved_ports::in_annotation(&node.metadata, GATEWAY_PORTS_ANNOTATION);
-    let ports = Vec::from_iter(ports);
+    let annotation = node.metadata.annotations.get(GATEWAY_PORTS_ANNOTATION);
+    let ports = list_items(annotation.map_or("", String::as_str));
+    let ports = BTreeSet::from_iter(ports.filter_map(|p| SocketPort::try_from(p.to_owned()).ok()));
     if !node.is_ready()
         || node.is_excluded_from_load_balancers()
         || node.metadata.is_deleting()
@@ -50,18 +58,17 @@ pub(crate) fn addresses_with_served_ports(node: &NodeView) -> Vec<NodeGatewayAdd
         return Vec::new();
     }
     let address = |family: IpFamily| {
-        [NodeAddressType::ExternalIP, NodeAddressType::InternalIP]
-            .into_iter()
-            .find_map(|kind| {
+        let [external, internal] =
+            [NodeAddressType::ExternalIP, NodeAddressType::InternalIP].map(|kind| {
                 let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
                 all.find_map(|a| family.parse_in_family(&a.address))
-            })
-    };
-    let addresses = IpFamily::ALL.into_iter().filter_map(address);
-    addresses
-        .map(|ip| NodeGatewayAddress {
-            ip,
+            });
+        Some(NodeGatewayAddress {
+            ip: external.or(internal)?,
             ports: ports.clone(),
+            internal_ip: internal.or(external)?,
+            node: node.metadata.name.clone(),
         })
-        .collect()
+    };
+    IpFamily::ALL.into_iter().filter_map(address).collect()
 }

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use crate::views::gateway_api::{
-    BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteKind, RouteView,
+    BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,
+    RouteKind, RouteView,
 };
 use crate::views::{
     EndpointSliceView, IngressClassView, IngressView, NamespaceView, ObjectName,
@@ -29,6 +30,8 @@ pub trait GatewayObjects {
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>>;
     /// All Gateways.
     fn gateways(&self) -> Vec<Arc<GatewayView>>;
+    /// All ListenerSets.
+    fn listener_sets(&self) -> Vec<Arc<ListenerSetView>>;
     /// The routes of a kind.
     fn routes(&self, kind: RouteKind) -> Vec<Arc<RouteView>>;
     /// A route.
@@ -37,7 +40,7 @@ pub trait GatewayObjects {
     fn reference_grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>>;
     /// The BackendTLSPolicies of a namespace; all of them for an empty name.
     fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>>;
-    /// A ConfigMap that a BackendTLSPolicy refers to.
+    /// A ConfigMap that a Gateway or a BackendTLSPolicy refers to.
     fn config_map(&self, name: &ObjectName) -> ReferencedObjectState;
     /// A Namespace.
     fn namespace(&self, name: &str) -> Option<Arc<NamespaceView>>;

@@ -9,6 +9,8 @@ pub(crate) mod fake;
 #[cfg(test)]
 mod gateway_tests;
 #[cfg(test)]
+mod listener_tests;
+#[cfg(test)]
 mod tenant_tests;
 #[cfg(test)]
 mod tests;
@@ -24,7 +26,9 @@ use kontiki_base::budget::NamespaceBudgets;
 
 use crate::backends::{BackendRef, PortRef};
 use crate::budget::{self, BUDGET, SERVICE_ENDPOINTS_MAX};
-use crate::config::{GatewayBackend, GatewayConfig, ListenerProtocol, TlsCertificate};
+use crate::config::{
+    GatewayBackend, GatewayConfig, ListenerProtocol, ProxyListener, SocketPort, TlsCertificate,
+};
 use crate::gateway_api::listeners::Listeners;
 use crate::gateway_api::state::{GatewayState, RouteId, covering_wildcards};
 use crate::gateway_api::{backend_tls, routes};
@@ -49,7 +53,7 @@ pub enum GatewayObjectChange {
     Endpoints(ObjectName),
     /// A Secret.
     Secret(ObjectName),
-    /// A GatewayClass, a Gateway or a ReferenceGrant.
+    /// A GatewayClass, a Gateway, a Gateway's Service, a ListenerSet or a ReferenceGrant.
     GatewaysOrGrants,
     /// A Namespace or its labels.
     Namespaces,
@@ -96,7 +100,8 @@ pub struct GatewayPlan {
     gateway_api_state: GatewayState,
     /// The Ingresses that contribute to each hostname.
     ingresses_by_host: BTreeMap<String, BTreeSet<ObjectName>>,
-    referenced_config_maps: BTreeSet<ObjectName>,
+    /// The ConfigMaps of BackendTLSPolicies.
+    policy_config_maps: BTreeSet<ObjectName>,
     /// How many objects use each backend.
     backend_ref_counts: BTreeMap<BackendRef, usize>,
     /// The Services that have gained or lost a backend in the current update.
@@ -117,7 +122,7 @@ impl GatewayPlan {
             ingresses: BTreeMap::new(),
             gateway_api_state: GatewayState::default(),
             ingresses_by_host: BTreeMap::new(),
-            referenced_config_maps: BTreeSet::new(),
+            policy_config_maps: BTreeSet::new(),
             backend_ref_counts: BTreeMap::new(),
             services_with_other_backends: BTreeSet::new(),
             ingress_budgets: NamespaceBudgets::new(BUDGET),
@@ -135,13 +140,13 @@ impl GatewayPlan {
     /// The Secrets that the objects refer to.
     pub fn secrets(&self) -> BTreeSet<ObjectName> {
         let all = self.ingresses.values().flat_map(|i| &i.secrets);
-        let listener_secrets = &self.gateway_api_state.listeners().secrets;
+        let listener_secrets = &self.gateway_api_state.listeners().referenced.secrets;
         all.chain(listener_secrets).cloned().collect()
     }
 
     /// The ConfigMaps that the objects refer to.
-    pub fn referenced_config_maps(&self) -> &BTreeSet<ObjectName> {
-        &self.referenced_config_maps
+    pub fn referenced_config_maps(&self) -> BTreeSet<ObjectName> {
+        &self.policy_config_maps | &self.gateway_api_state.listeners().referenced.config_maps
     }
 
     /// Whether there is nothing to serve.
@@ -243,8 +248,7 @@ impl GatewayPlan {
                     services.insert(name.clone());
                 }
                 GatewayObjectChange::TlsPolicies | GatewayObjectChange::ConfigMap(_) => {
-                    self.referenced_config_maps =
-                        backend_tls::config_maps(&objects.tls_policies(""));
+                    self.policy_config_maps = backend_tls::config_maps(&objects.tls_policies(""));
                     services.extend(self.backend_ref_counts.keys().map(|b| b.service.clone()));
                 }
                 _ => {}
@@ -301,20 +305,28 @@ impl GatewayPlan {
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) {
-        let secrets = &self.gateway_api_state.listeners().secrets;
+        let listeners = self.gateway_api_state.listeners();
         let affects_listeners = |change: &GatewayObjectChange| match change {
-            GatewayObjectChange::GatewaysOrGrants => true,
-            GatewayObjectChange::TimeElapsed => !secrets.is_empty(),
-            GatewayObjectChange::Secret(name) => secrets.contains(name),
+            GatewayObjectChange::TimeElapsed => !listeners.referenced.secrets.is_empty(),
+            GatewayObjectChange::Secret(name) => listeners.referenced.secrets.contains(name),
+            GatewayObjectChange::ConfigMap(name) => listeners.referenced.config_maps.contains(name),
             _ => false,
         };
         // ReferenceGrants and Namespaces affect routes even if no listener has changed.
         let mut are_all_routes_affected = changes.contains(&GatewayObjectChange::GatewaysOrGrants)
             || (changes.contains(&GatewayObjectChange::Namespaces)
-                && self.gateway_api_state.listeners().uses_namespace_selector());
-        if are_ports_changed || changes.iter().any(affects_listeners) {
+                && listeners.uses_namespace_selector);
+        if are_ports_changed || are_all_routes_affected || changes.iter().any(affects_listeners) {
             let listeners = Listeners::validate(objects, &self.ingress_ports(), now);
-            are_all_routes_affected |= self.gateway_api_state.set_listeners(listeners, hosts);
+            if self.gateway_api_state.set_listeners(listeners, hosts) {
+                are_all_routes_affected = true;
+                // The certificate of a Gateway may have been renewed.
+                let backends = self.backend_ref_counts.keys();
+                let services = backends
+                    .filter(|b| b.tls_client.is_some())
+                    .map(|b| b.service.clone());
+                self.services_with_other_backends.extend(services);
+            }
         }
         let mut affected_routes: BTreeSet<RouteId> = BTreeSet::new();
         for change in changes {
@@ -472,7 +484,15 @@ impl GatewayPlan {
         let new = match backend_tls::for_backend(backend, service.as_deref(), objects) {
             // A backend with an invalid TLS policy cannot be verified, so it gets no requests.
             Some(Err(_)) => GatewayBackend::default(),
-            Some(Ok(tls)) => backend.resolve(service.as_deref(), slices, Some(&tls)),
+            Some(Ok(mut tls)) => {
+                let gateways = &self.gateway_api_state.listeners().gateways;
+                let gateway = backend
+                    .tls_client
+                    .as_ref()
+                    .and_then(|name| gateways.get(name));
+                tls.client_certificate = gateway.and_then(|g| g.client_certificate.clone()?.ok());
+                backend.resolve(service.as_deref(), slices, Some(tls))
+            }
             None => backend.resolve(service.as_deref(), slices, None),
         };
         let name = backend.name();
@@ -510,14 +530,14 @@ impl GatewayPlan {
     }
 
     /// The ports of Ingresses, if there are any.
-    fn ingress_ports(&self) -> BTreeMap<u16, ListenerProtocol> {
+    fn ingress_ports(&self) -> BTreeMap<SocketPort, ProxyListener> {
         if self.ingresses.is_empty() {
             return BTreeMap::new();
         }
         let (http, https) = (self.options.http_port, self.options.https_port);
         [
-            (http, ListenerProtocol::Http),
-            (https, ListenerProtocol::Tls),
+            ListenerProtocol::Http.listener(http),
+            ListenerProtocol::Tls.listener(https),
         ]
         .into()
     }

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use futures::future::{join, join_all};
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
+use kontiki_api::well_known::{GATEWAY_CONTROLLER_NAME, GATEWAY_SERVICE_LABEL};
 use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::views::NodeView;
@@ -26,7 +26,8 @@ use crate::objects::GatewayObjects;
 use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions};
 use crate::referenced_objects::ReferencedObjects;
 use crate::views::gateway_api::{
-    BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteKind, RouteView,
+    BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,
+    RouteKind, RouteView,
 };
 use crate::views::{
     EndpointSliceView, IngressClassView, IngressView, NamespaceView, ObjectName,
@@ -114,10 +115,18 @@ pub(crate) struct CachedObjects {
     slices: Informer<EndpointSliceView>,
     namespaces: Informer<NamespaceView>,
     grants: Informer<ReferenceGrantView>,
+    listener_sets: Informer<ListenerSetView>,
     routes: BTreeMap<RouteKind, Informer<RouteView>>,
     tls_policies: Informer<BackendTlsPolicyView>,
     secrets: ReferencedObjects,
     config_maps: ReferencedObjects,
+}
+
+impl CachedObjects {
+    /// Whether the ListenerSets have been listed. The plan does not wait for that for long.
+    pub(crate) fn has_synced_listener_sets(&self) -> bool {
+        self.listener_sets.has_synced()
+    }
 }
 
 impl GatewayObjects for CachedObjects {
@@ -127,6 +136,10 @@ impl GatewayObjects for CachedObjects {
 
     fn gateways(&self) -> Vec<Arc<GatewayView>> {
         self.roots.gateways.list()
+    }
+
+    fn listener_sets(&self) -> Vec<Arc<ListenerSetView>> {
+        self.listener_sets.list()
     }
 
     fn routes(&self, kind: RouteKind) -> Vec<Arc<RouteView>> {
@@ -197,6 +210,14 @@ pub(crate) struct PlanUpdater {
 /// Whether an event is an update in which the part that `is_same` compares has not changed.
 fn is_unchanged<V>(event: &InformerEvent<V>, is_same: impl Fn(&V, &V) -> bool) -> bool {
     matches!(event, InformerEvent::Updated { old, new } if is_same(old, new))
+}
+
+/// The change of a Service that gives a Gateway its address, or of one of its EndpointSlices.
+fn of_gateway_service<V: View>(event: &InformerEvent<V>) -> Option<GatewayObjectChange> {
+    let has_label = |object: &V| object.metadata().labels.contains_key(GATEWAY_SERVICE_LABEL);
+    let is_own = has_label(event.object())
+        || event.changes(has_label) && matches!(event, InformerEvent::Updated { .. });
+    is_own.then_some(GatewayObjectChange::GatewaysOrGrants)
 }
 
 /// Waits briefly for a resource whose CRD may be missing. The informer picks up its objects
@@ -328,7 +349,9 @@ impl PlanUpdater {
             let name = ObjectName::of(&e.object().metadata);
             (!is_same).then_some(GatewayObjectChange::Service(name))
         });
+        self.track_changes(&services, of_gateway_service);
         let slices = self.informers.endpoint_slices(Selection::default(), tasks);
+        self.track_changes(&slices, of_gateway_service);
         self.track_changes(&slices, |e| {
             let is_same = is_unchanged(e, |old, new| {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
@@ -357,6 +380,9 @@ impl PlanUpdater {
             self.watch::<ReferenceGrantView>(gateway_api::reference_grants(), factory, |_| {
                 Some(GatewayObjectChange::GatewaysOrGrants)
             });
+        let listener_sets = self.watch(gateway_api::listener_sets(), factory, |_| {
+            Some(GatewayObjectChange::GatewaysOrGrants)
+        });
         let resource = gateway_api::backend_tls_policies();
         let tls_policies = self.watch::<BackendTlsPolicyView>(resource, factory, |_| {
             Some(GatewayObjectChange::TlsPolicies)
@@ -374,6 +400,7 @@ impl PlanUpdater {
             slices.wait_for_sync(),
             namespaces.wait_for_sync(),
             wait_for_sync_with_timeout(&grants),
+            wait_for_sync_with_timeout(&listener_sets),
             wait_for_sync_with_timeout(&tls_policies),
             join_all(
                 routes
@@ -391,6 +418,7 @@ impl PlanUpdater {
             slices,
             namespaces,
             grants,
+            listener_sets,
             routes: routes.into(),
             tls_policies,
             secrets: referenced(known::secrets(), GatewayObjectChange::Secret),
@@ -421,7 +449,7 @@ impl PlanUpdater {
             let (secrets, config_maps) = (&mut objects.secrets, &mut objects.config_maps);
             let mut newly_read = secrets.set_tracked_and_read_new(&plan.secrets()).await;
             let names = plan.referenced_config_maps();
-            newly_read.extend(config_maps.set_tracked_and_read_new(names).await);
+            newly_read.extend(config_maps.set_tracked_and_read_new(&names).await);
             if !newly_read.is_empty() {
                 is_changed |= plan.update(&newly_read, &objects, self.clock.now());
             }

@@ -20,6 +20,7 @@ mod client_tls;
 mod connections;
 // The connection over which the node agent configures the proxy process.
 pub(crate) mod control;
+mod cors;
 mod datagrams;
 mod filters;
 mod forward;
@@ -57,7 +58,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::config::{HostKey, ListenerProtocol};
+use crate::config::{HostKey, ProxyListener, SocketPort};
 use backends::{Backends, SharedBackend, WeightedChoice};
 use changes::ProxyConfigChange;
 use hosts::{HostTable, ProxyVirtualHost};
@@ -72,14 +73,14 @@ pub struct Proxy {
     shared: Arc<ProxyState>,
     runtime: Handle,
     changed_hosts: Mutex<Vec<(HostKey, Option<Arc<ProxyVirtualHost>>)>>,
-    listeners: Mutex<HashMap<u16, CancellationToken>>,
+    listeners: Mutex<HashMap<SocketPort, CancellationToken>>,
 }
 
 /// The state that all connections share.
 #[derive(Debug)]
 struct ProxyState {
     hosts: RwLock<HostTable>,
-    tcp_udp_backends_by_port: RwLock<HashMap<u16, WeightedChoice<Arc<SharedBackend>>>>,
+    tcp_udp_backends_by_port: RwLock<HashMap<SocketPort, WeightedChoice<Arc<SharedBackend>>>>,
     backends: Backends,
     tls: ServerTls,
     trusted_proxies: TrustedProxies,
@@ -172,9 +173,9 @@ impl Proxy {
                     None => streams.remove(&port),
                 };
             }
-            ProxyConfigChange::Listen { port, protocol } => {
+            ProxyConfigChange::Listen { port, listener } => {
                 let socket = socket.ok_or(std::io::ErrorKind::NotConnected)?;
-                let closed = self.listen(port, protocol, socket)?;
+                let closed = self.listen(port, listener, socket)?;
                 if let Some(earlier) = self.listeners.lock().insert(port, closed) {
                     earlier.cancel();
                 }
@@ -190,17 +191,17 @@ impl Proxy {
 
     fn listen(
         &self,
-        port: u16,
-        protocol: ListenerProtocol,
+        port: SocketPort,
+        settings: ProxyListener,
         socket: OwnedFd,
     ) -> std::io::Result<CancellationToken> {
         let _runtime = self.runtime.enter();
         let closed = self.shared.draining.child_token();
         let (shared, token) = (self.shared.clone(), closed.clone());
-        if protocol == ListenerProtocol::Udp {
+        if port.is_udp {
             let socket = UdpSocket::from(socket);
             socket.set_nonblocking(true)?;
-            let socket = tokio::net::UdpSocket::from_std(socket)?;
+            let socket = datagrams::ListenerSocket::new(socket)?;
             self.shared.tasks.spawn_transient(
                 "UDP listener",
                 datagrams::serve(shared, socket, port, token),
@@ -211,7 +212,7 @@ impl Proxy {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             self.shared.tasks.spawn_transient(
                 "listener",
-                listener::accept(shared, listener, port, protocol, token),
+                listener::accept(shared, listener, port.number, settings, token),
             );
         }
         Ok(closed)

@@ -24,7 +24,7 @@ use kontiki_host::pid_file::Predecessor;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::config::{GatewayConfig, ListenerProtocol};
+use crate::config::{GatewayConfig, ProxyListener, SocketPort};
 use crate::gateway::ConfigReceiver;
 use crate::proxy::TrustedProxies;
 use crate::proxy::changes::{ProxyConfigChange, difference};
@@ -105,7 +105,7 @@ pub struct GatewayProxy {
 #[derive(Debug)]
 struct ApplyRequest {
     config: GatewayConfig,
-    reply: oneshot::Sender<BTreeSet<u16>>,
+    reply: oneshot::Sender<BTreeSet<SocketPort>>,
 }
 
 impl GatewayProxy {
@@ -132,7 +132,7 @@ impl GatewayProxy {
 
     /// Applies a configuration, and returns once it is active. Returns the ports that cannot be
     /// bound because another program uses them; each call retries them.
-    pub async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
+    pub async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
         let (reply, unbound_ports) = oneshot::channel();
         // Sending and receiving fail only when the tasks have stopped.
         let _ = self.requests.send(ApplyRequest { config, reply }).await;
@@ -149,16 +149,9 @@ impl GatewayProxy {
 
 #[async_trait]
 impl ConfigReceiver for GatewayProxy {
-    async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
+    async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
         GatewayProxy::apply(self, config).await
     }
-}
-
-/// Identifies a listener socket. A TCP and a UDP socket can have the same port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct ListenerSocketKey {
-    port: u16,
-    is_udp: bool,
 }
 
 /// Changes of listeners.
@@ -167,19 +160,19 @@ struct ListenerChanges {
     closed: Vec<ProxyConfigChange>,
     opened: Vec<(ProxyConfigChange, Arc<OwnedFd>)>,
     /// Ports that cannot be bound.
-    unbound_ports: BTreeSet<u16>,
+    unbound_ports: BTreeSet<SocketPort>,
 }
 
 struct Supervisor {
     options: GatewayProxyOptions,
     config: GatewayConfig,
-    sockets: BTreeMap<u16, Arc<OwnedFd>>,
+    sockets: BTreeMap<SocketPort, Arc<OwnedFd>>,
     process: Option<ProxyProcess>,
     /// The proxy process that an earlier agent process has started. It serves until this
     /// supervisor's own process takes over.
     predecessor: Option<Predecessor>,
     /// The predecessor's listener sockets.
-    inherited_sockets: HashMap<ListenerSocketKey, OwnedFd>,
+    inherited_sockets: HashMap<SocketPort, OwnedFd>,
     started_at: Instant,
     backoff: Backoff,
     restart_at: Option<Instant>,
@@ -228,7 +221,7 @@ impl Supervisor {
     }
 
     /// Changes the configuration. Returns the ports that cannot be bound.
-    fn apply(&mut self, config: GatewayConfig) -> BTreeSet<u16> {
+    fn apply(&mut self, config: GatewayConfig) -> BTreeSet<SocketPort> {
         let ListenerChanges {
             closed,
             opened,
@@ -268,63 +261,41 @@ impl Supervisor {
     }
 
     /// Binds and closes ports.
-    fn change_listeners(&mut self, listeners: &BTreeMap<u16, ListenerProtocol>) -> ListenerChanges {
-        let old = &self.config.listeners;
-        let is_udp = |protocol: Option<&ListenerProtocol>| protocol == Some(&ListenerProtocol::Udp);
-        let closed: Vec<u16> = self
-            .sockets
-            .keys()
-            .copied()
-            .filter(|port| !listeners.contains_key(port))
-            .collect();
+    fn change_listeners(
+        &mut self,
+        listeners: &BTreeMap<SocketPort, ProxyListener>,
+    ) -> ListenerChanges {
         let mut changes = ListenerChanges::default();
-        for (port, protocol) in listeners {
-            let bound = self.sockets.get(port);
-            if bound.is_some() && old.get(port) == Some(protocol) {
-                continue;
-            }
-            // The same TCP socket can serve any TCP-based protocol.
-            let reusable = bound
-                .filter(|_| is_udp(old.get(port)) == is_udp(Some(protocol)))
-                .cloned();
-            let inherited = &mut self.inherited_sockets;
-            let key = ListenerSocketKey {
-                port: *port,
-                is_udp: is_udp(Some(protocol)),
+        let closed = self
+            .sockets
+            .extract_if(.., |port, _| !listeners.contains_key(port));
+        changes.closed = closed
+            .map(|(port, _)| ProxyConfigChange::Close { port })
+            .collect();
+        for (&port, &listener) in listeners {
+            let socket = match self.sockets.get(&port) {
+                Some(_) if self.config.listeners.get(&port) == Some(&listener) => continue,
+                // The same TCP socket can serve any TCP-based protocol.
+                Some(socket) => Ok(socket.clone()),
+                None => {
+                    let inherited = self.inherited_sockets.remove(&port);
+                    inherited
+                        .map_or_else(|| sockets::bind(port), Ok)
+                        .map(Arc::new)
+                }
             };
-            let bind = || match inherited.remove(&key) {
-                Some(socket) => Ok(Arc::new(socket)),
-                None => sockets::bind(*port, *protocol).map(Arc::new),
-            };
-            match reusable.map_or_else(bind, Ok) {
+            match socket {
                 Ok(socket) => {
-                    self.sockets.insert(*port, socket.clone());
-                    let change = ProxyConfigChange::Listen {
-                        port: *port,
-                        protocol: *protocol,
-                    };
+                    self.sockets.insert(port, socket.clone());
+                    let change = ProxyConfigChange::Listen { port, listener };
                     changes.opened.push((change, socket));
                 }
                 Err(error) => {
-                    tracing::debug!(
-                        port,
-                        error = error_chain(&error),
-                        "a port of the gateway cannot be bound"
-                    );
-                    // The port may have changed between TCP and UDP, and the process still has the
-                    // old socket.
-                    if self.sockets.remove(port).is_some() {
-                        changes
-                            .closed
-                            .push(ProxyConfigChange::Close { port: *port });
-                    }
-                    changes.unbound_ports.insert(*port);
+                    let error = error_chain(&error);
+                    tracing::debug!(%port, error, "a port of the gateway cannot be bound");
+                    changes.unbound_ports.insert(port);
                 }
             }
-        }
-        for port in closed {
-            self.sockets.remove(&port);
-            changes.closed.push(ProxyConfigChange::Close { port });
         }
         changes
     }
@@ -332,8 +303,8 @@ impl Supervisor {
     fn start_process(&mut self) {
         self.started_at = Instant::now();
         let listeners = self.sockets.iter().filter_map(|(&port, socket)| {
-            let protocol = *self.config.listeners.get(&port)?;
-            Some((ProxyConfigChange::Listen { port, protocol }, socket.clone()))
+            let listener = *self.config.listeners.get(&port)?;
+            Some((ProxyConfigChange::Listen { port, listener }, socket.clone()))
         });
         let listeners: Vec<_> = listeners.collect();
         let changes = difference(&GatewayConfig::default(), &self.config);
@@ -364,6 +335,7 @@ mod tests {
     use std::net::{TcpListener, UdpSocket};
 
     use super::*;
+    use crate::config::ListenerProtocol;
 
     #[test]
     fn the_old_listener_closes_when_the_new_protocol_cannot_be_bound() {
@@ -372,15 +344,11 @@ mod tests {
         let taken = UdpSocket::bind("0.0.0.0:0").expect("bound");
         let port = taken.local_addr().expect("an address").port();
         let old_socket = OwnedFd::from(TcpListener::bind("127.0.0.1:0").expect("bound"));
-        supervisor.sockets.insert(port, Arc::new(old_socket));
-        supervisor
-            .config
-            .listeners
-            .insert(port, ListenerProtocol::Tcp);
-        let changes = supervisor.change_listeners(&BTreeMap::from([(port, ListenerProtocol::Udp)]));
-        assert_eq!(changes.unbound_ports, BTreeSet::from([port]));
-        assert!(
-            matches!(changes.closed[..], [ProxyConfigChange::Close { port: closed }] if closed == port)
-        );
+        let [tcp, udp] = [ListenerProtocol::Tcp, ListenerProtocol::Udp].map(|p| p.listener(port));
+        supervisor.sockets.insert(tcp.0, Arc::new(old_socket));
+        supervisor.config.listeners.extend([tcp]);
+        let changes = supervisor.change_listeners(&BTreeMap::from([udp]));
+        assert_eq!(changes.unbound_ports, BTreeSet::from([udp.0]));
+        assert_eq!(changes.closed, [ProxyConfigChange::Close { port: tcp.0 }]);
     }
 }

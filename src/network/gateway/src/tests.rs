@@ -52,7 +52,7 @@ impl ProxyUnderTest {
         // `None`: no access log.
         let proxy = Proxy::new(None, proxies, &Tasks::default());
         let (socket, port) = if protocol == ListenerProtocol::Udp {
-            let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("bound");
+            let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("bound");
             let port = socket.local_addr().expect("an address").port();
             (OwnedFd::from(socket), port)
         } else {
@@ -60,7 +60,10 @@ impl ProxyUnderTest {
             let port = socket.local_addr().expect("an address").port();
             (OwnedFd::from(socket), port)
         };
-        let listen = ProxyConfigChange::Listen { port, protocol };
+        let listen = ProxyConfigChange::Listen {
+            port: protocol.port(port),
+            listener: protocol.listener(port).1,
+        };
         proxy.apply(listen, Some(socket)).expect("it listens");
         ProxyUnderTest {
             proxy,
@@ -92,6 +95,7 @@ impl ProxyUnderTest {
         self.update(|config| {
             let host = VirtualHost {
                 fallbacks: Vec::new(),
+                listener_hostname: None,
                 tls: None,
                 routes,
             };

@@ -160,12 +160,12 @@ impl Listener {
         let proxy = Proxy::new(Some(Box::new(std::io::sink())), trusted, &Tasks::default());
         let socket = std::net::TcpListener::bind(LOOPBACK).expect("a socket");
         let address = socket.local_addr().expect("an address");
-        let port = address.port();
-        let listen = ProxyConfigChange::Listen { port, protocol };
+        let (port, listener) = protocol.listener(address.port());
+        let listen = ProxyConfigChange::Listen { port, listener };
         proxy
             .apply(listen, Some(socket.into()))
             .expect("it listens");
-        for change in difference(&GatewayConfig::default(), &config(port, backend)) {
+        for change in difference(&GatewayConfig::default(), &config(port.number, backend)) {
             proxy.apply(change, None).expect("a valid change");
         }
         proxy.commit_host_changes();

@@ -74,8 +74,8 @@ impl GatewayAddresses {
         let mut all: Vec<_> = nodes
             .flat_map(|node| addresses_with_served_ports(node))
             .collect();
-        for NodeGatewayAddress { ip, ports } in &mut all {
-            ports.retain(|port| !taken.contains(&(*ip, *port)));
+        for NodeGatewayAddress { ip, ports, .. } in &mut all {
+            ports.retain(|port| !taken.contains(&(*ip, port.number)));
         }
         all
     }

@@ -1,13 +1,14 @@
-//! Records Kubernetes Events about the parts of Ingresses and routes that have no effect, and about
-//! unusable certificates of Gateways. Both come from the `GatewayPlan`, the translation of these
-//! objects into the proxy's configuration.
+//! Records Kubernetes Events about the parts of Ingresses, routes and listeners that have no
+//! effect. They come from the `GatewayPlan`, the translation of these objects into the proxy's
+//! configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 
-use crate::gateway_api::{gateways, route_resource};
+use crate::gateway_api::listeners::{ParentId, ParentKind};
+use crate::gateway_api::{gateways, listener_sets, route_resource};
 use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::{CachedObjects, ingresses};
@@ -19,8 +20,6 @@ pub(super) struct ProblemEventReporter {
     recorder: EventRecorder,
     /// By the plural of the resource, and the name.
     reported: BTreeMap<(&'static str, ObjectName), Vec<Problem>>,
-    /// The reported messages about certificates, with their Gateways.
-    reported_certificates: BTreeSet<(ObjectName, String)>,
 }
 
 impl ProblemEventReporter {
@@ -28,7 +27,6 @@ impl ProblemEventReporter {
         ProblemEventReporter {
             recorder,
             reported: BTreeMap::new(),
-            reported_certificates: BTreeSet::new(),
         }
     }
 
@@ -62,28 +60,34 @@ impl ProblemEventReporter {
                 report(route_resource(id.0), &route.metadata, problems);
             }
         }
+        let mut of_listeners = listener_problems(plan);
+        let mut report_listeners = |kind, resource, metadata: &ObjectMeta| {
+            if let Some(problems) = of_listeners.remove(&(kind, ObjectName::of(metadata))) {
+                report(resource, metadata, problems);
+            }
+        };
+        for gateway in objects.gateways() {
+            report_listeners(ParentKind::Gateway, gateways(), &gateway.metadata);
+        }
+        for set in objects.listener_sets() {
+            report_listeners(ParentKind::ListenerSet, listener_sets(), &set.metadata);
+        }
         self.reported = current;
-        self.report_certificates(plan, objects);
     }
+}
 
-    /// Writes events about the listeners whose certificate has become unusable.
-    fn report_certificates(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
-        let mut current = BTreeSet::new();
-        for listener in &plan.gateway_api_state().listeners().all {
-            let mut conditions = listener.conditions.iter();
-            if let Some(invalid) = conditions.find(|c| c.reason == "InvalidCertificateRef") {
-                let message = format!("listener {}: {}", listener.name, invalid.message);
-                current.insert((listener.gateway.clone(), message));
-            }
-        }
-        for (name, message) in current.difference(&self.reported_certificates) {
-            let mut all = objects.gateways().into_iter();
-            if let Some(gateway) = all.find(|g| ObjectName::of(&g.metadata) == *name) {
-                let object_ref = ObjectRef::new(gateways(), &gateway.metadata);
-                self.recorder
-                    .warning(object_ref, "InvalidCertificate", message.clone());
-            }
-        }
-        self.reported_certificates = current;
+/// The conflicts and unusable certificates of listeners, which can arise long after their creation.
+fn listener_problems(plan: &GatewayPlan) -> BTreeMap<ParentId, Vec<Problem>> {
+    let mut problems: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for listener in &plan.gateway_api_state().listeners().all {
+        let (reason, condition) = match (listener.conflict(), &listener.unresolved_ref) {
+            (Some(conflict), _) => (conflict.reason, conflict),
+            (None, Some(c)) if c.reason.ends_with("CertificateRef") => ("InvalidCertificate", c),
+            _ => continue,
+        };
+        let message = format!("listener {}: {}", listener.name, condition.message);
+        let of_parent = problems.entry(listener.parent.clone()).or_default();
+        of_parent.push(Problem::new(reason, message));
     }
+    problems
 }

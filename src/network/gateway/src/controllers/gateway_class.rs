@@ -1,4 +1,4 @@
-//! Sets the `Accepted` condition on the GatewayClasses whose `controllerName` is this gateway's.
+//! Writes the status of the GatewayClasses whose `controllerName` is this gateway's.
 
 use std::sync::Arc;
 
@@ -13,18 +13,46 @@ use kontiki_reconcile::{
 };
 
 use super::{COMPONENT, patch_status};
-use crate::gateway_api::condition::Condition;
+use crate::gateway_api::condition::conditions_to_json;
 use crate::gateway_api::gateway_classes;
+use crate::gateway_api::gateways::class_conditions;
 use crate::views::gateway_api::GatewayClassView;
+
+/// The features of the Gateway API that the gateway implements, in the ascending order that the
+/// specification requires. The conformance suite runs the tests of these.
+const FEATURES: &str = "\
+    BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
+    GatewayAddressEmpty GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation \
+    GatewayFrontendClientCertificateValidationInsecureFallback GatewayHTTPListenerIsolation \
+    GatewayHTTPSListenerDetectMisdirectedRequests GatewayInfrastructurePropagation GatewayPort8080 \
+    GatewayStaticAddresses HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode \
+    HTTPRoute308RedirectStatusCode HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket \
+    HTTPRouteBackendRequestHeaderModification HTTPRouteBackendTimeout HTTPRouteCORS \
+    HTTPRouteDestinationPortMatching HTTPRouteHostRewrite HTTPRouteMethodMatching \
+    HTTPRouteNamedRouteRule HTTPRouteParentRefPort HTTPRoutePathRedirect HTTPRoutePathRewrite \
+    HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror \
+    HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout \
+    HTTPRouteResponseHeaderModification HTTPRouteRetry HTTPRouteRetryConnectionError \
+    HTTPRouteSchemeRedirect ListenerSet ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed \
+    TLSRouteModeTerminate UDPRoute";
+/// The features that need a Service for each Gateway.
+const FEATURES_OF_OWN_ADDRESSES: [&str; 2] =
+    ["GatewayInfrastructurePropagation", "GatewayStaticAddresses"];
 
 struct ClassController {
     classes: Informer<GatewayClassView>,
+    has_pool: bool,
     client: Client,
     clock: Arc<dyn Clock>,
 }
 
-/// Starts the controller.
-pub(super) fn start(informers: &SharedInformerFactory, clock: &Arc<dyn Clock>, tasks: &Tasks) {
+/// Starts the controller, in a cluster with or without an address pool.
+pub(super) fn start(
+    has_pool: bool,
+    informers: &SharedInformerFactory,
+    clock: &Arc<dyn Clock>,
+    tasks: &Tasks,
+) {
     let queue: WorkQueue<String> = WorkQueue::default();
     let classes =
         informers.get::<GatewayClassView>(gateway_classes(), Selection::default(), tasks.token());
@@ -36,6 +64,7 @@ pub(super) fn start(informers: &SharedInformerFactory, clock: &Arc<dyn Clock>, t
     });
     let controller = ClassController {
         classes,
+        has_pool,
         // `COMPONENT` is the field manager.
         client: Client::new(informers.api().clone(), COMPONENT),
         clock: clock.clone(),
@@ -58,17 +87,22 @@ impl Reconciler<String> for ClassController {
         };
         let meta = &class.metadata;
         let current = list(&class.status, &["conditions"]);
-        // The type and the reason. `to_json` keeps the `lastTransitionTime` of `current` if the
-        // status is unchanged.
-        let accepted = Condition::new_true("Accepted", "Accepted");
-        let accepted = accepted.to_json(current, meta.generation, self.clock.now());
-        if current.contains(&accepted) {
+        let own = class_conditions(&class, self.has_pool);
+        let [_, own_addresses] = &own;
+        let features = FEATURES.split(' ');
+        let features =
+            features.filter(|f| own_addresses.is_true || !FEATURES_OF_OWN_ADDRESSES.contains(f));
+        let features: Value = features.map(|name| json!({"name": name})).collect();
+        // Other controllers may own conditions of other types.
+        let others = current
+            .iter()
+            .filter(|c| !own.iter().any(|o| o.kind == text(c, &["type"])));
+        let mut conditions = conditions_to_json(&own, current, meta.generation, self.clock.now());
+        conditions.extend(others.cloned());
+        if conditions == current && class.status["supportedFeatures"] == features {
             return Ok(Action::AwaitChange);
         }
-        // Other controllers may own conditions of other types.
-        let others = current.iter().filter(|c| text(c, &["type"]) != "Accepted");
-        let conditions: Vec<Value> = others.cloned().chain([accepted]).collect();
-        let status = json!({"conditions": conditions});
+        let status = json!({"conditions": conditions, "supportedFeatures": features});
         if_exists(patch_status(&self.client, gateway_classes(), meta, status).await)?;
         Ok(Action::AwaitChange)
     }

@@ -1,9 +1,10 @@
-//! Writes the status of Gateways, routes and BackendTLSPolicies to the API. It is derived from the
-//! `GatewayPlan`, the translation of these objects into the proxy's configuration, and from the
-//! addresses and ports of the nodes.
+//! Writes the status of Gateways, ListenerSets, routes and BackendTLSPolicies to the API. It is
+//! derived from the `GatewayPlan`, the translation of these objects into the proxy's configuration,
+//! and from the addresses and ports of the nodes.
+
+mod addresses;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -14,50 +15,109 @@ use kontiki_json::{Value, json};
 use kontiki_reconcile::Client;
 
 use super::addresses::GatewayAddresses;
+use super::gateway_services::GatewayServices;
 use super::patch_status;
 use crate::gateway_api::condition::{Condition, conditions_to_json, replace_own_statuses};
-use crate::gateway_api::listeners::Listener;
+use crate::gateway_api::gateways::{ServedGateway, own_service};
+use crate::gateway_api::listeners::{Listener, ParentId, ParentKind};
 use crate::gateway_api::routes::RoutePlan;
-use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
-use crate::node::NodeGatewayAddress;
+use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways, listener_sets};
 use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::CachedObjects;
 use crate::views::ObjectName;
-use crate::views::gateway_api::{BackendTlsPolicyView, GatewayView, RouteKind};
+use crate::views::gateway_api::{BackendTlsPolicyView, ClientValidation, GatewayView, RouteKind};
+use addresses::Reachability;
 
-/// The maximum number of addresses that the schema allows in the status of a Gateway.
-const ADDRESSES_MAX: usize = 16;
 /// The maximum number of Gateways that the schema allows in the status of a policy.
 const ANCESTORS_MAX: usize = 16;
 
 pub(super) struct GatewayStatusWriter {
     pub(super) client: Client,
     pub(super) addresses: GatewayAddresses,
+    pub(super) services: GatewayServices,
     pub(super) clock: Arc<dyn Clock>,
 }
 
 impl GatewayStatusWriter {
+    /// Writes the Services and the status of the Gateways. Returns those that are programmed.
+    async fn write_gateways(
+        &mut self,
+        plan: &GatewayPlan,
+        objects: &CachedObjects,
+    ) -> BTreeSet<ObjectName> {
+        let listeners = plan.gateway_api_state().listeners();
+        // Without the Nodes, a new leader would take all endpoints from the Services.
+        self.addresses.wait_for_sync().await;
+        self.services.retain(listeners);
+        let classes = objects.gateway_classes();
+        let by_name = classes
+            .iter()
+            .map(|c| (&c.metadata.name, (c, self.addresses.of_class(&c.metadata))));
+        let by_name = BTreeMap::from_iter(by_name);
+        let mut programmed = BTreeSet::new();
+        for gateway in objects.gateways() {
+            let Some((class, nodes)) = by_name.get(&gateway.spec.gateway_class_name) else {
+                continue;
+            };
+            let synced = self
+                .services
+                .sync((&gateway, class), listeners, nodes, objects)
+                .await;
+            let name = ObjectName::of(&gateway.metadata);
+            let Some(served) = listeners.gateways.get(&name) else {
+                continue;
+            };
+            let all = Vec::from_iter(listeners.all.iter().filter(|l| l.gateway == name));
+            let reachability = if served.has_own_address {
+                let service = own_service(&name, objects);
+                Reachability::by_service(&gateway, &all, nodes, service.as_deref(), synced.err())
+            } else {
+                Reachability::by_nodes(&gateway, &all, nodes)
+            };
+            let conditions = gateway_conditions(&gateway, served, &all, reachability.obstacle);
+            if conditions
+                .iter()
+                .any(|c| c.kind == "Programmed" && c.is_true)
+            {
+                programmed.insert(name.clone());
+            }
+            let current = (&gateway.metadata, &gateway.status);
+            let parent = (ParentKind::Gateway, name);
+            let mut status = parent_status(&parent, current, &conditions, plan, self.clock.now());
+            let sets = all.iter().filter(|l| l.parent != parent && l.is_valid());
+            status["attachedListenerSets"] =
+                BTreeSet::from_iter(sets.map(|l| &l.parent)).len().into();
+            status["addresses"] = reachability.addresses.into();
+            self.patch_status_if_changed(gateways(), current.0, current.1, status)
+                .await;
+        }
+        programmed
+    }
+
     /// Updates the status of all objects to match `plan`, the translation of the objects that the
     /// nodes serve. Failed writes are retried after the next change, and once a minute.
-    pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
-        let now = self.clock.now();
-        let classes = objects.gateway_classes();
-        let by_class = classes
-            .iter()
-            .map(|c| (&c.metadata.name, self.addresses.of_class(&c.metadata)));
-        let by_class: BTreeMap<&String, Vec<NodeGatewayAddress>> = by_class.collect();
-        let served = &plan.gateway_api_state().listeners().gateway_names;
-        for gateway in objects.gateways() {
-            let meta = &gateway.metadata;
-            if served.contains(&ObjectName::of(meta)) {
-                let nodes = by_class
-                    .get(&gateway.spec.gateway_class_name)
-                    .map_or(&[][..], Vec::as_slice);
-                let status = gateway_status(&gateway, plan, nodes, now);
-                self.patch_status_if_changed(gateways(), meta, &gateway.status, status)
-                    .await;
-            }
+    pub(super) async fn write(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
+        let programmed = self.write_gateways(plan, objects).await;
+        let (listeners, now) = (plan.gateway_api_state().listeners(), self.clock.now());
+        for set in objects.listener_sets() {
+            let parent = (ParentKind::ListenerSet, ObjectName::of(&set.metadata));
+            let Some(served) = listeners.sets.get(&parent.1) else {
+                continue;
+            };
+            let own = Vec::from_iter(listeners.all.iter().filter(|l| l.parent == parent));
+            let accepted = served.rejection.clone().unwrap_or_else(|| accepted(&own));
+            let programmed = if !accepted.is_true {
+                accepted.of_kind("Programmed")
+            } else if programmed.contains(&served.gateway) {
+                Condition::new_true("Programmed", "Programmed")
+            } else {
+                Condition::new_false("Programmed", "ParentNotProgrammed", "see the Gateway")
+            };
+            let current = (&set.metadata, &set.status);
+            let status = parent_status(&parent, current, &[accepted, programmed], plan, now);
+            self.patch_status_if_changed(listener_sets(), current.0, current.1, status)
+                .await;
         }
         // The empty namespace selects all namespaces.
         for policy in objects.tls_policies("") {
@@ -123,22 +183,8 @@ fn policy_status(
     let targets: BTreeSet<ObjectName> = targets.collect();
     let routes = plan.gateway_api_state().routes().values();
     let routes = routes.filter(|r| r.backends.iter().any(|b| targets.contains(&b.service)));
-    let gateways: BTreeSet<&ObjectName> = routes
-        .flat_map(|r| r.listeners.keys().map(|(gateway, _)| gateway))
-        .collect();
-    // The arguments are the condition's type (its field `kind`) and its reason.
-    let mut conditions = [
-        Condition::new_true("Accepted", "Accepted"),
-        Condition::new_true("ResolvedRefs", "ResolvedRefs"),
-    ];
-    if let Err(failed) = backend_tls::resolve_policy(policy, objects) {
-        if failed.kind == "ResolvedRefs" {
-            let message = failed.message.clone();
-            conditions[0] = Condition::new_false("Accepted", "NoValidCACertificate", message);
-        }
-        let index = usize::from(failed.kind == "ResolvedRefs");
-        conditions[index] = failed;
-    }
+    let gateways: BTreeSet<&ObjectName> = routes.flat_map(|r| &r.gateways).collect();
+    let conditions = backend_tls::conditions(policy, objects);
     let own = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
         let ancestor =
@@ -152,79 +198,103 @@ fn policy_status(
     json!({"ancestors": ancestors})
 }
 
-/// The message that explains why no node serves all ports of a Gateway.
-fn unserved_ports_message(ports: &BTreeSet<u16>, nodes: &[NodeGatewayAddress]) -> String {
-    let is_unserved = |port: &&u16| !nodes.iter().any(|node| node.ports.contains(port));
-    let unserved = ports.iter().filter(is_unserved).map(u16::to_string);
-    let unserved: Vec<String> = unserved.collect();
-    if unserved.is_empty() {
-        return "no node serves all ports".to_owned();
+/// The condition `Accepted` of an object with these listeners. Its message is about the first that
+/// is not valid.
+fn accepted(listeners: &[&Listener]) -> Condition {
+    let Some(invalid) = listeners.iter().find(|l| !l.is_valid()) else {
+        return Condition::new_true("Accepted", "Accepted");
+    };
+    let cause = invalid.refusal.as_ref().or(invalid.unresolved_ref.as_ref());
+    let message = format!(
+        "listener {}: {}",
+        invalid.name,
+        cause.map_or("", |c| &c.message)
+    );
+    Condition {
+        is_true: listeners.iter().any(|l| l.is_valid()),
+        ..Condition::new_false("Accepted", "ListenersNotValid", message)
     }
-    format!(
-        "no node serves port {} yet; another process may be using it",
-        unserved.join(", ")
-    )
 }
 
-fn gateway_status(
+/// `listeners` include those of ListenerSets, and `obstacle` is why clients cannot reach them.
+fn gateway_conditions(
     gateway: &GatewayView,
+    served: &ServedGateway,
+    listeners: &[&Listener],
+    obstacle: Option<Condition>,
+) -> Vec<Condition> {
+    // A ListenerSet reports its own faults.
+    let is_own = |listener: &Listener| listener.parent.0 == ParentKind::Gateway;
+    let relevant = Vec::from_iter(
+        listeners
+            .iter()
+            .copied()
+            .filter(|l| is_own(l) || l.is_valid()),
+    );
+    let accepted = served
+        .rejection
+        .clone()
+        .unwrap_or_else(|| accepted(&relevant));
+    let programmed = if accepted.is_true {
+        obstacle.unwrap_or_else(|| Condition::new_true("Programmed", "Programmed"))
+    } else {
+        Condition::new_false("Programmed", "Invalid", &accepted.message)
+    };
+    let unresolved = listeners
+        .iter()
+        .find(|l| is_own(l) && l.unresolved_ref.is_some());
+    let resolved = match (&served.client_certificate, unresolved) {
+        (Some(Err(condition)), _) => condition.clone(),
+        (_, Some(listener)) => {
+            let message = format!("see the listener {}", listener.name);
+            Condition::new_false("ResolvedRefs", "ListenersNotResolved", message)
+        }
+        _ => Condition::new_true("ResolvedRefs", "ResolvedRefs"),
+    };
+    let mut conditions = vec![accepted, programmed, resolved];
+    let frontend = &gateway.spec.tls.frontend;
+    let ports = frontend
+        .per_port
+        .iter()
+        .map(|port| &port.tls)
+        .chain([&frontend.default]);
+    if ports
+        .filter_map(|tls| tls.validation.as_ref())
+        .any(ClientValidation::is_insecure)
+    {
+        conditions.push(Condition::new_true(
+            "InsecureFrontendValidationMode",
+            "ConfigurationChanged",
+        ));
+    }
+    conditions
+}
+
+/// The conditions and listeners in the status of a Gateway or a ListenerSet.
+fn parent_status(
+    parent: &ParentId,
+    (metadata, current): (&ObjectMeta, &Value),
+    conditions: &[Condition],
     plan: &GatewayPlan,
-    nodes: &[NodeGatewayAddress],
     now: Timestamp,
 ) -> Value {
-    let name = ObjectName::of(&gateway.metadata);
-    let generation = gateway.metadata.generation;
-    let all = plan.gateway_api_state().listeners().all.iter();
-    let listeners: Vec<&Listener> = all.filter(|l| l.gateway == name).collect();
-    let ports: BTreeSet<u16> = listeners
-        .iter()
-        .filter(|l| l.is_programmed())
-        .map(|l| l.port)
-        .collect();
-    // Without a valid listener there are no ports, and no addresses.
-    let serves = |node: &&NodeGatewayAddress| {
-        !ports.is_empty() && ports.iter().all(|port| node.ports.contains(port))
-    };
-    let addresses: BTreeSet<IpAddr> = nodes.iter().filter(serves).map(|node| node.ip).collect();
-    let usable = listeners.iter().filter(|l| l.is_programmed()).count();
-    let accepted = match usable {
-        0 => Condition::new_false("Accepted", "ListenersNotValid", "no listener is valid"),
-        n if n < listeners.len() => Condition {
-            message: "some listeners are not valid".to_owned(),
-            ..Condition::new_true("Accepted", "ListenersNotValid")
-        },
-        _ => Condition::new_true("Accepted", "Accepted"),
-    };
-    let programmed = match (accepted.is_true, addresses.is_empty()) {
-        (false, _) => Condition::new_false("Programmed", "Invalid", "no listener is valid"),
-        (true, true) => {
-            let message = unserved_ports_message(&ports, nodes);
-            Condition::new_false("Programmed", "AddressNotAssigned", message)
-        }
-        (true, false) => Condition::new_true("Programmed", "Programmed"),
-    };
-    let addresses = addresses.into_iter().take(ADDRESSES_MAX);
-    let addresses = addresses.map(|ip| json!({"type": "IPAddress", "value": ip.to_string()}));
-    let old = list(&gateway.status, &["listeners"]);
-    let listeners = listeners.iter().map(|listener| {
-        let old = old.iter().find(|l| l["name"] == *listener.name);
+    let (state, generation) = (plan.gateway_api_state(), metadata.generation);
+    let listeners = state.listeners().all.iter().filter(|l| l.parent == *parent);
+    let listeners = listeners.map(|listener| {
+        let old = list(current, &["listeners"]).iter().find(|l| l["name"] == *listener.name);
         let old = old.map(conditions_of).unwrap_or_default();
         let kinds = listener.route_kinds.iter();
-        let kinds: Vec<Value> = kinds
-            .map(|k| json!({"group": GROUP, "kind": k.name()}))
-            .collect();
-        let listener_key = (name.clone(), listener.name.clone());
-        let routes = plan.gateway_api_state().routes().values();
+        let kinds: Value = kinds.map(|k| json!({"group": GROUP, "kind": k.name()})).collect();
+        let key = (parent.clone(), listener.name.clone());
         json!({
             "name": listener.name,
             "supportedKinds": kinds,
-            "attachedRoutes": routes.filter(|r| r.listeners.contains_key(&listener_key)).count(),
-            "conditions": conditions_to_json(&listener.conditions, old, generation, now),
+            "attachedRoutes": state.routes().values().filter(|r| r.listeners.contains_key(&key)).count(),
+            "conditions": conditions_to_json(&listener.conditions(), old, generation, now),
         })
     });
     json!({
-        "addresses": addresses.collect::<Vec<_>>(),
-        "conditions": conditions_to_json(&[accepted, programmed], conditions_of(&gateway.status), generation, now),
-        "listeners": listeners.collect::<Vec<_>>(),
+        "conditions": conditions_to_json(conditions, conditions_of(current), generation, now),
+        "listeners": Value::from_iter(listeners),
     })
 }

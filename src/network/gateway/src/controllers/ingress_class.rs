@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::Resource;
-use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME};
+use kontiki_api::well_known::{
+    DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, INGRESS_CLASS_NAME,
+};
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
@@ -14,7 +16,7 @@ use kontiki_reconcile::{
 };
 
 use super::COMPONENT;
-use crate::ingress::class::{CLASS_NAME, is_default};
+use crate::ingress::class::is_default;
 use crate::plan_updater::ingress_class_resource;
 use crate::views::IngressClassView;
 
@@ -56,9 +58,14 @@ enum ClassWrite {
 /// Decides the next write. If an administrator has set the default-class annotation to `false`, it
 /// is kept. A missing annotation means that the class deferred to another default.
 fn plan(classes: &[Arc<IngressClassView>], is_gateway_enabled: bool) -> Option<ClassWrite> {
-    let mut others = classes.iter().filter(|c| c.metadata.name != CLASS_NAME);
+    let mut others = classes
+        .iter()
+        .filter(|c| c.metadata.name != INGRESS_CLASS_NAME);
     let must_not_be_default = !is_gateway_enabled || others.any(|c| is_default(c));
-    let Some(own_class) = classes.iter().find(|c| c.metadata.name == CLASS_NAME) else {
+    let Some(own_class) = classes
+        .iter()
+        .find(|c| c.metadata.name == INGRESS_CLASS_NAME)
+    else {
         if !is_gateway_enabled {
             return None;
         }
@@ -67,7 +74,7 @@ fn plan(classes: &[Arc<IngressClassView>], is_gateway_enabled: bool) -> Option<C
         return Some(ClassWrite::Create(json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "IngressClass",
-            "metadata": {"name": CLASS_NAME, "annotations": annotations},
+            "metadata": {"name": INGRESS_CLASS_NAME, "annotations": annotations},
             "spec": {"controller": GATEWAY_CONTROLLER_NAME},
         })));
     };
@@ -104,7 +111,7 @@ impl Reconciler<()> for ClassController {
             Some(ClassWrite::Patch(patch)) => {
                 let kind = PatchKind::Merge;
                 self.client
-                    .patch(resource, ("", CLASS_NAME), "", kind, &patch)
+                    .patch(resource, ("", INGRESS_CLASS_NAME), "", kind, &patch)
                     .await?
             }
         };
@@ -126,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_class_is_the_default_unless_another_one_is() {
-        let kontiki_class = |default| class(CLASS_NAME, GATEWAY_CONTROLLER_NAME, default);
+        let kontiki_class = |default| class(INGRESS_CLASS_NAME, GATEWAY_CONTROLLER_NAME, default);
         let other = |default| class("nginx", "k8s.io/ingress-nginx", default);
         let written = |classes: &[Arc<IngressClassView>]| match plan(classes, true) {
             None => "nothing".to_owned(),
@@ -156,7 +163,7 @@ mod tests {
             (vec![kontiki_class(None), other(None)], "patch \"true\""),
             (vec![kontiki_class(Some("false"))], "nothing"),
             (
-                vec![class(CLASS_NAME, "example.com/other", None)],
+                vec![class(INGRESS_CLASS_NAME, "example.com/other", None)],
                 "nothing",
             ),
         ] {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::well_known::missing_class_warning;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::addresses::GatewayAddresses;
 use super::{COMPONENT, patch_status};
-use crate::ingress::class::ServedClasses;
+use crate::ingress::class::{ServedClasses, named_class};
 use crate::node::NodeGatewayAddress;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::{ingress_class_resource, ingresses};
@@ -108,14 +109,16 @@ pub(super) fn start(
 /// The value of `status.loadBalancer`.
 fn load_balancer_status(served: Vec<NodeGatewayAddress>, ingress_ports: [u16; 2]) -> Value {
     let served = served.into_iter().filter_map(|mut address| {
-        address.ports.retain(|port| ingress_ports.contains(port));
+        address
+            .ports
+            .retain(|port| !port.is_udp && ingress_ports.contains(&port.number));
         (!address.ports.is_empty()).then_some(address)
     });
     let served: BTreeSet<NodeGatewayAddress> = served.collect();
     let addresses = served.into_iter().take(ADDRESSES_MAX).map(|address| {
         let ports = address.ports.iter();
         let ports: Vec<Value> = ports
-            .map(|port| json!({"port": port, "protocol": "TCP"}))
+            .map(|port| json!({"port": port.number, "protocol": "TCP"}))
             .collect();
         json!({"ip": address.ip.to_string(), "ports": ports})
     });
@@ -138,8 +141,19 @@ impl Reconciler<ObjectName> for StatusController {
             return Ok(Action::AwaitChange);
         };
         let metadata = &ingress.metadata;
+        let classes = self.classes.list();
+        // Some controllers serve the class in the deprecated annotation without an IngressClass.
+        if let Some(name) = named_class(&ingress)
+            && !classes.iter().any(|class| class.metadata.name == *name)
+            && ingress.status.load_balancer.get("ingress").is_none()
+        {
+            let message = missing_class_warning(name, self.ports.is_some());
+            let about = ObjectRef::new(ingresses(), metadata);
+            self.recorder
+                .warning(about, "IngressClassNotFound", message);
+        }
         // The status of an Ingress of another class belongs to that class's controller.
-        let classes = ServedClasses::from_classes(&self.classes.list());
+        let classes = ServedClasses::from_classes(&classes);
         let class = classes
             .class_of(&ingress)
             .and_then(|name| self.classes.get("", name));

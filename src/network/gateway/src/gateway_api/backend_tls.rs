@@ -4,17 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
-
 use super::condition::Condition;
-use crate::backends::{BackendRef, BackendTls};
+use super::references::{ca_certificates, unresolved};
+use crate::backends::BackendRef;
+use crate::config::BackendTls;
 use crate::objects::GatewayObjects;
 use crate::views::gateway_api::{BackendTlsPolicyView, Reference};
-use crate::views::{ObjectName, ReferencedObjectState, ServiceView};
-
-/// The key of a ConfigMap with CA certificates.
-const CA_KEY: &str = "ca.crt";
+use crate::views::{ObjectName, ServiceView};
 
 /// The TLS settings of a backend; `None` without a policy.
 ///
@@ -32,24 +28,50 @@ pub fn for_backend(
             .section_name
             .as_ref()
             .is_none_or(|name| *name == port.name);
-        is_service(reference) && reference.name == backend.service.name && matches_port
+        reference.is("", "Service") && reference.name == backend.service.name && matches_port
     };
     let found = policies.iter().filter_map(|policy| {
         let mut targets = policy.spec.target_refs.iter().filter(targets_backend);
         // A policy for the port takes precedence over a policy for the whole Service; then the
         // older policy wins.
         let is_for_all_ports = targets.next()?.section_name.is_none();
-        let metadata = &policy.metadata;
-        let age = (&metadata.creation_timestamp, &metadata.name);
-        Some(((is_for_all_ports, age), policy))
+        Some(((is_for_all_ports, age(policy)), policy))
     });
     let policy = found.min_by_key(|(precedence, _)| *precedence)?.1;
     Some(resolve_policy(policy, objects))
 }
 
-fn is_service(reference: &Reference) -> bool {
-    let group = reference.group.as_deref().unwrap_or_default();
-    group.is_empty() && reference.kind.as_deref() == Some("Service")
+fn age(policy: &BackendTlsPolicyView) -> (&Option<String>, &str) {
+    (&policy.metadata.creation_timestamp, &policy.metadata.name)
+}
+
+/// The conditions `Accepted` and `ResolvedRefs` of a policy.
+pub fn conditions(policy: &BackendTlsPolicyView, objects: &dyn GatewayObjects) -> [Condition; 2] {
+    let [mut accepted, mut resolved] =
+        ["Accepted", "ResolvedRefs"].map(|k| Condition::new_true(k, k));
+    let others = objects.tls_policies(&policy.metadata.namespace);
+    let targets = &policy.spec.target_refs;
+    let lost = Vec::from_iter(targets.iter().filter_map(|target| {
+        let mut older = others.iter().filter(|other| age(other) < age(policy));
+        let older = older.find(|other| other.spec.target_refs.contains(target))?;
+        let (older, service) = (&older.metadata.name, &target.name);
+        Some(format!(
+            "the older policy {older} applies to Service {service}"
+        ))
+    }));
+    accepted.message = lost.join("; ");
+    match resolve_policy(policy, objects) {
+        _ if lost.len() == targets.len() => {
+            (accepted.is_true, accepted.reason) = (false, "Conflicted");
+        }
+        Err(failed) if failed.kind == resolved.kind => {
+            accepted = Condition::new_false("Accepted", "NoValidCACertificate", &failed.message);
+            resolved = failed;
+        }
+        Err(failed) => accepted = failed,
+        Ok(_) => {}
+    }
+    [accepted, resolved]
 }
 
 /// The ConfigMaps with the CA certificates of policies.
@@ -61,57 +83,37 @@ pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectNam
     references.collect()
 }
 
-/// Reads a policy.
-///
-/// # Errors
-/// The policy is not valid; the error is the false condition for its status.
-pub fn resolve_policy(
+/// Reads a policy. The error is the false condition for its status.
+fn resolve_policy(
     policy: &BackendTlsPolicyView,
     objects: &dyn GatewayObjects,
 ) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
-    let unresolved =
-        |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));
+    let invalid = |message: String| Err(Condition::new_false("Accepted", "Invalid", message));
     let mut ca_pem = String::new();
     for reference in &validation.ca_certificate_refs {
-        let kind = reference.kind.as_deref().unwrap_or_default();
-        if kind != "ConfigMap" {
-            return unresolved(
-                "InvalidKind",
-                format!("{kind} {} is no ConfigMap", reference.name),
-            );
+        if !reference.is("", "ConfigMap") {
+            let kind = reference.kind.as_deref().unwrap_or_default();
+            let message = format!("{kind} {} is no ConfigMap", reference.name);
+            return Err(unresolved("InvalidKind", message));
         }
         let name = ObjectName::new(&policy.metadata.namespace, &reference.name);
-        let ReferencedObjectState::Found(found) = objects.config_map(&name) else {
-            return unresolved(
-                "InvalidCACertificateRef",
-                format!("ConfigMap {name} does not exist"),
-            );
-        };
-        let pem = found.data.get(CA_KEY).map_or("", String::as_str);
-        if CertificateDer::from_pem_slice(pem.as_bytes()).is_err() {
-            let message = format!("ConfigMap {name} has no PEM certificate in {CA_KEY}");
-            return unresolved("InvalidCACertificateRef", message);
-        }
-        ca_pem.push_str(pem);
-        ca_pem.push('\n');
+        let read = ca_certificates(&name, objects);
+        ca_pem += &read.map_err(|message| unresolved("InvalidCACertificateRef", message))?;
     }
     if ca_pem.is_empty() {
-        let message = "caCertificateRefs is empty, and well-known CAs are not supported".to_owned();
-        return Err(Condition::new_false("Accepted", "Invalid", message));
+        return invalid("caCertificateRefs is empty, and well-known CAs are not supported".into());
     }
-    let names = &validation.subject_alt_names;
-    if !names.is_empty()
-        && !names
-            .iter()
-            .any(|name| name["hostname"] == validation.hostname)
-    {
-        let message =
-            "subjectAltNames must include the hostname, because only that name is verified";
-        return Err(Condition::new_false("Accepted", "Invalid", message));
+    if let Some(option) = policy.spec.options.keys().next() {
+        return invalid(format!("the option {option} is not supported; remove it"));
     }
+    let names = validation.subject_alt_names.iter();
     Ok(BackendTls {
         hostname: validation.hostname.clone(),
+        alt_names: names
+            .filter_map(|n| n.hostname.clone().or(n.uri.clone()))
+            .collect(),
         ca_pem,
+        client_certificate: None,
     })
 }

@@ -44,6 +44,15 @@ impl Condition {
         }
     }
 
+    /// A condition of another type with the same status, reason and message.
+    #[must_use]
+    pub fn of_kind(&self, kind: &'static str) -> Condition {
+        Condition {
+            kind,
+            ..self.clone()
+        }
+    }
+
     /// Returns the condition as JSON. If its status is unchanged, `lastTransitionTime` is kept from
     /// `old`, the current conditions.
     pub fn to_json(&self, old: &[Value], generation: i64, now: Timestamp) -> Value {

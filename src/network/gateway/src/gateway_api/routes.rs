@@ -9,14 +9,13 @@ use kontiki_json::Value;
 use serde::Deserialize;
 
 use super::condition::{Condition, replace_own_statuses};
-use super::listeners::{Listener, ListenerMode, Listeners};
-use super::rules::RuleTranslator;
+use super::listeners::{Listener, ListenerMode, Listeners, ParentId, ParentKind};
+use super::rules::{RouteRules, RuleTranslator};
 use super::{GROUP, hostname_intersection};
 use crate::backends::BackendRef;
 use crate::budget;
-use crate::config::WeightedBackend;
+use crate::config::TlsTermination;
 use crate::objects::GatewayObjects;
-use crate::precedence::RankedRoute;
 use crate::problem::Problem;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{Reference, RouteKind, RouteView};
@@ -26,12 +25,16 @@ use crate::views::gateway_api::{Reference, RouteKind, RouteView};
 pub struct RouteAttachment {
     /// The intersection of the listener's and the route's hostname.
     pub hostname: String,
-    /// The port.
+    /// The port of the proxy's socket.
     pub port: u16,
     /// The namespace of the Gateway.
     pub gateway_namespace: String,
     /// The hostname of the listener.
     pub listener_hostname: String,
+    /// Whether the port serves this Gateway alone.
+    pub has_own_address: bool,
+    /// The Gateway, if it presents a certificate to backends.
+    pub tls_client: Option<ObjectName>,
 }
 
 /// A parent of a route, with the route's conditions for that parent.
@@ -50,36 +53,35 @@ pub struct RoutePlan {
     pub problem: Option<Problem>,
     /// The ports and hostnames that the route is attached to.
     pub attachments: BTreeSet<RouteAttachment>,
-    /// The listeners, by Gateway and name, each with the time since which a parent reference
-    /// selects it.
-    pub listeners: BTreeMap<(ObjectName, String), String>,
-    /// The routes for HTTP.
-    pub http_routes: Vec<RankedRoute>,
-    /// The backends for TLS, TCP and UDP.
-    pub stream_backends: Vec<WeightedBackend>,
+    /// The listeners, by parent and name, each with the time since which a parent reference selects
+    /// it.
+    pub listeners: BTreeMap<(ParentId, String), String>,
+    /// The Gateways of the listeners.
+    pub gateways: BTreeSet<ObjectName>,
+    /// The rules for each [`RouteAttachment::tls_client`], which has its own backends.
+    pub rules: BTreeMap<Option<ObjectName>, RouteRules>,
     /// The backends that the route refers to.
     pub backends: BTreeSet<BackendRef>,
     /// The status for each parent that the nodes serve.
     pub parent_statuses: Vec<ParentStatus>,
 }
 
-/// A parent reference to a Gateway that the nodes serve.
+/// A parent reference to a Gateway or a ListenerSet that the nodes serve.
 struct ServedParent<'a> {
     raw: &'a Value,
     reference: Reference,
-    gateway: ObjectName,
+    id: ParentId,
 }
 
 fn served_parents<'a>(view: &'a RouteView, listeners: &Listeners) -> Vec<ServedParent<'a>> {
-    let name = ObjectName::of(&view.metadata);
     let parent = |raw: &'a Value| {
         let reference = Reference::deserialize(raw).ok()?;
-        let gateway = gateway_of(&reference, &name, listeners)?;
-        Some(ServedParent {
-            raw,
-            reference,
-            gateway,
-        })
+        let mut kinds = [ParentKind::Gateway, ParentKind::ListenerSet].into_iter();
+        let kind = kinds.find(|kind| reference.is(GROUP, kind.name()))?;
+        let id = (kind, reference.object_name(&view.metadata.namespace));
+        listeners
+            .has_parent(&id)
+            .then_some(ServedParent { raw, reference, id })
     };
     view.spec.parent_refs.iter().filter_map(parent).collect()
 }
@@ -100,12 +102,10 @@ pub fn size(
     let attached = listeners.all.iter().filter(|l| {
         plan.listeners
             .keys()
-            .any(|(g, name)| *g == l.gateway && *name == l.name)
+            .any(|(parent, name)| *parent == l.parent && *name == l.name)
     });
-    let certificates = attached.filter_map(|listener| listener.certificate.as_ref());
-    let certificate_bytes = certificates
-        .map(|c| c.chain_pem.len() + c.key_pem.len())
-        .max();
+    let certificates = attached.filter_map(|listener| listener.tls.as_ref());
+    let certificate_bytes = certificates.map(TlsTermination::bytes).max();
     let size = || budget::route_size(view, plan.attachments.len(), certificate_bytes.unwrap_or(0));
     (!parents.is_empty()).then(size)
 }
@@ -129,15 +129,11 @@ pub fn attach(
         return plan;
     }
     let mut rules = RuleTranslator::new(kind, &name, objects);
-    match (&plan.problem, kind) {
-        (Some(problem), _) => {
-            let refused = Condition::new_false("Accepted", problem.reason, &problem.message);
-            rules.rejection = Some(refused);
-        }
-        (None, RouteKind::Http | RouteKind::Grpc) => plan.http_routes = rules.http_routes(view),
-        (None, RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp) => {
-            plan.stream_backends = rules.stream_backends(view);
-        }
+    if let Some(problem) = &plan.problem {
+        let refused = Condition::new_false("Accepted", problem.reason, &problem.message);
+        rules.rejection = Some(refused);
+    } else {
+        plan.rules.insert(None, rules.translate(view, None));
     }
     for parent in parents {
         let accepted = match rules.rejection.clone() {
@@ -151,23 +147,12 @@ pub fn attach(
             conditions: vec![accepted, rules.resolved_refs.clone()],
         });
     }
+    for RouteAttachment { tls_client, .. } in &plan.attachments {
+        let entry = plan.rules.entry(tls_client.clone());
+        entry.or_insert_with(|| rules.translate(view, tls_client.clone()));
+    }
     plan.backends = rules.backends;
     plan
-}
-
-/// The Gateway of a parent reference, if the nodes serve it.
-fn gateway_of(
-    reference: &Reference,
-    route: &ObjectName,
-    listeners: &Listeners,
-) -> Option<ObjectName> {
-    let group = reference.group.as_deref().unwrap_or(GROUP);
-    let kind = reference.kind.as_deref().unwrap_or("Gateway");
-    let namespace = reference.namespace.as_ref().unwrap_or(&route.namespace);
-    let gateway = ObjectName::new(namespace, &reference.name);
-    let is_served =
-        (group, kind) == (GROUP, "Gateway") && listeners.gateway_names.contains(&gateway);
-    is_served.then_some(gateway)
 }
 
 impl RouteAttachment {
@@ -179,6 +164,7 @@ impl RouteAttachment {
             port,
             gateway_namespace,
             listener_hostname,
+            ..
         } = self;
         format!("/{hostname}/{port}/{gateway_namespace}/{listener_hostname}")
     }
@@ -198,7 +184,7 @@ impl RoutePlan {
         from.take_while(move |attachment| attachment.hostname == hostname)
     }
 
-    /// Attaches the route to all listeners of a Gateway that the parent reference selects.
+    /// Attaches the route to all listeners of a parent that its reference selects.
     fn attach_to(
         &mut self,
         kind: RouteKind,
@@ -207,11 +193,11 @@ impl RoutePlan {
         listeners: &Listeners,
         objects: &dyn GatewayObjects,
     ) -> Result<(), Condition> {
-        let (reference, gateway) = (&parent.reference, &parent.gateway);
+        let reference = &parent.reference;
         let refuse = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
         let mut found: Vec<&Listener> = listeners.all.iter().collect();
         found.retain(|l| {
-            l.gateway == *gateway
+            l.parent == parent.id
                 && reference
                     .section_name
                     .as_ref()
@@ -219,7 +205,8 @@ impl RoutePlan {
                 && reference.port.is_none_or(|port| l.port == port)
         });
         if found.is_empty() {
-            return refuse("NoMatchingParent", "the Gateway has no such listener");
+            let message = format!("the {} has no such listener in force", parent.id.0.name());
+            return refuse("NoMatchingParent", &message);
         }
         let namespace = &view.metadata.namespace;
         found.retain(|l| l.route_kinds.contains(&kind) && l.allows_namespace(namespace, objects));
@@ -237,17 +224,22 @@ impl RoutePlan {
                 continue;
             }
             is_attached = true;
-            let listener_key = (listener.gateway.clone(), listener.name.clone());
+            self.gateways.insert(listener.gateway.clone());
+            let listener_key = (listener.parent.clone(), listener.name.clone());
             let earlier = self.listeners.get(&listener_key);
             if earlier.is_none_or(|earlier| since < earlier.as_str()) {
                 self.listeners.insert(listener_key, since.to_owned());
             }
-            if listener.is_programmed() {
+            if let Some((port, _)) = listener.socket() {
+                let gateway = &listener.gateway;
+                let has_certificate = listeners.gateways[gateway].client_certificate.is_some();
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| RouteAttachment {
-                        port: listener.port,
+                        port: port.number,
                         gateway_namespace: gateway.namespace.clone(),
                         listener_hostname: listener.hostname.clone(),
+                        has_own_address: listener.has_own_address,
+                        tls_client: has_certificate.then(|| gateway.clone()),
                         hostname,
                     }));
             }
@@ -274,7 +266,7 @@ impl RoutePlan {
 /// The hostnames that a route and a listener have in common. The empty name stands for all
 /// hostnames, and is used for TCP and UDP listeners.
 fn common_hostnames(view: &RouteView, listener: &Listener) -> BTreeSet<String> {
-    let has_hostnames = !matches!(listener.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
+    let has_hostnames = listener.mode.is_some_and(ListenerMode::has_hostnames);
     if view.spec.hostnames.is_empty() || !has_hostnames {
         return [listener.hostname.clone()].into();
     }

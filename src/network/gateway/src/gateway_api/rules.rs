@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_api::go_duration::{self, HOUR, MILLISECOND, MINUTE, SECOND};
 
 use super::condition::Condition;
-use super::is_reference_permitted;
+use super::references::{is_reference_permitted, unresolved};
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
 use crate::objects::GatewayObjects;
@@ -25,11 +25,22 @@ const SESSION_COOKIE: &str = "session";
 /// Stands for a timeout of zero, which disables the timeout.
 const NO_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
+/// The translated rules of a route.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RouteRules {
+    /// The routes for HTTP.
+    pub http_routes: Vec<RankedRoute>,
+    /// The backends for TLS, TCP and UDP.
+    pub stream_backends: Vec<WeightedBackend>,
+}
+
 /// Translates the rules of one route, and collects their errors as conditions.
 pub(super) struct RuleTranslator<'a> {
     kind: RouteKind,
     name: ObjectName,
     objects: &'a dyn GatewayObjects,
+    /// The Gateway whose certificate the backends of the current translation get.
+    tls_client: Option<ObjectName>,
     pub(super) backends: BTreeSet<BackendRef>,
     /// The `ResolvedRefs` condition.
     pub(super) resolved_refs: Condition,
@@ -47,6 +58,7 @@ impl<'a> RuleTranslator<'a> {
             kind,
             name: name.clone(),
             objects,
+            tls_client: None,
             backends: BTreeSet::new(),
             resolved_refs: Condition::new_true("ResolvedRefs", "ResolvedRefs"),
             rejection: None,
@@ -58,8 +70,26 @@ impl<'a> RuleTranslator<'a> {
         self.rejection.get_or_insert(refused);
     }
 
+    /// Translates the rules for a Gateway that presents a certificate to backends, or for all
+    /// others.
+    pub(super) fn translate(
+        &mut self,
+        view: &RouteView,
+        tls_client: Option<ObjectName>,
+    ) -> RouteRules {
+        self.tls_client = tls_client;
+        let mut out = RouteRules::default();
+        match self.kind {
+            RouteKind::Http | RouteKind::Grpc => out.http_routes = self.http_routes(view),
+            RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {
+                out.stream_backends = self.stream_backends(view);
+            }
+        }
+        out
+    }
+
     /// The routes of an HTTPRoute or a GRPCRoute.
-    pub(super) fn http_routes(&mut self, view: &RouteView) -> Vec<RankedRoute> {
+    fn http_routes(&mut self, view: &RouteView) -> Vec<RankedRoute> {
         let created = view.metadata.creation_timestamp.as_deref();
         let mut out = Vec::new();
         for (i, rule) in view.spec.rules.iter().enumerate() {
@@ -87,9 +117,9 @@ impl<'a> RuleTranslator<'a> {
     }
 
     /// The backends of a TLSRoute, a TCPRoute or a UDPRoute.
-    pub(super) fn stream_backends(&mut self, view: &RouteView) -> Vec<WeightedBackend> {
-        let rules = view.spec.rules.iter().take(1);
-        let references = rules.flat_map(|rule| &rule.backend_refs);
+    fn stream_backends(&mut self, view: &RouteView) -> Vec<WeightedBackend> {
+        // These rules have no matches, so each connection is for all of them.
+        let references = view.spec.rules.iter().flat_map(|rule| &rule.backend_refs);
         let mut out = Vec::new();
         for reference in references {
             let name = self.resolve_backend(&reference.reference, None);
@@ -109,6 +139,10 @@ impl<'a> RuleTranslator<'a> {
 
     fn translate_rule(&mut self, rule: &RuleView) -> HttpRoute {
         let session = rule.session_persistence.as_ref().map(|s| {
+            if s.type_.as_deref() == Some("Header") || s.absolute_timeout.is_some() {
+                let message = "sessionPersistence supports only a cookie without absoluteTimeout";
+                self.reject_route(message.to_owned());
+            }
             let cookie = s.cookie.as_ref().and_then(|c| c.name.clone());
             let name = s.session_name.clone().or(cookie);
             name.unwrap_or_else(|| SESSION_COOKIE.to_owned())
@@ -143,6 +177,7 @@ impl<'a> RuleTranslator<'a> {
             timeout(&timeouts.backend_request),
         );
         let retry = rule.retry.clone().unwrap_or_default();
+        let retry_backoff = timeout(&retry.backoff).filter(|time| *time != NO_TIMEOUT);
         HttpRoute {
             // Names the route's object in logs and metrics.
             source: format!("{} {}", self.kind.name(), self.name),
@@ -153,7 +188,8 @@ impl<'a> RuleTranslator<'a> {
             // Without a value the proxy would apply its default, which can be shorter than the
             // timeout of the request.
             backend_timeout: backend_timeout.or(request_timeout),
-            retries: retry.attempts.unwrap_or_default(),
+            retries: retry.attempts.unwrap_or(rule.retry.is_some().into()),
+            retry_backoff,
             retry_on: retry.codes,
         }
     }
@@ -170,20 +206,15 @@ impl<'a> RuleTranslator<'a> {
         reference: &Reference,
         cookie: Option<&str>,
     ) -> Result<String, Condition> {
-        let unresolved =
-            |reason, message: String| Condition::new_false("ResolvedRefs", reason, message);
-        let kind = reference.kind.as_deref().unwrap_or("Service");
-        let group = reference.group.as_deref().unwrap_or_default();
-        if (group, kind) != ("", "Service") {
+        if !reference.is("", "Service") {
+            let kind = reference.kind.as_deref().unwrap_or("Service");
             let message = format!(
                 "{kind} {} is not a supported backend; only Services are",
                 reference.name
             );
             return Err(unresolved("InvalidKind", message));
         }
-        let namespace = reference.namespace.as_ref();
-        let namespace = namespace.unwrap_or(&self.name.namespace);
-        let service = ObjectName::new(namespace, &reference.name);
+        let service = reference.object_name(&self.name.namespace);
         let from = (self.kind.name(), self.name.namespace.as_str());
         if !is_reference_permitted(from, ("Service", &service), self.objects) {
             let message = format!("no ReferenceGrant allows Service {service}");
@@ -204,6 +235,7 @@ impl<'a> RuleTranslator<'a> {
                 ProtocolChoice::FromAppProtocol
             },
             cookie: cookie.map(Into::into),
+            tls_client: self.tls_client.clone(),
         };
         // The backend is tracked even if its Service is missing, so that the route works as soon as
         // the Service exists.

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::hostname_covers;
 use super::listeners::{Listener, ListenerMode, Listeners};
 use super::routes::{RouteAttachment, RoutePlan};
+use super::rules::RouteRules;
 use crate::backends::BackendRef;
-use crate::config::{ListenerProtocol, TlsMode, WeightedBackend};
+use crate::config::{ProxyListener, SocketPort, TlsMode, WeightedBackend};
 use crate::ownership::{HostClaim, HostOwners};
 use crate::precedence::RankedRoute;
 use crate::views::ObjectName;
@@ -26,6 +27,8 @@ pub struct ListenerHost {
     /// The names of the routes of wildcards that match the hostname, most specific first. They
     /// receive the requests that `routes` does not match.
     pub fallbacks: Vec<String>,
+    /// The hostname of the Gateway's listener.
+    pub listener_hostname: Option<String>,
 }
 
 /// A route at one hostname of a listener.
@@ -45,9 +48,17 @@ impl AttachedRoute<'_> {
             && self.attachment.listener_hostname == listener.hostname
     }
 
-    /// Whether the route may serve the hostname: its own namespace may, or that of its Gateway.
+    /// Whether the route may serve the hostname: its own namespace may, or that of its Gateway. At
+    /// a Gateway's own address, hostnames have no owners.
     pub fn is_allowed(&self, owners: &HostOwners) -> bool {
-        owners.allows(&self.id.1.namespace) || owners.allows(&self.attachment.gateway_namespace)
+        self.attachment.has_own_address
+            || owners.allows(&self.id.1.namespace)
+            || owners.allows(&self.attachment.gateway_namespace)
+    }
+
+    /// The rules of the route at this listener.
+    pub fn rules(&self) -> &RouteRules {
+        &self.route.rules[&self.attachment.tls_client]
     }
 }
 
@@ -55,7 +66,7 @@ impl AttachedRoute<'_> {
 #[derive(Debug, Default)]
 pub struct GatewayState {
     listeners: Listeners,
-    /// The indexes of the programmed listeners with hostnames, by port.
+    /// The indexes of the programmed listeners with hostnames, by the port of their socket.
     by_port: BTreeMap<u16, Vec<usize>>,
     routes: BTreeMap<RouteId, RoutePlan>,
     /// The attached routes, by hostname.
@@ -65,7 +76,7 @@ pub struct GatewayState {
 impl GatewayState {
     /// Whether there is no Gateway.
     pub fn is_empty(&self) -> bool {
-        self.listeners.gateway_names.is_empty()
+        self.listeners.gateways.is_empty()
     }
 
     /// The listeners.
@@ -94,9 +105,10 @@ impl GatewayState {
         let old = std::mem::replace(&mut self.listeners, new);
         self.by_port.clear();
         for (i, listener) in self.listeners.all.iter().enumerate() {
-            let is_stream = matches!(listener.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
-            if listener.is_programmed() && !is_stream {
-                self.by_port.entry(listener.port).or_default().push(i);
+            if let Some((port, _)) = listener.socket()
+                && listener.mode.is_some_and(ListenerMode::has_hostnames)
+            {
+                self.by_port.entry(port.number).or_default().push(i);
             }
         }
         let all = old.all.iter().chain(&self.listeners.all);
@@ -144,20 +156,21 @@ impl GatewayState {
         listeners.chain(self.by_host.keys())
     }
 
-    /// The protocol of each port.
-    pub fn ports(&self) -> BTreeMap<u16, ListenerProtocol> {
-        let usable = self.listeners.all.iter().filter(|l| l.is_programmed());
-        usable
-            .filter_map(|l| Some((l.port, l.mode?.protocol())))
+    /// The sockets of the listeners.
+    pub fn ports(&self) -> BTreeMap<SocketPort, ProxyListener> {
+        self.listeners
+            .all
+            .iter()
+            .filter_map(Listener::socket)
             .collect()
     }
 
-    /// The programmed listeners of a port that match a hostname, oldest first.
+    /// The programmed listeners of a port that match a hostname. All are of one Gateway.
     fn listeners_for<'a>(
         &'a self,
         port: u16,
         hostname: &'a str,
-    ) -> impl DoubleEndedIterator<Item = &'a Listener> {
+    ) -> impl Iterator<Item = &'a Listener> {
         let indexes = self.by_port.get(&port).into_iter().flatten();
         let all = indexes.map(|i| &self.listeners.all[*i]);
         all.filter(move |listener| hostname_covers(&listener.hostname, hostname))
@@ -179,11 +192,11 @@ impl GatewayState {
         routes.into_iter().flat_map(attachments).collect()
     }
 
-    /// The claims of listeners and routes on a hostname. A route claims for its Gateway, which
-    /// shares the hostname with it.
+    /// The claims of listeners and routes on a hostname at the addresses of the nodes. A route
+    /// claims for its Gateway, which shares the hostname with it.
     pub fn claims<'a>(&'a self, hostname: &'a str) -> Vec<HostClaim<'a>> {
         let claim = |listener: &'a Listener| HostClaim {
-            since: listener.claims.since(&listener.hostname),
+            since: &listener.hostname_since,
             namespace: &listener.gateway.namespace,
             shared_with: &listener.claims.shared_with,
         };
@@ -192,13 +205,13 @@ impl GatewayState {
             .keys()
             .flat_map(|port| self.listeners_for(*port, hostname));
         let mut out: Vec<_> = listeners
-            .filter(|l| l.hostname == hostname)
+            .filter(|l| l.hostname == hostname && !l.has_own_address)
             .map(claim)
             .collect();
         for attached in self.attached(hostname) {
             let listeners = self.listeners_for(attached.attachment.port, hostname);
-            for listener in listeners.filter(|listener| attached.uses(listener)) {
-                let key = (listener.gateway.clone(), listener.name.clone());
+            for listener in listeners.filter(|l| attached.uses(l) && !l.has_own_address) {
+                let key = (listener.parent.clone(), listener.name.clone());
                 let Some(attached_since) = attached.route.listeners.get(&key) else {
                     continue;
                 };
@@ -228,24 +241,28 @@ impl GatewayState {
     ) -> BTreeMap<u16, ListenerHost> {
         let host = |port: u16| {
             let on_port = || attached.iter().filter(move |a| a.attachment.port == port);
-            let is_allowed = |listener: &Listener| owners.allows(&listener.gateway.namespace);
+            let is_allowed =
+                |l: &Listener| l.has_own_address || owners.allows(&l.gateway.namespace);
             let candidates = self.listeners_for(port, hostname);
             let candidates = candidates.filter(|l| is_allowed(l) || on_port().any(|a| a.uses(l)));
-            // Only the most specific listener serves the hostname. In a tie, the listener of the
-            // oldest Gateway provides the certificate.
-            let listener = candidates.rev().max_by_key(|l| l.hostname.len())?;
+            // Only the most specific listener serves the hostname.
+            let listener = candidates.max_by_key(|l| specificity(&l.hostname))?;
             let exact = on_port().filter(|a| a.attachment.listener_hostname == listener.hostname);
             let mut exact: Vec<_> = exact.collect();
             exact.dedup_by_key(|attached| attached.id);
             if exact.is_empty() && listener.hostname != hostname {
                 return None;
             }
-            let tls = match listener.mode {
-                Some(ListenerMode::TlsPassthrough) => {
-                    let first = exact.first().map(|a| a.route.stream_backends.clone());
-                    Some(TlsMode::Passthrough(first.unwrap_or_default()))
+            let backends = || {
+                let oldest = exact.first().map(|a| a.rules().stream_backends.clone());
+                oldest.unwrap_or_default()
+            };
+            let tls = match (listener.mode, listener.tls.clone()) {
+                (Some(ListenerMode::TlsPassthrough), _) => Some(TlsMode::Passthrough(backends())),
+                (Some(ListenerMode::TlsTerminate), Some(tls)) => {
+                    Some(TlsMode::TerminateStream(tls, backends()))
                 }
-                _ => listener.certificate.clone().map(TlsMode::Terminate),
+                (_, tls) => tls.map(TlsMode::Terminate),
             };
             let mut wider = covering_wildcards(hostname);
             wider.retain(|name| is_allowed(listener) && self.by_host.contains_key(name));
@@ -254,14 +271,16 @@ impl GatewayState {
                 port,
                 gateway_namespace: listener.gateway.namespace.clone(),
                 listener_hostname: listener.hostname.clone(),
+                ..RouteAttachment::default()
             });
             Some(ListenerHost {
                 tls,
                 routes: exact
                     .iter()
-                    .flat_map(|a| a.route.http_routes.clone())
+                    .flat_map(|a| a.rules().http_routes.clone())
                     .collect(),
                 fallbacks: fallbacks.map(|a| a.shared_routes_name()).collect(),
+                listener_hostname: Some(listener.hostname.clone()),
             })
         };
         self.by_port
@@ -271,20 +290,26 @@ impl GatewayState {
     }
 
     /// The backends of each TCP and UDP port, which come from the oldest attached route.
-    pub fn stream_backends(&self) -> BTreeMap<u16, Vec<WeightedBackend>> {
+    pub fn stream_backends(&self) -> BTreeMap<SocketPort, Vec<WeightedBackend>> {
         // The keys are ordered by kind, and TCP and UDP are the last two kinds.
         let first = (RouteKind::Tcp, ObjectName::default());
         let mut routes: Vec<_> = self.routes.range(first..).collect();
         routes.sort_by_key(|(id, route)| (&route.claims.created_at, *id));
         let mut out = BTreeMap::new();
-        for (_, route) in routes {
-            for RouteAttachment { port, .. } in &route.attachments {
-                out.entry(*port)
-                    .or_insert_with(|| route.stream_backends.clone());
+        for ((kind, _), route) in routes {
+            for attachment in &route.attachments {
+                let (number, is_udp) = (attachment.port, *kind == RouteKind::Udp);
+                out.entry(SocketPort { number, is_udp })
+                    .or_insert_with(|| route.rules[&attachment.tls_client].stream_backends.clone());
             }
         }
         out
     }
+}
+
+/// Orders the hostnames that match one name. `a.example.com` and `*.example.com` are equally long.
+fn specificity(hostname: &str) -> usize {
+    hostname.trim_start_matches('*').len()
 }
 
 /// The wildcards that match a hostname, most specific first, followed by the empty name.

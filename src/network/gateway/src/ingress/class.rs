@@ -8,8 +8,6 @@ use kontiki_api::well_known::{
     DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, INGRESS_CLASS_ANNOTATION,
 };
 
-/// The name of the IngressClass that clusters have from the start.
-pub const CLASS_NAME: &str = "kontiki";
 /// On an IngressClass: the namespace whose Ingresses may supply the default certificate.
 pub const DEFAULT_CERTIFICATE_ANNOTATION: &str = "kontiki.dev/default-certificate-namespace";
 
@@ -54,14 +52,18 @@ impl ServedClasses {
         namespace == Some(&ingress.metadata.namespace)
     }
 
-    /// The served class of an Ingress, according to its `ingressClassName`, else its deprecated
-    /// class annotation, else the default class.
+    /// The served class of an Ingress, which is the default class if it names none.
     pub fn class_of<'a>(&'a self, ingress: &'a IngressView) -> Option<&'a String> {
-        let annotation = ingress.metadata.annotations.get(INGRESS_CLASS_ANNOTATION);
-        let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
-        let class = class.filter(|c| !c.is_empty()).or(self.default.as_ref());
+        let class = named_class(ingress).or(self.default.as_ref());
         class.filter(|class| self.names.contains(class))
     }
+}
+
+/// The class in an Ingress's `ingressClassName`, or else in its deprecated annotation.
+pub fn named_class(ingress: &IngressView) -> Option<&String> {
+    let annotation = ingress.metadata.annotations.get(INGRESS_CLASS_ANNOTATION);
+    let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
+    class.filter(|class| !class.is_empty())
 }
 
 /// Whether this class is the default for Ingresses without a class.

@@ -9,7 +9,7 @@ use kontiki_api::host_claims::list_items;
 
 use super::canary::Canary;
 use crate::backends::ProtocolChoice;
-use crate::config::{PathRewrite, Redirect};
+use crate::config::{CorsPolicy, PathRewrite, Redirect};
 use crate::problem::Problem;
 use crate::regular_expression::is_valid_regex;
 use crate::views::NGINX_PREFIX as PREFIX;
@@ -68,15 +68,6 @@ pub struct AuthSettings {
     pub realm: String,
 }
 
-/// The CORS settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CorsSettings {
-    /// Headers of all responses.
-    pub headers: Vec<(String, String)>,
-    /// Further headers of the responses to preflight requests.
-    pub preflight_headers: Vec<(String, String)>,
-}
-
 /// The parsed annotations of an Ingress.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
@@ -97,7 +88,7 @@ pub struct Settings {
     /// `auth-type`, `auth-secret` and others.
     pub auth: Option<AuthSettings>,
     /// `enable-cors` and others.
-    pub cors: Option<CorsSettings>,
+    pub cors: Option<CorsPolicy>,
     /// The longest of the timeouts.
     pub backend_timeout: Option<Duration>,
     /// The cookie of `affinity: cookie`.
@@ -328,9 +319,9 @@ fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {
     is_canary.unwrap_or_default().then_some(canary)
 }
 
-fn cors(reader: &mut AnnotationReader<'_>) -> Option<CorsSettings> {
+fn cors(reader: &mut AnnotationReader<'_>) -> Option<CorsPolicy> {
     let is_enabled = reader.take_bool("enable-cors").unwrap_or_default();
-    let origin = reader.take("cors-allow-origin").unwrap_or("*");
+    let origins = reader.take("cors-allow-origin").unwrap_or("*");
     let methods = reader.take("cors-allow-methods");
     let headers = reader.take("cors-allow-headers");
     let exposed = reader.take("cors-expose-headers");
@@ -339,30 +330,26 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<CorsSettings> {
     if !is_enabled {
         return None;
     }
-    if origin.contains(',') || (origin.contains('*') && origin != "*") {
-        reader.report_invalid("cors-allow-origin", origin);
+    if list_items(origins).any(|origin| origin != "*" && !origin.contains("://")) {
+        reader.report_invalid("cors-allow-origin", origins);
         return None;
     }
-    let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    let mut response_headers = vec![header("access-control-allow-origin", origin)];
-    // Browsers refuse credentials if the allowed origin is `*`.
-    if credentials && origin != "*" {
-        response_headers.push(header("access-control-allow-credentials", "true"));
-    }
-    if let Some(exposed) = exposed {
-        response_headers.push(header("access-control-expose-headers", exposed));
-    }
+    let Ok(max_age_seconds) = max_age.parse() else {
+        reader.report_invalid("cors-max-age", max_age);
+        return None;
+    };
     let methods = methods.unwrap_or("GET, PUT, POST, DELETE, PATCH, OPTIONS");
     let headers = headers.unwrap_or(
         "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization",
     );
-    Some(CorsSettings {
-        headers: response_headers,
-        preflight_headers: vec![
-            header("access-control-allow-methods", methods),
-            header("access-control-allow-headers", headers),
-            header("access-control-max-age", max_age),
-        ],
+    Some(CorsPolicy {
+        origins: list_items(origins).map(str::to_owned).collect(),
+        // ingress-nginx answers `*`, with which browsers send no credentials.
+        allows_credentials: credentials && list_items(origins).all(|origin| origin != "*"),
+        methods: methods.to_owned(),
+        headers: headers.to_owned(),
+        exposed_headers: exposed.unwrap_or_default().to_owned(),
+        max_age_seconds,
     })
 }
 

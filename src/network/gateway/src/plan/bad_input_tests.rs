@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_json::{Value, json};
 
-use super::fake::{now, service_with_slice, simulate_request, tls_secret};
+use super::fake::{ca, now, service_with_slice, simulate_request, tls_secret};
 use super::gateway_tests::{
     backend_refs, class_and_gateway, condition_reasons, http_listener, objects_with_services, route,
 };
@@ -52,22 +52,32 @@ fn expired_and_mismatched_certificates_are_reported_and_not_served() {
         );
         let listener = &plan.gateway_api_state().listeners().all[0];
         // The third condition of a listener is `ResolvedRefs`.
-        assert!(listener.conditions[2].message.contains(expected));
-        assert!(!plan.config().listeners.contains_key(&8443));
+        assert!(listener.conditions()[2].message.contains(expected));
+        assert!(!plan.config().listeners.contains_key(&SocketPort::tcp(8443)));
     }
 }
 
 #[test]
-fn listeners_that_require_client_certificates_are_not_served() {
+fn only_the_ports_that_lack_the_ca_of_their_clients_are_closed() {
     let [class, (kind, mut object)] =
         class_and_gateway(&json!([443, 8443, 9443].map(https_listener)));
     let required = json!({"validation": {"caCertificateRefs": [{"name": "ca"}]}});
-    let optional = json!({"validation": {"mode": "AllowInsecureFallback"}});
+    let optional = json!({"validation": {"caCertificateRefs": [{"name": "other"}], "mode": "AllowInsecureFallback"}});
     let ports = json!([{"port": 8443, "tls": {}}, {"port": 9443, "tls": optional}]);
     object["spec"]["tls"] = json!({"frontend": {"default": required, "perPort": ports}});
-    let plan =
-        objects_with_services([class, (kind, object), tls_secret("tls", "a.example.com")]).plan();
-    let ports: Vec<u16> = plan.config().listeners.keys().copied().collect();
+    let plan = objects_with_services([
+        class,
+        (kind, object),
+        tls_secret("tls", "a.example.com"),
+        ca("other"),
+    ])
+    .plan();
+    let ports: Vec<u16> = plan
+        .config()
+        .listeners
+        .keys()
+        .map(|port| port.number)
+        .collect();
     assert_eq!(ports, [8443, 9443]);
 }
 
@@ -152,32 +162,31 @@ fn an_invalid_backend_keeps_its_share_of_connections() {
         class_and_gateway(&json!([{"name": "tcp", "port": 5432, "protocol": "TCP"}])).into_iter();
     let plan = objects_with_services(all.chain([("TCPRoute", tcp)])).plan();
     // `streams` has the backends of TCP and UDP listeners, by port.
-    let backends = plan.config().streams[&5432].iter();
+    let backends = plan.config().streams[&SocketPort::tcp(5432)].iter();
     let backends: Vec<_> = backends.map(|b| (b.name.as_str(), b.weight)).collect();
     assert_eq!(backends, [("shop/a:80", 1), ("", 4)]);
 }
 
 #[test]
-fn a_policy_with_other_subject_alternative_names_is_refused() {
-    let (_, secret) = tls_secret("ca", "a.internal");
-    let secret = kontiki_json::from_value(secret).expect("a Secret");
-    let data = json!({"ca.crt": crate::certificates::secret_text(&secret, "tls.crt")});
-    let objects = objects_with_services([(
-        "ConfigMap",
-        json!({"metadata": {"name": "ca"}, "data": data}),
-    )]);
-    for (name, is_accepted) in [
-        (json!({"type": "Hostname", "hostname": "a.internal"}), true),
-        (json!({"type": "URI", "uri": "spiffe://cluster/a"}), false),
+fn a_policy_with_options_or_an_older_rival_is_refused() {
+    let mut objects = objects_with_services([ca("ca")]);
+    for (name, service, options, expected) in [
+        ("1", "a", json!({}), "Accepted"),
+        ("2", "a", json!({}), "Conflicted"),
+        ("3", "b", json!({"example.com/version": "1.0"}), "Invalid"),
     ] {
         let references = json!([{"kind": "ConfigMap", "name": "ca"}]);
-        let validation = json!({"hostname": "a.internal", "caCertificateRefs": references, "subjectAltNames": [name]});
-        let policy = json!({"metadata": {"namespace": "shop"}, "spec": {"validation": validation}});
-        let policy = kontiki_json::from_value(policy).expect("a policy");
+        let names = json!([{"type": "URI", "uri": "spiffe://cluster/a"}]);
+        let validation = json!({"hostname": "a.internal", "caCertificateRefs": references, "subjectAltNames": names});
+        let spec = json!({"targetRefs": [{"kind": "Service", "name": service}], "validation": validation, "options": options});
+        objects.put(
+            "BackendTLSPolicy",
+            json!({"metadata": {"name": name}, "spec": spec}),
+        );
+        let policy = objects.tls_policies("shop").pop().expect("the last one");
         assert_eq!(
-            backend_tls::resolve_policy(&policy, &objects).is_ok(),
-            is_accepted,
-            "{name}"
+            backend_tls::conditions(&policy, &objects)[0].reason,
+            expected
         );
     }
 }

@@ -18,7 +18,8 @@ use crate::config::{
     Filter, HostKey, HttpRoute, PathMatch, PathRewrite, SHARED_ROUTES_PORT, ValueMatch,
 };
 use crate::views::gateway_api::{
-    BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteView,
+    BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,
+    RouteView,
 };
 use crate::views::{
     EndpointSliceView, IngressClassView, IngressView, NamespaceView, ReferencedObjectState,
@@ -95,6 +96,10 @@ impl GatewayObjects for FakeObjects {
 
     fn gateways(&self) -> Vec<Arc<GatewayView>> {
         self.all("Gateway")
+    }
+
+    fn listener_sets(&self) -> Vec<Arc<ListenerSetView>> {
+        self.all("ListenerSet")
     }
 
     fn routes(&self, kind: RouteKind) -> Vec<Arc<RouteView>> {
@@ -203,6 +208,15 @@ pub(crate) fn tls_secret(name: &str, host: &str) -> (&'static str, Value) {
             ("tls.crt", &identity.cert_pem),
             ("tls.key", &identity.key_pem),
         ],
+    )
+}
+
+/// A ConfigMap with the certificate of a new CA.
+pub(crate) fn ca(name: &str) -> (&'static str, Value) {
+    let data = json!({"ca.crt": Ca::create(name).expect("a CA").cert_pem()});
+    (
+        "ConfigMap",
+        json!({"metadata": {"name": name}, "data": data}),
     )
 }
 

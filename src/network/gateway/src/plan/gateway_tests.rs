@@ -201,11 +201,11 @@ fn routes_attach_to_the_listeners_that_allow_them() {
     }
     let config = plan.config();
     assert_eq!(
-        config.listeners.keys().collect::<Vec<_>>(),
-        [&80, &81, &5432]
+        config.listeners.keys().copied().collect::<Vec<_>>(),
+        [80, 81, 5432].map(SocketPort::tcp)
     );
     // `streams` has the backends of TCP and UDP listeners, by port.
-    assert_eq!(config.streams[&5432][0].name, "shop/a:80");
+    assert_eq!(config.streams[&SocketPort::tcp(5432)][0].name, "shop/a:80");
     for (request, expected) in [
         ("GET http://a.example.com/", "shop/a:80"),
         ("GET http://b.example.com/", "500"),
@@ -275,7 +275,7 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
             hostname,
         });
         found.map(|host| match &host.tls {
-            Some(TlsMode::Terminate(_)) => "terminate".to_owned(),
+            Some(TlsMode::Terminate(_) | TlsMode::TerminateStream(..)) => "terminate".to_owned(),
             Some(TlsMode::Passthrough(backends)) => backends[0].name.clone(),
             None => "none".to_owned(),
         })
@@ -290,7 +290,7 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
     }
     let listeners = &plan.gateway_api_state().listeners().all;
     // The third condition of a listener is `ResolvedRefs`.
-    let reasons = listeners.iter().map(|l| l.conditions[2].reason);
+    let reasons = listeners.iter().map(|l| l.conditions()[2].reason);
     let expected = ["ResolvedRefs", "InvalidCertificateRef", "ResolvedRefs"];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);
 }
@@ -328,6 +328,6 @@ fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
     );
     let protocol = backend(&plan).protocol;
     assert!(
-        matches!(&protocol, crate::config::BackendProtocol::Https { hostname: Some(h), .. } if h == "a.internal")
+        matches!(&protocol, crate::config::BackendProtocol::Https(Some(tls)) if tls.hostname == "a.internal")
     );
 }

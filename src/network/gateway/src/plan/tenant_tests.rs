@@ -13,16 +13,16 @@ use crate::budget::text_bytes;
 use crate::config::{HostKey, TlsMode};
 use crate::ingress::class::DEFAULT_CERTIFICATE_ANNOTATION;
 
-type Object = (&'static str, Value);
+pub(super) type Object = (&'static str, Value);
 
 /// The object in the namespace `evil`, and younger than those of `shop`.
-fn evil((kind, mut object): Object) -> Object {
+pub(super) fn evil((kind, mut object): Object) -> Object {
     object["metadata"]["namespace"] = "evil".into();
     object["metadata"]["creationTimestamp"] = "2026-06-01T00:00:00Z".into();
     (kind, object)
 }
 
-fn annotated((kind, mut object): Object, name: &str, value: &str) -> Object {
+pub(super) fn annotated((kind, mut object): Object, name: &str, value: &str) -> Object {
     object["metadata"]["annotations"][name] = value.into();
     (kind, object)
 }
@@ -198,8 +198,7 @@ fn only_a_namespace_that_the_class_names_supplies_the_default_certificate() {
             now(),
         );
         let default = &plan.config().hosts[&HostKey::of_default_certificate()].tls;
-        let is_self_signed =
-            matches!(default, Some(TlsMode::Terminate(c)) if c.chain_pem == "default");
+        let is_self_signed = matches!(default, Some(TlsMode::Terminate(c)) if c.certificates[0].chain_pem == "default");
         assert_eq!(is_self_signed, !is_allowed);
         let is_reported = reasons(&plan, &objects, "x") == ["DefaultCertificateNotAllowed"];
         assert_eq!(is_reported, !is_allowed);
@@ -211,7 +210,10 @@ fn listeners_do_not_take_the_ports_of_the_cluster() {
     let listener = |port: u16| json!({"name": format!("p{port}"), "port": port, "protocol": "TCP"});
     let plan =
         objects_with_services(class_and_gateway(&json!([6443, 10240, 5432].map(listener)))).plan();
-    assert_eq!(plan.config().listeners.keys().collect::<Vec<_>>(), [&5432]);
+    assert_eq!(
+        plan.config().listeners.keys().collect::<Vec<_>>(),
+        [&SocketPort::tcp(5432)]
+    );
 }
 
 fn many(count: usize, name: impl Fn(usize) -> String) -> Vec<String> {

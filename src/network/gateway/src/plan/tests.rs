@@ -347,7 +347,7 @@ fn hosts_with_a_certificate_are_redirected_to_https() {
             hostname,
         };
         match &plan.config().hosts[&key].tls {
-            Some(TlsMode::Terminate(c)) if c.chain_pem == "default" => "default",
+            Some(TlsMode::Terminate(c)) if c.certificates[0].chain_pem == "default" => "default",
             Some(_) => "own",
             None => "none",
         }

@@ -28,7 +28,8 @@ impl GatewayPlan {
                 lent_defaults.extend(route.map(|r| (name.namespace.clone(), r)));
             }
         }
-        let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
+        let mut known_ports: BTreeSet<u16> =
+            self.config.listeners.keys().map(|p| p.number).collect();
         known_ports.extend([self.options.http_port, self.options.https_port]);
         for hostname in hostnames {
             let (hosts, problems) = self.virtual_hosts(hostname, &lent_defaults);
@@ -128,7 +129,7 @@ impl GatewayPlan {
                 .or_else(|| hostname.is_empty().then(default));
             if hostname.is_empty() {
                 let host = VirtualHost {
-                    tls: certificate.clone().map(TlsMode::Terminate),
+                    tls: certificate.clone().map(TlsMode::from),
                     ..VirtualHost::default()
                 };
                 hosts.push((HostKey::of_default_certificate(), host));
@@ -136,12 +137,12 @@ impl GatewayPlan {
             let host = |tls, routes| ListenerHost {
                 tls,
                 routes,
-                fallbacks: Vec::new(),
+                ..ListenerHost::default()
             };
             ports.insert(self.options.http_port, host(None, merged.http));
             ports.insert(
                 self.options.https_port,
-                host(certificate.map(TlsMode::Terminate), merged.https),
+                host(certificate.map(TlsMode::from), merged.https),
             );
         }
         let attached = self.gateway_api_state.attached(hostname).into_iter();
@@ -151,10 +152,22 @@ impl GatewayPlan {
             .listener_hosts(hostname, &attached, &owners)
         {
             let host = ports.entry(port).or_default();
+            // An Ingress's certificate must not open what the listener restricts or passes through.
+            let is_plain_https =
+                matches!(&found.tls, Some(TlsMode::Terminate(tls)) if tls.client_ca_pem.is_none());
+            if found.tls.is_some() && !is_plain_https && port == self.options.https_port {
+                let message = format!(
+                    "TLS for host {hostname:?} is handled by a listener of a Gateway, which passes it through or requires client certificates"
+                );
+                for (name, _) in &entries {
+                    report((*name).clone(), Problem::new("Conflict", message.clone()));
+                }
+            }
             // The certificate of a listener takes precedence over the self-signed one.
-            if !has_certificate || host.tls.is_none() {
+            if !has_certificate || !is_plain_https || host.tls.is_none() {
                 host.tls = found.tls.or(host.tls.take());
             }
+            host.listener_hostname = found.listener_hostname;
             host.routes.extend(found.routes);
             host.fallbacks = found.fallbacks;
         }
@@ -176,6 +189,7 @@ impl GatewayPlan {
                 tls: host.tls,
                 routes,
                 fallbacks: host.fallbacks,
+                listener_hostname: host.listener_hostname,
             };
             hosts.push((HostKey { port, hostname }, host));
         }
@@ -191,12 +205,11 @@ impl GatewayPlan {
 fn shared_routes(hostname: &str, attached: &[AttachedRoute<'_>]) -> Vec<(HostKey, VirtualHost)> {
     let mut by_name: BTreeMap<String, Vec<RankedRoute>> = BTreeMap::new();
     if hostname.is_empty() || hostname.starts_with('*') {
-        for AttachedRoute {
-            route, attachment, ..
-        } in attached
-        {
-            let routes = by_name.entry(attachment.shared_routes_name()).or_default();
-            routes.extend(route.http_routes.iter().cloned());
+        for attached in attached {
+            let routes = by_name
+                .entry(attached.attachment.shared_routes_name())
+                .or_default();
+            routes.extend(attached.rules().http_routes.iter().cloned());
         }
     }
     by_name.retain(|_, routes| !routes.is_empty());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{
-    GatewayBackend, GatewayConfig, HostKey, ListenerProtocol, VirtualHost, WeightedBackend,
+    GatewayBackend, GatewayConfig, HostKey, ProxyListener, SocketPort, VirtualHost, WeightedBackend,
 };
 
 /// A change of the configuration. `None` removes something.
@@ -29,21 +29,21 @@ pub enum ProxyConfigChange {
     /// The backends of a TCP or UDP port.
     Stream {
         /// The port.
-        port: u16,
+        port: SocketPort,
         /// The new backends.
         backends: Option<Vec<WeightedBackend>>,
     },
     /// A port to listen on. Its socket is passed with the message as a file descriptor.
     Listen {
-        /// The port that clients connect to.
-        port: u16,
-        /// The protocol of the port.
-        protocol: ListenerProtocol,
+        /// The port of the socket.
+        port: SocketPort,
+        /// How it is served.
+        listener: ProxyListener,
     },
     /// A port that is no longer served.
     Close {
         /// The port.
-        port: u16,
+        port: SocketPort,
     },
 }
 

@@ -3,41 +3,48 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kontiki_pki::tls;
+use kontiki_base::error_chain;
+use kontiki_pki::{Identity, tls};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::transport::PeekedTcpStream;
+use super::transport::{Payload, PeekedTcpStream};
+use crate::config::BackendTls;
 
 /// The TLS configuration of a backend.
 #[derive(Debug)]
 pub(crate) struct ClientTls {
-    http1: Arc<ClientConfig>,
-    http2: Arc<ClientConfig>,
+    config: Arc<ClientConfig>,
     /// The server name; `None` uses the address of the endpoint.
     hostname: Option<ServerName<'static>>,
 }
 
+fn verifying_client(settings: &BackendTls) -> Result<ClientConfig, kontiki_pki::Error> {
+    let identity = settings.client_certificate.as_ref().map(|c| Identity {
+        cert_pem: c.chain_pem.clone(),
+        key_pem: c.key_pem.clone(),
+    });
+    let mut config = tls::client(&settings.ca_pem, identity.as_ref(), &[])?;
+    if !settings.alt_names.is_empty() {
+        let verifier = tls::alt_name_verifier(&settings.ca_pem, &settings.alt_names)?;
+        config.dangerous().set_certificate_verifier(verifier);
+    }
+    Ok(config)
+}
+
 impl ClientTls {
-    /// Without CA certificates every certificate is accepted.
-    pub(crate) fn new(hostname: Option<&str>, ca_pem: Option<&str>) -> Result<ClientTls, String> {
-        let alpn = &["http/1.1"];
-        let http1 = match ca_pem {
-            None => tls::client_without_verification(alpn),
-            Some(pem) => tls::client(pem, None, alpn),
-        };
-        let http1 = http1.map_err(|e| kontiki_base::error_chain(&e))?;
-        let hostname = hostname
-            .map(|h| ServerName::try_from(h.to_owned()).map_err(|e| format!("{h:?}: {e}")))
-            .transpose()?;
-        let mut http2 = http1.clone();
-        http2.alpn_protocols = vec![b"h2".to_vec()];
+    /// Without settings every certificate is accepted.
+    pub(crate) fn new(settings: Option<&BackendTls>) -> Result<ClientTls, String> {
+        let config =
+            settings.map_or_else(|| tls::client_without_verification(&[]), verifying_client);
+        let hostname = settings.map(|BackendTls { hostname, .. }| {
+            ServerName::try_from(hostname.clone()).map_err(|e| format!("{hostname:?}: {e}"))
+        });
         Ok(ClientTls {
-            http1: Arc::new(http1),
-            http2: Arc::new(http2),
-            hostname,
+            config: Arc::new(config.map_err(|e| error_chain(&e))?),
+            hostname: hostname.transpose()?,
         })
     }
 
@@ -45,14 +52,19 @@ impl ClientTls {
         &self,
         address: IpAddr,
         stream: PeekedTcpStream,
-        with_http2: bool,
+        payload: Payload,
     ) -> std::io::Result<TlsStream<PeekedTcpStream>> {
-        let config = if with_http2 { &self.http2 } else { &self.http1 };
+        let protocols = match payload {
+            Payload::Http1 => vec![b"http/1.1".to_vec()],
+            Payload::Http2 => vec![b"h2".to_vec()],
+            Payload::Decrypted | Payload::Unchanged => Vec::new(),
+        };
         let name = self
             .hostname
             .clone()
             .unwrap_or_else(|| ServerName::IpAddress(address.into()));
-        TlsConnector::from(config.clone())
+        TlsConnector::from(self.config.clone())
+            .with_alpn(protocols)
             .connect(name, stream)
             .await
     }

@@ -27,7 +27,7 @@ use super::limits::{
     BUFFER_BYTES_MAX, CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT,
     PING_INTERVAL, STREAM_BUFFER_BYTES_MAX,
 };
-use super::transport::{PeekedTcpStream, ProxyTransport};
+use super::transport::{Payload, PeekedTcpStream, ProxyTransport};
 use crate::config::BackendProtocol;
 
 /// Why an endpoint cannot be reached.
@@ -41,8 +41,8 @@ pub(crate) enum ConnectError {
     Tls(#[source] std::io::Error),
     #[error("it does not speak HTTP/2")]
     Http2(#[source] Option<hyper::Error>),
-    #[error("the CA certificates of the backend are invalid")]
-    InvalidCa,
+    #[error("the certificates for the backend are invalid")]
+    InvalidCertificates,
 }
 
 /// Opens connections to the endpoints of a backend.
@@ -56,17 +56,15 @@ pub(crate) struct BackendConnector {
 impl BackendConnector {
     pub(crate) fn new(backend: &str, protocol: &BackendProtocol) -> BackendConnector {
         let tls = match protocol {
-            BackendProtocol::Https { hostname, ca_pem } => {
-                ClientTls::new(hostname.as_deref(), ca_pem.as_deref())
-                    .inspect_err(|e| {
-                        tracing::warn!(
-                            backend,
-                            error = e,
-                            "a backend has invalid CA certificates and receives no requests"
-                        );
-                    })
-                    .ok()
-            }
+            BackendProtocol::Https(settings) => ClientTls::new(settings.as_ref())
+                .inspect_err(|e| {
+                    tracing::warn!(
+                        backend,
+                        error = e,
+                        "a backend has invalid certificates and receives no requests"
+                    );
+                })
+                .ok(),
             _ => None,
         };
         BackendConnector {
@@ -75,24 +73,25 @@ impl BackendConnector {
         }
     }
 
-    async fn connect(
+    pub(crate) async fn connect(
         &self,
         address: SocketAddr,
-        with_http2: bool,
+        payload: Payload,
     ) -> Result<ProxyTransport, ConnectError> {
         let connected = async {
             let stream = connect_tcp(address).await.map_err(ConnectError::Tcp)?;
             // No bytes have been read ahead, so there are none to replay.
             let stream = PeekedTcpStream::new(Bytes::new(), stream);
-            if !matches!(self.protocol, BackendProtocol::Https { .. }) {
+            if payload == Payload::Unchanged || !matches!(self.protocol, BackendProtocol::Https(_))
+            {
                 return Ok(ProxyTransport::Tcp(stream));
             }
-            let tls = self.tls.as_ref().ok_or(ConnectError::InvalidCa)?;
+            let tls = self.tls.as_ref().ok_or(ConnectError::InvalidCertificates)?;
             let stream = tls
-                .connect(address.ip(), stream, with_http2)
+                .connect(address.ip(), stream, payload)
                 .await
                 .map_err(ConnectError::Tls)?;
-            if with_http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+            if payload == Payload::Http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
                 return Err(ConnectError::Http2(None));
             }
             Ok(ProxyTransport::Tls(Box::new(stream.into())))
@@ -104,7 +103,7 @@ impl BackendConnector {
 }
 
 /// Connects without a timeout, and enables TCP keepalive to detect dead peers.
-pub(crate) async fn connect_tcp(address: SocketAddr) -> std::io::Result<TcpStream> {
+async fn connect_tcp(address: SocketAddr) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
@@ -131,8 +130,7 @@ impl Http1Connection {
         connector: &BackendConnector,
         address: SocketAddr,
     ) -> Result<Box<Http1Connection>, ConnectError> {
-        let with_http2 = false;
-        let stream = connector.connect(address, with_http2).await?;
+        let stream = connector.connect(address, Payload::Http1).await?;
         let mut builder = http1::Builder::new();
         builder
             .max_buf_size(BUFFER_BYTES_MAX)
@@ -302,8 +300,7 @@ impl ConnectionPool {
         if let Some(stream) = self.stream_on_existing_connection() {
             return Ok(stream);
         }
-        let with_http2 = true;
-        let transport = connector.connect(address, with_http2).await?;
+        let transport = connector.connect(address, Payload::Http2).await?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())

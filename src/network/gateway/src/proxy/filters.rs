@@ -4,7 +4,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
+use http::header::{
+    CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, LOCATION, WWW_AUTHENTICATE,
+};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{StatusCode, Uri};
@@ -14,6 +16,7 @@ use rand::RngExt;
 use super::backends::{Backends, SharedBackend};
 use super::basic_auth::BasicAuth;
 use super::client::DownstreamClient;
+use super::cors::Cors;
 use super::headers::{HeaderEdits, hostname};
 use super::path;
 use super::pattern::PathPattern;
@@ -24,6 +27,7 @@ use crate::config::{self, PathRewrite, Redirect};
 pub(crate) struct Filters {
     request: Vec<Filter>,
     response: Vec<HeaderEdits>,
+    cors: Option<Box<Cors>>,
 }
 
 #[derive(Debug)]
@@ -48,19 +52,22 @@ enum Filter {
 #[derive(Debug, PartialEq)]
 pub(crate) struct LocalResponse {
     pub(crate) status: StatusCode,
-    /// The value of `Location`.
-    pub(crate) location: Option<HeaderValue>,
-    /// The value of `WWW-Authenticate`.
-    pub(crate) authenticate: Option<HeaderValue>,
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl LocalResponse {
+    /// A response with one header, which is left out if its value is not valid.
+    fn with_header(status: StatusCode, name: HeaderName, value: &str) -> LocalResponse {
+        let value = HeaderValue::from_bytes(value.as_bytes()).ok();
+        let headers = Vec::from_iter(value.map(|value| (name, value)));
+        LocalResponse { status, headers }
+    }
 }
 
 impl From<StatusCode> for LocalResponse {
     fn from(status: StatusCode) -> LocalResponse {
-        LocalResponse {
-            status,
-            location: None,
-            authenticate: None,
-        }
+        let headers = Vec::new();
+        LocalResponse { status, headers }
     }
 }
 
@@ -99,6 +106,10 @@ impl Filters {
             let filter = match filter {
                 config::Filter::ResponseHeaders(changes) => {
                     compiled.response.push(HeaderEdits::new(source, changes));
+                    continue;
+                }
+                config::Filter::Cors(policy) => {
+                    compiled.cors = Some(Box::new(Cors::new(policy)));
                     continue;
                 }
                 config::Filter::Redirect(redirect) => {
@@ -141,14 +152,22 @@ impl Filters {
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
     ) -> Result<(), LocalResponse> {
+        // Preflight requests carry no credentials, and browsers do not follow their redirects.
+        if let Some(headers) = self.cors.as_ref().and_then(|c| c.preflight(&request.head)) {
+            let status = StatusCode::NO_CONTENT;
+            return Err(LocalResponse { status, headers });
+        }
         for filter in &self.request {
             filter.apply(request, pattern).await?;
         }
         Ok(())
     }
 
-    /// Changes the headers of the response.
-    pub(crate) fn apply_to_response(&self, headers: &mut HeaderMap) {
+    /// Changes the headers of the response to a request with this `Origin`.
+    pub(crate) fn apply_to_response(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+        if let Some(cors) = &self.cors {
+            cors.apply_to_response(origin, headers);
+        }
         for edits in &self.response {
             edits.apply(headers);
         }
@@ -165,10 +184,7 @@ impl Filter {
             Filter::Respond(status) => return Err((*status).into()),
             Filter::Redirect(redirect, status) => {
                 let location = location(redirect, request, pattern);
-                return Err(LocalResponse {
-                    location: HeaderValue::from_bytes(location.as_bytes()).ok(),
-                    ..(*status).into()
-                });
+                return Err(LocalResponse::with_header(*status, LOCATION, &location));
             }
             Filter::Rewrite { hostname, path } => {
                 if let Some(hostname) = hostname {
@@ -215,10 +231,12 @@ impl Filter {
                     .await
                 {
                     let challenge = format!("Basic realm=\"{}\"", auth.realm);
-                    return Err(LocalResponse {
-                        authenticate: HeaderValue::from_bytes(challenge.as_bytes()).ok(),
-                        ..StatusCode::UNAUTHORIZED.into()
-                    });
+                    let status = StatusCode::UNAUTHORIZED;
+                    return Err(LocalResponse::with_header(
+                        status,
+                        WWW_AUTHENTICATE,
+                        &challenge,
+                    ));
                 }
             }
         }
@@ -256,7 +274,7 @@ fn location(redirect: &Redirect, request: &FilteredRequest<'_>, pattern: &PathPa
     let default_port = if redirect.scheme.is_some() {
         well_known
     } else {
-        request.client.listener_port
+        request.client.public_port
     };
     let port = redirect.port.unwrap_or(default_port);
     let host = redirect

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, EXPECT, HeaderValue, LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
+use http::header::{CONTENT_TYPE, EXPECT, HeaderValue, ORIGIN, SET_COOKIE};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
@@ -33,7 +33,6 @@ use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
 use super::path::{normalize_for_match, normalize_for_rewrite};
 use super::response_body::{ForwardedBody, ResponseBody};
 use super::send::{RetryPolicy, send};
-use super::server_tls::HostTls;
 use super::stats::RequestRecord;
 
 /// The text of a 404 without a route, as ingress-nginx has it.
@@ -54,6 +53,8 @@ struct RoutedRequest<'r> {
     route: &'r HostRoute,
     /// The host that the client requested.
     host: HeaderValue,
+    /// The `Origin` that the client has sent.
+    origin: Option<&'r HeaderValue>,
     upgrade: Option<RequestedUpgrade>,
 }
 
@@ -92,12 +93,15 @@ pub(crate) async fn respond(
     };
     record.set_host(&host);
     record.set_object_stats(&route.route_object_stats);
+    let origin = head.headers.get(ORIGIN).cloned();
+    let origin = origin.as_ref();
     let routed = RoutedRequest {
         shared,
         client,
         client_address: address,
         route: &route,
         host,
+        origin,
         upgrade,
     };
     let deadline = route
@@ -113,9 +117,9 @@ pub(crate) async fn respond(
     };
     let (mut head, body) = match forwarded {
         Ok(response) => response.into_parts(),
-        Err(reply) => return local_response(reply, Some(&route.filters), record),
+        Err(reply) => return local_response(reply, Some((&route.filters, origin)), record),
     };
-    route.filters.apply_to_response(&mut head.headers);
+    route.filters.apply_to_response(origin, &mut head.headers);
     record.set_status(head.status);
     let body = match body {
         None => ResponseBody::bytes(Bytes::new(), record),
@@ -146,8 +150,7 @@ fn find_route(
     let virtual_host = hosts
         .find(client.listener_port, &name)
         .ok_or(StatusCode::NOT_FOUND)?;
-    if matches!(virtual_host.tls, Some(HostTls::Passthrough(_))) {
-        // A browser is reusing the connection for another host that the same certificate covers.
+    if !virtual_host.accepts_connection_of(client.tls_listener.get()) {
         return Err(StatusCode::MISDIRECTED_REQUEST);
     }
     let route = hosts
@@ -156,15 +159,17 @@ fn find_route(
     Ok((host, route.clone()))
 }
 
-/// Builds a response that the proxy generates itself.
+/// Builds a response that the proxy generates itself. `filters` are those of the route, if one has
+/// matched, with the request's `Origin`.
 fn local_response(
     local: LocalResponse,
-    filters: Option<&Filters>,
+    filters: Option<(&Filters, Option<&HeaderValue>)>,
     mut record: RequestRecord,
 ) -> Response<ResponseBody> {
     record.set_status(local.status);
     let text = match filters {
         None if local.status == StatusCode::NOT_FOUND => NO_ROUTE_TEXT.to_owned(),
+        _ if local.status == StatusCode::NO_CONTENT => String::new(),
         _ => format!("{}\n", local.status),
     };
     let mut response = Response::new(ResponseBody::bytes(text, record));
@@ -174,10 +179,9 @@ fn local_response(
         CONTENT_TYPE,
         HeaderValue::from_static("text/plain; charset=utf-8"),
     );
-    headers.extend(local.location.map(|value| (LOCATION, value)));
-    headers.extend(local.authenticate.map(|value| (WWW_AUTHENTICATE, value)));
-    if let Some(filters) = filters {
-        filters.apply_to_response(headers);
+    headers.extend(local.headers);
+    if let Some((filters, origin)) = filters {
+        filters.apply_to_response(origin, headers);
     }
     response
 }
@@ -246,14 +250,18 @@ impl RoutedRequest<'_> {
         let policy = RetryPolicy {
             retries: self.route.retries,
             statuses: &self.route.retry_status_codes,
+            backoff: self.route.retry_backoff,
             timeout: self.route.backend_timeout,
         };
         let endpoints = target.backend.endpoints();
         let (received, cookie) =
             send(&endpoints, head, body, host, policy, &self.shared.tasks).await?;
         record.set_endpoint(received.body().in_flight.endpoint.address);
+        let origin = self.origin;
         let mut response = self.respond(received, cookie)?;
-        target.filters.apply_to_response(response.headers_mut());
+        target
+            .filters
+            .apply_to_response(origin, response.headers_mut());
         Ok(response)
     }
 

@@ -11,7 +11,7 @@ use super::backends::{Backends, SharedBackend, WeightedChoice};
 use super::filters::Filters;
 use super::limits::RETRIES_MAX;
 use super::pattern::{PathIndex, RequestPattern};
-use super::server_tls::{HostTls, ServerTls};
+use super::server_tls::{HostTls, ListenerId, ServerTls};
 use super::stats::{GatewayStats, RouteObjectStats};
 use crate::config::{HostKey, HttpRoute, SHARED_ROUTES_PORT, VirtualHost};
 
@@ -79,20 +79,23 @@ impl HostTable {
         own.or_else(|| fallbacks.find_map(|fallback| fallback.find_route(path, request)))
     }
 
-    /// How TLS connections to a name are handled. Hosts without a certificate use the default one.
-    pub(crate) fn tls(&self, port: u16, hostname: &str) -> Option<HostTls> {
+    /// How TLS connections to a name are handled, and by which listener of a Gateway. Hosts without
+    /// a certificate use the default one.
+    pub(crate) fn tls(&self, port: u16, hostname: &str) -> Option<(HostTls, Option<ListenerId>)> {
         let host = self.find(port, hostname)?;
-        host.tls.clone().or_else(|| {
+        let tls = host.tls.clone().or_else(|| {
             let key = HostKey::of_default_certificate();
             self.find(key.port, &key.hostname)?.tls.clone()
-        })
+        });
+        Some((tls?, host.listener))
     }
 }
 
 /// A virtual host.
 #[derive(Debug)]
 pub(crate) struct ProxyVirtualHost {
-    pub(crate) tls: Option<HostTls>,
+    tls: Option<HostTls>,
+    listener: Option<ListenerId>,
     routes: Vec<Arc<HostRoute>>,
     index: PathIndex,
     fallbacks: Vec<String>,
@@ -111,6 +114,7 @@ impl ProxyVirtualHost {
                 .tls
                 .as_ref()
                 .map(|mode| tls.host_tls(key, mode, backends)),
+            listener: ListenerId::of(host),
             routes: host
                 .routes
                 .iter()
@@ -118,6 +122,15 @@ impl ProxyVirtualHost {
                 .collect(),
             index: PathIndex::new(host.routes.iter().map(|r| &r.matches.path)),
             fallbacks: host.fallbacks.clone(),
+        }
+    }
+
+    /// Whether requests for this host can be served on a connection whose TLS handshake was made
+    /// with this listener. Browsers reuse a connection for all names in its certificate.
+    pub(crate) fn accepts_connection_of(&self, listener: Option<&ListenerId>) -> bool {
+        match self.tls {
+            Some(HostTls::Passthrough(_) | HostTls::Terminate(_, Some(_))) => false,
+            _ => self.listener.is_none() || self.listener.as_ref() == listener,
         }
     }
 
@@ -141,6 +154,7 @@ pub(crate) struct HostRoute {
     pub(crate) backend_timeout: Option<Duration>,
     pub(crate) retries: u32,
     pub(crate) retry_status_codes: Vec<u16>,
+    pub(crate) retry_backoff: Option<Duration>,
 }
 
 /// A backend of a route.
@@ -164,6 +178,7 @@ impl HostRoute {
             backend_timeout: route.backend_timeout,
             retries: route.retries.min(RETRIES_MAX),
             retry_status_codes: route.retry_on.clone(),
+            retry_backoff: route.retry_backoff,
         }
     }
 }

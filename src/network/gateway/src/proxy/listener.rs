@@ -19,7 +19,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kontiki_base::connections::client_key;
 use kontiki_base::{Backoff, CancellationToken};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -29,18 +29,17 @@ use super::ProxyState;
 use super::activity::Activity;
 use super::backends::SharedBackend;
 use super::client::DownstreamClient;
-use super::connections::connect_tcp;
 use super::forward::respond;
 use super::headers::client_address;
 use super::limits::{
-    BUFFER_BYTES_MAX, CONNECT_TIMEOUT, ENDPOINTS_TRIED_MAX, HEAD_BYTES_MAX, PING_INTERVAL,
-    REQUEST_HEADER_TIMEOUT, STREAM_BUFFER_BYTES_MAX, STREAMS_MAX, has_room_for_client,
+    BUFFER_BYTES_MAX, ENDPOINTS_TRIED_MAX, HEAD_BYTES_MAX, PING_INTERVAL, REQUEST_HEADER_TIMEOUT,
+    STREAM_BUFFER_BYTES_MAX, STREAMS_MAX, has_room_for_client,
 };
 use super::proxy_protocol;
 use super::send_timeout::SendTimeoutExecutor;
-use super::server_tls::{Alert, HostTls, read_client_hello};
-use super::transport::{PeekedTcpStream, ProxyTransport};
-use crate::config::ListenerProtocol;
+use super::server_tls::{HostTls, INTERNAL_ERROR_RECORD, read_client_hello};
+use super::transport::{Payload, PeekedTcpStream, ProxyTransport};
+use crate::config::{ListenerProtocol, ProxyListener, SocketPort};
 
 /// The first bytes that an HTTP/2 client sends.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -62,7 +61,7 @@ pub(crate) async fn accept(
     shared: Arc<ProxyState>,
     listener: TcpListener,
     port: u16,
-    protocol: ListenerProtocol,
+    settings: ProxyListener,
     closed: CancellationToken,
 ) {
     let mut backoff = Backoff::new(ACCEPT_DELAY_INITIAL, ACCEPT_DELAY_MAX);
@@ -83,7 +82,7 @@ pub(crate) async fn accept(
         match accepted {
             Ok((stream, peer)) => {
                 backoff.reset();
-                let connection = serve(shared.clone(), stream, peer, port, protocol, permit);
+                let connection = serve(shared.clone(), stream, peer, port, settings, permit);
                 shared
                     .tasks
                     .spawn_transient("connection of a client", connection);
@@ -101,10 +100,9 @@ async fn serve(
     mut stream: TcpStream,
     peer: SocketAddr,
     port: u16,
-    protocol: ListenerProtocol,
+    settings: ProxyListener,
     permit: OwnedSemaphorePermit,
 ) {
-    let is_tls = protocol == ListenerProtocol::Tls;
     let mut address = client_address(peer);
     let mut is_trusted_proxy = shared.trusted_proxies.contains(address);
     if is_trusted_proxy && shared.trusted_proxies.use_proxy_protocol {
@@ -134,21 +132,21 @@ async fn serve(
         address,
         is_trusted_proxy,
         port,
-        is_tls,
+        settings,
         &shared.stats.connections,
         (permit, counted),
     );
-    match protocol {
+    match settings.protocol {
         ListenerProtocol::Http => serve_plain(shared, client, stream).await,
         ListenerProtocol::Tls => serve_tls(shared, client, stream).await,
         ListenerProtocol::Tcp => {
             let backend = shared
                 .tcp_udp_backends_by_port
                 .read()
-                .get(&port)
+                .get(&SocketPort::tcp(port))
                 .and_then(|b| b.choose().cloned());
             if let Some(backend) = backend {
-                tunnel(stream, Bytes::new(), &backend).await;
+                tunnel(stream, Bytes::new(), &backend, Payload::Unchanged).await;
             }
         }
         ListenerProtocol::Udp => {}
@@ -187,33 +185,36 @@ async fn serve_tls(shared: Arc<ProxyState>, client: Arc<DownstreamClient>, mut s
     else {
         return;
     };
-    let tls = shared.hosts.read().tls(client.listener_port, &hostname);
-    let alert = match tls {
-        Some(HostTls::Terminate(config)) => {
+    let found = shared.hosts.read().tls(client.listener_port, &hostname);
+    let (tls, listener) = found.unzip();
+    if let Some(listener) = listener.flatten() {
+        client.tls_listener.get_or_init(|| listener);
+    }
+    match tls {
+        Some(HostTls::Terminate(config, stream_backends)) => {
             let handshake = TlsAcceptor::from(config).accept(PeekedTcpStream::new(read, stream));
-            if let Ok(Ok(stream)) = timeout(REQUEST_HEADER_TIMEOUT, handshake).await {
-                let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-                serve_http(
-                    shared,
-                    client,
-                    ProxyTransport::Tls(Box::new(stream.into())),
-                    is_http2,
-                )
-                .await;
+            let Ok(Ok(stream)) = timeout(REQUEST_HEADER_TIMEOUT, handshake).await else {
+                return;
+            };
+            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+            let transport = ProxyTransport::Tls(Box::new(stream.into()));
+            let Some(backends) = stream_backends else {
+                return serve_http(shared, client, transport, is_http2).await;
+            };
+            if let Some(backend) = backends.choose() {
+                tunnel(transport, Bytes::new(), backend, Payload::Decrypted).await;
             }
-            return;
         }
         Some(HostTls::Passthrough(backends)) => {
             if let Some(backend) = backends.choose() {
-                tunnel(stream, read, backend).await;
+                tunnel(stream, read, backend, Payload::Unchanged).await;
             }
-            return;
         }
-        Some(HostTls::InvalidCertificate) => Alert::InternalError,
-        None => Alert::UnrecognizedName,
-    };
-    // The client may have disconnected.
-    let _ = stream.write_all(&alert.to_record()).await;
+        // The client may have disconnected.
+        Some(HostTls::InvalidCertificate) => drop(stream.write_all(&INTERNAL_ERROR_RECORD).await),
+        // The Gateway API requires that the connection is closed, without an alert.
+        None => {}
+    }
 }
 
 async fn serve_http(
@@ -326,7 +327,12 @@ async fn run_connection<C: Future>(
 
 /// Copies bytes in both directions. `read_ahead` holds the bytes that were already read from the
 /// client.
-async fn tunnel(mut client: TcpStream, read_ahead: Bytes, backend: &SharedBackend) {
+async fn tunnel(
+    mut client: impl AsyncRead + AsyncWrite + Unpin,
+    read_ahead: Bytes,
+    backend: &SharedBackend,
+    payload: Payload,
+) {
     let endpoints = backend.endpoints();
     let mut tried = Vec::new();
     while tried.len() < ENDPOINTS_TRIED_MAX as usize {
@@ -336,10 +342,9 @@ async fn tunnel(mut client: TcpStream, read_ahead: Bytes, backend: &SharedBacken
             return;
         };
         let address = in_flight.endpoint.address;
-        let connected = timeout(CONNECT_TIMEOUT, connect_tcp(address)).await;
-        let is_connected = matches!(connected, Ok(Ok(_)));
-        in_flight.endpoint.record_reachability(is_connected);
-        let Ok(Ok(mut stream)) = connected else {
+        let connected = endpoints.connector.connect(address, payload).await;
+        in_flight.endpoint.record_reachability(connected.is_ok());
+        let Ok(mut stream) = connected else {
             tried.push(address);
             continue;
         };

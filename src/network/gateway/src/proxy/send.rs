@@ -29,6 +29,8 @@ pub(crate) struct RetryPolicy<'r> {
     pub(crate) retries: u32,
     /// The status codes that lead to a retry.
     pub(crate) statuses: &'r [u16],
+    /// The time before each of the `retries`.
+    pub(crate) backoff: Option<Duration>,
     /// The timeout for the response headers.
     pub(crate) timeout: Option<Duration>,
 }
@@ -155,7 +157,7 @@ pub(crate) async fn send(
     let (with_http2, is_tls) = match endpoints.connector.protocol {
         BackendProtocol::Http1 => (false, false),
         BackendProtocol::H2c => (true, false),
-        BackendProtocol::Https { .. } => (is_grpc, true),
+        BackendProtocol::Https(_) => (is_grpc, true),
     };
     let default_timeout = (!with_http2).then_some(RESPONSE_TIMEOUT);
     let timeout = policy.timeout.or(default_timeout);
@@ -169,10 +171,18 @@ pub(crate) async fn send(
     let mut outgoing = outgoing.ok_or(StatusCode::BAD_REQUEST)?;
     let mut tried: Vec<SocketAddr> = Vec::new();
     let (mut retries_left, mut unreached_count) = (policy.retries, 0);
+    let mut retries_left_before = retries_left;
     loop {
         let Some(in_flight) = next.take() else {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         };
+        if let Some(backoff) = policy
+            .backoff
+            .filter(|_| retries_left < retries_left_before)
+        {
+            retries_left_before = retries_left;
+            tokio::time::sleep(backoff).await;
+        }
         let address = in_flight.endpoint.address;
         let failure = match send_once(
             endpoints,

@@ -8,6 +8,17 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+/// What a connection to an endpoint carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Payload {
+    Http1,
+    Http2,
+    /// The content of a client's TLS connection.
+    Decrypted,
+    /// The bytes of a client's connection, around which the proxy puts no TLS.
+    Unchanged,
+}
+
 /// A TCP connection that first replays the bytes that were already read from it.
 #[derive(Debug)]
 pub(crate) struct PeekedTcpStream {

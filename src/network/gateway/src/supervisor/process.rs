@@ -19,7 +19,8 @@ use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
 use super::sockets::bind_metrics;
-use super::{GatewayProxyOptions, ListenerSocketKey, PROC_SELF_EXE};
+use super::{GatewayProxyOptions, PROC_SELF_EXE};
+use crate::config::SocketPort;
 use crate::proxy::changes::ProxyConfigChange;
 use crate::proxy::control::{self, ControlMessage};
 
@@ -143,8 +144,8 @@ pub(super) fn pid_file(run_dir: &Path) -> PidFile {
     PidFile(run_dir.join("gateway.pid"))
 }
 
-/// The key of a wildcard listener socket; `None` for other sockets.
-fn listener_key(socket: &OwnedFd) -> Option<ListenerSocketKey> {
+/// The port of a wildcard listener socket; `None` for other sockets.
+fn listener_port(socket: &OwnedFd) -> Option<SocketPort> {
     let address = SocketAddr::try_from(rustix::net::getsockname(socket).ok()?).ok()?;
     let is_udp = sockopt::socket_type(socket).ok()? == SocketType::DGRAM;
     let is_listener = if is_udp {
@@ -153,17 +154,17 @@ fn listener_key(socket: &OwnedFd) -> Option<ListenerSocketKey> {
     } else {
         sockopt::socket_acceptconn(socket).ok()?
     };
-    (is_listener && address.ip().is_unspecified()).then_some(ListenerSocketKey {
-        port: address.port(),
+    (is_listener && address.ip().is_unspecified()).then_some(SocketPort {
+        number: address.port(),
         is_udp,
     })
 }
 
 /// Duplicates the listener sockets of a process. Reusing them preserves the connections in their
 /// accept queues.
-pub(super) fn duplicate_listeners(process: &Predecessor) -> HashMap<ListenerSocketKey, OwnedFd> {
+pub(super) fn duplicate_listeners(process: &Predecessor) -> HashMap<SocketPort, OwnedFd> {
     let sockets = process.duplicate_descriptors();
     sockets
-        .filter_map(|socket| Some((listener_key(&socket)?, socket)))
+        .filter_map(|socket| Some((listener_port(&socket)?, socket)))
         .collect()
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
-use crate::config::ListenerProtocol;
+use crate::config::SocketPort;
 
 /// The length of the accept queue.
 const BACKLOG: i32 = 4096;
@@ -23,17 +23,18 @@ const USER_TIMEOUT_MS: u32 = 60_000;
 ///
 /// # Errors
 /// Another program uses the port.
-pub(super) fn bind(port: u16, protocol: ListenerProtocol) -> Result<OwnedFd> {
-    let kind = if protocol == ListenerProtocol::Udp {
+pub(super) fn bind(port: SocketPort) -> Result<OwnedFd> {
+    let kind = if port.is_udp {
         SocketType::DGRAM
     } else {
         SocketType::STREAM
     };
-    match bind_address((Ipv6Addr::UNSPECIFIED, port).into(), kind) {
+    match bind_address((Ipv6Addr::UNSPECIFIED, port.number).into(), kind) {
         // The machine has no IPv6.
-        Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL) => {
-            Ok(bind_address((Ipv4Addr::UNSPECIFIED, port).into(), kind)?)
-        }
+        Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL) => Ok(bind_address(
+            (Ipv4Addr::UNSPECIFIED, port.number).into(),
+            kind,
+        )?),
         bound => Ok(bound?),
     }
 }

@@ -58,7 +58,9 @@ async fn the_process_is_replaced_without_a_failed_request() {
         .expect("a port")
         .port();
     let mut config = GatewayConfig::default();
-    config.listeners.insert(port, ListenerProtocol::Http);
+    config
+        .listeners
+        .extend([ListenerProtocol::Http.listener(port)]);
     config.backends.insert(
         "web".into(),
         backend_with_endpoints(&[echo_server().await.0]),
@@ -69,6 +71,7 @@ async fn the_process_is_replaced_without_a_failed_request() {
     };
     let host = VirtualHost {
         fallbacks: Vec::new(),
+        listener_hostname: None,
         tls: None,
         routes: vec![route],
     };
@@ -76,14 +79,19 @@ async fn the_process_is_replaced_without_a_failed_request() {
     config.hosts.insert(HostKey { port, hostname }, host);
     let taken = std::net::TcpListener::bind("[::]:0").expect("bound");
     let taken_port = taken.local_addr().expect("an address").port();
-    config.listeners.insert(taken_port, ListenerProtocol::Http);
+    config
+        .listeners
+        .extend([ListenerProtocol::Http.listener(taken_port)]);
 
     let address = ([127, 0, 0, 1], port).into();
     let pid = || std::fs::read_to_string(dir.path().join("gateway.pid")).unwrap_or_default();
     let tasks = Tasks::default();
     let proxy = GatewayProxy::start(options(dir.path()), &tasks);
     let unbound_ports = proxy.apply(config.clone()).await;
-    assert_eq!(unbound_ports.into_iter().collect::<Vec<_>>(), [taken_port]);
+    assert_eq!(
+        unbound_ports,
+        [ListenerProtocol::Http.port(taken_port)].into()
+    );
     assert_eq!(status_code(&exchange(address, GET).await), "200");
 
     let mut idle = TcpStream::connect(address).await.expect("connected");

@@ -156,7 +156,9 @@ async fn streams_and_datagrams_reach_their_backend() {
     let start = |protocol, address| {
         let gateway = ProxyUnderTest::start(protocol);
         gateway.update(|config| {
-            config.streams.insert(gateway.port, refs_to_web_backend());
+            config
+                .streams
+                .insert(protocol.port(gateway.port), refs_to_web_backend());
             config
                 .backends
                 .insert("web".into(), backend_with_endpoints(&[address]));
@@ -175,8 +177,9 @@ async fn streams_and_datagrams_reach_their_backend() {
 
     let gateway = start(ListenerProtocol::Udp, udp);
     let client = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
+    // The answer has to come from this address, though the route to the client has another source.
     client
-        .connect(("127.0.0.1", gateway.port))
+        .connect(("127.0.0.2", gateway.port))
         .await
         .expect("connected");
     for text in [b"one", b"two"] {
@@ -198,7 +201,10 @@ async fn a_udp_session_moves_when_its_endpoint_is_removed() {
     for endpoint in [&first, &second] {
         let address = endpoint.local_addr().expect("an address");
         gateway.update(|config| {
-            config.streams.insert(gateway.port, refs_to_web_backend());
+            config.streams.insert(
+                ListenerProtocol::Udp.port(gateway.port),
+                refs_to_web_backend(),
+            );
             config
                 .backends
                 .insert("web".into(), backend_with_endpoints(&[address]));

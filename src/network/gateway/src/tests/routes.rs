@@ -56,6 +56,7 @@ async fn requests_take_the_first_route_that_matches() {
         for (hostname, name) in [("shop.example.com", "shop"), ("*.example.com", "wildcard")] {
             let host = VirtualHost {
                 fallbacks: Vec::new(),
+                listener_hostname: None,
                 tls: None,
                 routes: vec![route(name, prefix("/"))],
             };

@@ -3,10 +3,14 @@
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
+use std::collections::BTreeMap;
+
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::{ObjectMeta, view};
 use kontiki_json::Value;
 use serde::Deserialize;
+
+use super::ObjectName;
 
 /// The kind of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,6 +57,7 @@ pub struct GatewayClassView {
 #[view(of = "GatewayClass.spec", PartialEq)]
 pub struct GatewayClassSpec {
     pub controller_name: String,
+    pub parameters_ref: Option<Reference>,
 }
 
 /// A Gateway.
@@ -68,8 +73,104 @@ pub struct GatewayView {
 pub struct GatewaySpec {
     pub gateway_class_name: String,
     pub listeners: Vec<ListenerView>,
-    /// `GatewayTLSConfig`.
-    pub tls: Value,
+    pub addresses: Vec<AddressView>,
+    pub allowed_listeners: AllowedListeners,
+    pub infrastructure: Infrastructure,
+    pub tls: GatewayTls,
+}
+
+/// `GatewaySpecAddress`.
+#[view(of = "Gateway.spec.addresses", PartialEq)]
+pub struct AddressView {
+    #[serde(rename = "type")]
+    pub type_: Option<String>,
+    pub value: String,
+}
+
+/// `AllowedListeners`.
+#[view(of = "Gateway.spec.allowedListeners", PartialEq)]
+pub struct AllowedListeners {
+    pub namespaces: RouteNamespaces,
+}
+
+/// `GatewayInfrastructure`.
+#[view(of = "Gateway.spec.infrastructure", PartialEq)]
+pub struct Infrastructure {
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+    pub parameters_ref: Option<Reference>,
+}
+
+/// `GatewayTLSConfig`.
+#[view(of = "Gateway.spec.tls", PartialEq)]
+pub struct GatewayTls {
+    pub backend: GatewayBackendTls,
+    pub frontend: FrontendTls,
+}
+
+/// `GatewayBackendTLS`.
+#[view(of = "Gateway.spec.tls.backend", PartialEq)]
+pub struct GatewayBackendTls {
+    pub client_certificate_ref: Option<Reference>,
+}
+
+/// `FrontendTLSConfig`.
+#[view(of = "Gateway.spec.tls.frontend", PartialEq)]
+pub struct FrontendTls {
+    pub default: PortTls,
+    pub per_port: Vec<PerPortTls>,
+}
+
+/// `TLSPortConfig`.
+#[view(of = "Gateway.spec.tls.frontend.perPort", PartialEq)]
+pub struct PerPortTls {
+    pub port: u16,
+    pub tls: PortTls,
+}
+
+/// `TLSConfig`.
+#[view(of = "clientValidation", PartialEq)]
+pub struct PortTls {
+    pub validation: Option<ClientValidation>,
+}
+
+/// `FrontendTLSValidation`.
+#[view(of = "clientValidation.validation", PartialEq)]
+pub struct ClientValidation {
+    #[serde(rename = "caCertificateRefs")]
+    pub ca_certificate_refs: Vec<Reference>,
+    pub mode: Option<String>,
+}
+
+impl FrontendTls {
+    /// How the clients of HTTPS listeners on this port are verified.
+    pub fn validation(&self, port: u16) -> Option<&ClientValidation> {
+        let entry = self.per_port.iter().find(|entry| entry.port == port);
+        let tls = entry.map_or(&self.default, |entry| &entry.tls);
+        tls.validation.as_ref()
+    }
+}
+
+impl ClientValidation {
+    /// Whether clients without a valid certificate are admitted too.
+    pub fn is_insecure(&self) -> bool {
+        self.mode.as_deref() == Some("AllowInsecureFallback")
+    }
+}
+
+/// A ListenerSet.
+#[view(of = "ListenerSet", PartialEq)]
+pub struct ListenerSetView {
+    pub metadata: ObjectMeta,
+    pub spec: ListenerSetSpec,
+    pub status: Value,
+}
+
+/// `ListenerSetSpec`.
+#[view(of = "ListenerSet.spec", PartialEq)]
+pub struct ListenerSetSpec {
+    pub parent_ref: Reference,
+    pub listeners: Vec<ListenerView>,
 }
 
 /// `Listener`.
@@ -88,6 +189,7 @@ pub struct ListenerView {
 pub struct ListenerTls {
     pub mode: Option<String>,
     pub certificate_refs: Vec<Reference>,
+    pub options: BTreeMap<String, String>,
 }
 
 /// `AllowedRoutes`.
@@ -97,7 +199,7 @@ pub struct AllowedRoutes {
     pub kinds: Vec<RouteGroupKind>,
 }
 
-/// `RouteNamespaces`.
+/// `RouteNamespaces` and `ListenerNamespaces`.
 #[view(of = "Gateway.spec.listeners.allowedRoutes.namespaces", PartialEq)]
 pub struct RouteNamespaces {
     pub from: Option<String>,
@@ -121,6 +223,19 @@ pub struct Reference {
     pub name: String,
     pub section_name: Option<String>,
     pub port: Option<u16>,
+}
+
+impl Reference {
+    /// The name of the object, for a reference in an object of this namespace.
+    pub fn object_name(&self, namespace: &str) -> ObjectName {
+        ObjectName::new(self.namespace.as_deref().unwrap_or(namespace), &self.name)
+    }
+
+    /// Whether the object has this group and kind, which a reference may leave out.
+    pub fn is(&self, group: &str, kind: &str) -> bool {
+        self.group.as_deref().is_none_or(|own| own == group)
+            && self.kind.as_deref().is_none_or(|own| own == kind)
+    }
 }
 
 /// A route of any kind.
@@ -198,6 +313,18 @@ pub struct FilterView {
     pub request_mirror: Option<MirrorView>,
     pub request_redirect: Option<RedirectView>,
     pub url_rewrite: Option<RewriteView>,
+    pub cors: Option<CorsView>,
+}
+
+/// `HTTPCORSFilter`.
+#[view(of = "httpFilter.cors", PartialEq)]
+pub struct CorsView {
+    pub allow_origins: Vec<String>,
+    pub allow_credentials: bool,
+    pub allow_methods: Vec<String>,
+    pub allow_headers: Vec<String>,
+    pub expose_headers: Vec<String>,
+    pub max_age: Option<u32>,
 }
 
 /// `HTTPHeaderFilter`.
@@ -268,11 +395,15 @@ pub struct TimeoutsView {
 pub struct RetryView {
     pub codes: Vec<u16>,
     pub attempts: Option<u32>,
+    pub backoff: Option<String>,
 }
 
 /// `SessionPersistence`.
 #[view(of = "HTTPRoute.spec.rules.sessionPersistence", PartialEq)]
 pub struct SessionPersistence {
+    #[serde(rename = "type")]
+    pub type_: Option<String>,
+    pub absolute_timeout: Option<String>,
     pub session_name: Option<String>,
     pub cookie: Option<SessionCookie>,
 }
@@ -310,6 +441,7 @@ pub struct BackendTlsPolicyView {
 pub struct TlsPolicySpec {
     pub target_refs: Vec<Reference>,
     pub validation: TlsValidation,
+    pub options: BTreeMap<String, String>,
 }
 
 /// `BackendTLSPolicyValidation`.
@@ -319,12 +451,20 @@ pub struct TlsValidation {
     #[serde(rename = "caCertificateRefs")]
     pub ca_certificate_refs: Vec<Reference>,
     #[serde(rename = "subjectAltNames")]
-    pub subject_alt_names: Vec<Value>,
+    pub subject_alt_names: Vec<AltNameView>,
+}
+
+/// `SubjectAltName`.
+#[view(of = "BackendTLSPolicy.spec.validation.subjectAltNames", PartialEq)]
+pub struct AltNameView {
+    pub hostname: Option<String>,
+    pub uri: Option<String>,
 }
 
 kontiki_reconcile::impl_view!(
     GatewayClassView,
     GatewayView,
+    ListenerSetView,
     RouteView,
     ReferenceGrantView,
     BackendTlsPolicyView

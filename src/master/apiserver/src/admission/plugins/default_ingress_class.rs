@@ -1,9 +1,12 @@
 //! The `DefaultIngressClass` admission plugin: sets the default IngressClass on a new Ingress that
-//! names no class.
+//! names no class, and warns of a class that does not exist.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
+use kontiki_api::well_known::{
+    DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_NAME,
+    missing_class_warning,
+};
 use kontiki_model::networking_v1::Ingress;
 
 use super::default_class::default_class;
@@ -18,7 +21,7 @@ impl AdmissionPlugin for DefaultIngressClass {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.creates("networking.k8s.io", "ingresses")
+        request.is_for("networking.k8s.io", "ingresses") && request.written_object().is_some()
     }
 
     async fn admit(
@@ -26,14 +29,34 @@ impl AdmissionPlugin for DefaultIngressClass {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
+        let is_new = request.old_object.is_none();
         let mut ingress = Ingress::of_mut(request.object_mut());
-        let annotations = ingress.read().metadata().annotations();
-        if ingress.read().spec().ingress_class_name().is_set()
-            || annotations.entry(INGRESS_CLASS_ANNOTATION).is_set()
+        let annotation = ingress
+            .read()
+            .metadata()
+            .annotations()
+            .entry(INGRESS_CLASS_ANNOTATION);
+        let classes = ("networking.k8s.io", "ingressclasses");
+        if let Some(class) = ingress
+            .read()
+            .spec()
+            .ingress_class_name()
+            .opt()
+            .or(annotation.opt())
         {
+            let exists = |name| cx.objects.get(classes.0, classes.1, "", name).is_some();
+            // Some controllers serve the deprecated annotation without an IngressClass.
+            let has_address = !ingress.read().status().load_balancer().ingress().is_empty();
+            if !exists(class) && !has_address {
+                cx.effects
+                    .warnings
+                    .push(missing_class_warning(class, exists(INGRESS_CLASS_NAME)));
+            }
             return Ok(());
         }
-        let classes = ("networking.k8s.io", "ingressclasses");
+        if !is_new {
+            return Ok(());
+        }
         // `None`: no class is ranked last for being built in.
         if let Some(class) = default_class(
             cx.objects,

@@ -1,5 +1,6 @@
 //! The `HostClaims` admission plugin: records when an update adds a hostname to an Ingress, a
-//! Gateway or a route. It runs after webhooks and policies, and overwrites what a client has sent.
+//! Gateway, a ListenerSet or a route. It runs after webhooks and policies, and overwrites what a
+//! client has sent.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -23,7 +24,7 @@ impl AdmissionPlugin for HostClaims {
             ("networking.k8s.io", "ingresses")
                 | (
                     "gateway.networking.k8s.io",
-                    "gateways" | "httproutes" | "grpcroutes" | "tlsroutes"
+                    "gateways" | "listenersets" | "httproutes" | "grpcroutes" | "tlsroutes"
                 )
         );
         // Writes of the status can change the annotations of an Ingress.

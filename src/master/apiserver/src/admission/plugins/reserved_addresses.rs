@@ -13,6 +13,7 @@ use kontiki_api::object::uid;
 use kontiki_api::reserved_ports::{
     self, GATEWAY_PORTS_ANNOTATION, GRANTED_PORTS_ANNOTATION, INGRESS_PORTS, NODE_PORTS_ANNOTATIONS,
 };
+use kontiki_api::well_known::GATEWAY_SERVICE_LABEL;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{Node, Service, ServiceType};
@@ -117,6 +118,8 @@ impl AdmissionPlugin for ReservedAddresses {
             .unwrap_or_default();
         if wanted.is_subset(&granted)
             || wanted.is_subset(&had)
+            // The leader writes this Service, but a tenant's Gateway decides its ports.
+            || metadata(service).labels().entry(GATEWAY_SERVICE_LABEL).is_set()
             || !may_use("grantedports", request, cx)
         {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Translates the filters of Gateway API routes. No I/O.
 
 use super::RuleTranslator;
-use crate::config::{Filter, HeaderChanges, PathRewrite, Redirect};
+use crate::config::{CorsPolicy, Filter, HeaderChanges, PathRewrite, Redirect};
 use crate::views::gateway_api::{FilterView, HeaderModifier, PathModifier, ValueView};
 
 impl RuleTranslator<'_> {
@@ -37,6 +37,17 @@ impl RuleTranslator<'_> {
                     hostname: rewrite.hostname.clone(),
                     path: rewrite.path.as_ref().and_then(path_rewrite),
                 })
+            }
+            "CORS" => {
+                let cors = view.cors.as_ref()?;
+                Some(Filter::Cors(CorsPolicy {
+                    origins: cors.allow_origins.clone(),
+                    allows_credentials: cors.allow_credentials,
+                    methods: cors.allow_methods.join(", "),
+                    headers: cors.allow_headers.join(", "),
+                    exposed_headers: cors.expose_headers.join(", "),
+                    max_age_seconds: cors.max_age.unwrap_or(5),
+                }))
             }
             "RequestMirror" => {
                 let mirror = view.request_mirror.as_ref()?;
