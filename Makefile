@@ -101,7 +101,7 @@ faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED
 	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults $(if $(LIFECYCLE),--lifecycle) --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
 	  $(call option,--seed,$(SEED)) $(call option,--only,$(ONLY))
 
-conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
+conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended|gateway] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
 	cargo build --locked -p kontiki-tests --bin conformance
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/conformance --e2e "$(E2E)" --document docs/conformance.md $(call option,--images,$(IMAGES)) \
 	  $(call option,--masters,$(MASTERS)) $(call option,--only,$(ONLY)) $(call option,--set,$(SET)) $(call option,--skip,$(SKIP)) $(call option,--jobs,$(JOBS)) \
@@ -150,6 +150,9 @@ go-operator: build build-scenario ## An operator on client-go through the loss o
 
 csi-sidecars: build build-scenario ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIR (docs/storage/csi.md lists its files)
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario csi-sidecars "$(SIDECARS)"
+
+helm-addon: build build-scenario ## A chart through an Addon, with a real Helm: make helm-addon HELM=PATH IMAGE=ARCHIVE (of an image helm:test)
+	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario helm-addon "$(HELM)" "$(IMAGE)"
 
 build-scenario: setup-test
 	cargo build --locked -p kontiki-tests --bin scenario

@@ -6,6 +6,7 @@ pub mod apicheck;
 pub mod crdcheck;
 pub mod csi_sidecars;
 pub mod go_operator;
+pub mod helm_addon;
 
 use std::time::Duration;
 

@@ -30,7 +30,21 @@ impl Addon {
 #[view(of = "Addon.spec")]
 pub struct AddonSpec {
     pub manifests: Vec<AddonManifest>,
+    pub helm: Option<AddonChart>,
     pub prune: bool,
+}
+
+#[view(of = "Addon.spec.helm", Serialize, omit_empty)]
+pub struct AddonChart {
+    pub chart: String,
+    pub repository: Option<String>,
+    pub version: Option<String>,
+    pub namespace: String,
+    pub release_name: Option<String>,
+    pub values: String,
+    pub login_secret: Option<String>,
+    pub bootstrap: bool,
+    pub image: Option<String>,
 }
 
 #[view(of = "Addon.spec.manifests", PartialEq, Eq)]
@@ -44,6 +58,7 @@ pub struct AddonManifest {
 pub struct AddonStatus {
     pub observed_generation: i64,
     pub uid: String,
+    pub helm_hash: String,
     pub objects: Vec<AddonObject>,
     pub conditions: Vec<Condition>,
 }

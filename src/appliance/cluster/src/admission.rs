@@ -10,11 +10,14 @@ use kontiki_json::Value;
 use kontiki_schema::yaml;
 use serde::Deserialize;
 
-use crate::addon::Addon;
+use crate::addon::{Addon, AddonChart};
 use crate::config::ClusterConfig;
 use crate::machine::Machine;
 use crate::{CLUSTER_NAME, REMOVE_ANNOTATION, is_older};
 use kontiki_config::Settings;
+
+/// The longest name of a release that Helm accepts.
+const RELEASE_NAME_LENGTH_MAX: usize = 53;
 
 /// Checks that a node could start with these settings.
 pub type CheckSettings = fn(&Layers) -> Result<(), FieldErrors>;
@@ -77,6 +80,9 @@ pub fn check(
                     parse_manifests(inline).map_err(|e| format!("spec.manifests[{index}]: {e}"))?;
                 }
             }
+            if let Some(chart) = &addon.spec.helm {
+                check_chart(&addon.metadata.name, chart).map_err(|e| format!("spec.helm.{e}"))?;
+            }
             Ok(Vec::new())
         }
         _ => Ok(Vec::new()),
@@ -126,6 +132,25 @@ pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<Stri
     Ok(Vec::from_iter(
         before.may_lock_out(after).then_some(warning),
     ))
+}
+
+/// Refuses what Helm would refuse only in its Job. The error begins with the field.
+fn check_chart(addon: &str, chart: &AddonChart) -> Result<(), String> {
+    if addon.len() > RELEASE_NAME_LENGTH_MAX {
+        return Err(format!(
+            "chart: the name of an Addon with a chart can have {RELEASE_NAME_LENGTH_MAX} characters"
+        ));
+    }
+    if chart.repository.is_some() == chart.chart.contains("://") {
+        return Err("chart: give either a name and a repository, or a URL without one".into());
+    }
+    for document in yaml::parse_documents(&chart.values) {
+        let document = document.map_err(|e| format!("values: it is not YAML: {e}"))?;
+        if !document.is_object() && !document.is_null() {
+            return Err("values: it has to be a map, as in a values.yaml".into());
+        }
+    }
+    Ok(())
 }
 
 fn allows_removal(machine: &Value) -> bool {

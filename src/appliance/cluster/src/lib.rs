@@ -24,7 +24,7 @@ pub mod untrusted;
 
 use kontiki_api::{Resource, interned};
 
-pub use addon::{Addon, AddonManifest, AddonObject};
+pub use addon::{Addon, AddonChart, AddonManifest, AddonObject};
 pub use config::{
     CaStatus, ClusterConfig, ClusterSpec, ClusterStatus, UP_TO_DATE, UpgradeCheck, UpgradePlan,
     reason,

@@ -1,6 +1,7 @@
-//! The controller of Addons: applies their manifests in order, and deletes the objects that have
-//! left them, unless data would be lost.
+//! The controller of Addons: applies their manifests in order or has Helm install their charts, and
+//! deletes the objects that have left them, unless data would be lost.
 
+mod helm;
 mod prune;
 
 use std::collections::{HashMap, HashSet};
@@ -25,7 +26,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use crate::download::download;
+use crate::download::{download, shown_url};
 use crate::machines::set_finalizer;
 use crate::operator::COMPONENT;
 use prune::{LiveObject, PRUNE_ANNOTATION, Verdict};
@@ -40,6 +41,8 @@ const WORKERS: usize = 2;
 const DOWNLOAD_BYTES_MAX: u64 = 32 << 20;
 const REAPPLY_INTERVAL: Duration = Duration::from_mins(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the Job of a chart is looked at.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often an object is tried whose definition was just written, and in which interval.
 const UNSERVED_TRIES: u32 = 50;
 const UNSERVED_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,6 +52,13 @@ type Downloads = Vec<(AddonManifest, Arc<str>)>;
 
 /// Objects that have left the manifests and were not deleted, each with the reason.
 type Held = Vec<(AddonObject, String)>;
+
+/// Why an Addon is not applied.
+enum NotApplied {
+    Failed(String),
+    /// Helm is at work.
+    Installing(String),
+}
 
 struct AddonController {
     addons: Informer<Addon>,
@@ -153,14 +163,17 @@ impl Reconciler<String> for AddonController {
             let patched = set_finalizer(&self.client, addons(), &addon.metadata, (FINALIZER, true));
             self.addons.cache_write_response(&patched.await?);
         }
-        let is_orphaning = addon.metadata.finalizers.iter().any(|f| f == "orphan")
-            || self.orphaning.lock().contains(&addon.metadata.uid);
-        let mut inventory = if is_deleting && is_orphaning {
+        let mut inventory = if is_deleting && self.is_orphaning(&addon) {
             Vec::new()
         } else {
             addon.inventory().to_vec()
         };
-        let result = Box::pin(self.sync(&addon, &mut inventory)).await?;
+        let result = match &addon.spec.helm {
+            Some(chart) => Box::pin(self.sync_chart(&addon, chart, &mut inventory)).await?,
+            None => Box::pin(self.sync(&addon, &mut inventory))
+                .await?
+                .map_err(NotApplied::Failed),
+        };
         let about = || ObjectRef::new(addons(), &addon.metadata);
         let mut all = addon.status.conditions.clone();
         if let Ok(held) = &result {
@@ -178,7 +191,12 @@ impl Reconciler<String> for AddonController {
         }
         let mut condition = match &result {
             Ok(_) => Condition::new("Applied", "True", "Applied", "", Timestamp::now()),
-            Err(why) => Condition::new("Applied", "False", "Failed", why, Timestamp::now()),
+            Err(NotApplied::Failed(why)) => {
+                Condition::new("Applied", "False", "Failed", why, Timestamp::now())
+            }
+            Err(NotApplied::Installing(how)) => {
+                Condition::new("Applied", "False", "Installing", how, Timestamp::now())
+            }
         };
         condition.other.insert(
             "observedGeneration".into(),
@@ -189,20 +207,27 @@ impl Reconciler<String> for AddonController {
                 let message = format!("{} objects are applied", inventory.len() - held.len());
                 self.events.normal(about(), "Applied", message);
             }
-            (true, Err(why)) => self.events.warning(about(), "ApplyFailed", why),
-            (false, _) => {}
+            (true, Err(NotApplied::Failed(why))) => {
+                self.events.warning(about(), "ApplyFailed", why);
+            }
+            _ => {}
         }
         let status = json!({"observedGeneration": addon.metadata.generation, "uid": addon.metadata.uid, "objects": inventory, "objectCount": inventory.len(), "conditions": all});
         self.patch_status(key, status).await?;
-        Ok(Action::RequeueAfter(if result.is_ok() {
-            REAPPLY_INTERVAL
-        } else {
-            RETRY_INTERVAL
+        Ok(Action::RequeueAfter(match result {
+            Ok(_) => REAPPLY_INTERVAL,
+            Err(NotApplied::Failed(_)) => RETRY_INTERVAL,
+            Err(NotApplied::Installing(_)) => POLL_INTERVAL,
         }))
     }
 }
 
 impl AddonController {
+    fn is_orphaning(&self, addon: &Addon) -> bool {
+        addon.metadata.finalizers.iter().any(|f| f == "orphan")
+            || self.orphaning.lock().contains(&addon.metadata.uid)
+    }
+
     async fn patch_status(&self, name: &str, status: Value) -> Result<(), CallError> {
         let patch = Value::from_iter([("status", status)]);
         let client = &self.client;
@@ -228,7 +253,8 @@ impl AddonController {
                     if hash != manifest.sha256 {
                         return Err(format!(
                             "{} has the sha256 {hash}, and not {}",
-                            manifest.url, manifest.sha256
+                            shown_url(&manifest.url),
+                            manifest.sha256
                         ));
                     }
                     Arc::from(String::from_utf8_lossy(&content))
@@ -245,6 +271,30 @@ impl AddonController {
         Ok(objects)
     }
 
+    /// The kinds that the cluster serves, and those that these objects define.
+    async fn kinds(&self, objects: &[Value]) -> Result<Kinds, CallError> {
+        let crds = catalogue::by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions")
+            .expect("it is in the catalogue");
+        let own = objects.iter().filter(|o| o["kind"] == crds.kind);
+        let mut definitions: Vec<_> = own
+            .filter_map(|o| Definition::deserialize(o).ok())
+            .collect();
+        let extensions = self.client.api().extension_resources().resources;
+        let installed: Vec<Definition> = self.client.list(crds, ListParams::default()).await?;
+        definitions.extend(installed);
+        Ok(Kinds(definitions, extensions))
+    }
+
+    /// The objects of all other Addons.
+    fn objects_of_others(&self, addon: &Addon) -> Vec<AddonObject> {
+        self.addons
+            .list()
+            .iter()
+            .filter(|a| a.metadata.name != addon.metadata.name)
+            .flat_map(|a| a.inventory().to_vec())
+            .collect()
+    }
+
     /// The inner error is one of the manifests. Nothing is deleted unless all objects were applied.
     async fn sync(
         &self,
@@ -255,23 +305,7 @@ impl AddonController {
             Ok(objects) => objects,
             Err(why) => return Ok(Err(why)),
         };
-        let crds = catalogue::by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions")
-            .expect("it is in the catalogue");
-        let own = objects.iter().filter(|o| o["kind"] == crds.kind);
-        let mut definitions: Vec<_> = own
-            .filter_map(|o| Definition::deserialize(o).ok())
-            .collect();
-        let extensions = self.client.api().extension_resources().resources;
-        let installed: Vec<Definition> = self.client.list(crds, ListParams::default()).await?;
-        definitions.extend(installed);
-        let kinds = Kinds(definitions, extensions);
-        let others: Vec<AddonObject> = self
-            .addons
-            .list()
-            .iter()
-            .filter(|a| a.metadata.name != addon.metadata.name)
-            .flat_map(|a| a.inventory().to_vec())
-            .collect();
+        let (kinds, others) = (self.kinds(&objects).await?, self.objects_of_others(addon));
         let (mut wanted, mut unknown) = (Vec::new(), None);
         for object in &objects {
             let (api_version, kind) = (text(object, &["apiVersion"]), text(object, &["kind"]));
@@ -283,18 +317,7 @@ impl AddonController {
                 ));
                 break;
             };
-            let namespace = match namespace(object) {
-                _ if !resource.namespaced => "",
-                "" => "default",
-                namespace => namespace,
-            };
-            let mut entry = AddonObject {
-                api_version: api_version.into(),
-                kind: kind.into(),
-                namespace: namespace.into(),
-                name: name(object).into(),
-                existed_before: false,
-            };
+            let mut entry = entry_of(object, resource, "default");
             let mut recorded = inventory.iter().chain(&others);
             entry.existed_before = match recorded.find(|known| known.is_same(&entry)) {
                 Some(known) => known.existed_before,
@@ -331,11 +354,26 @@ impl AddonController {
         if let Some(why) = unknown {
             return Ok(Err(why));
         }
+        let wanted = wanted.into_iter().map(|(_, entry, _)| entry).collect();
+        Ok(self
+            .replace_inventory(addon, &kinds, inventory, wanted)
+            .await)
+    }
+
+    /// Makes `wanted` the inventory, and deletes the objects that leave it. Those that are held
+    /// back stay in it.
+    async fn replace_inventory(
+        &self,
+        addon: &Addon,
+        kinds: &Kinds,
+        inventory: &mut Vec<AddonObject>,
+        wanted: Vec<AddonObject>,
+    ) -> Result<Held, String> {
+        let others = self.objects_of_others(addon);
         let is_kept = |entry: &&AddonObject| {
             !addon.spec.prune
                 || entry.existed_before
-                || wanted.iter().any(|(_, e, _)| e.is_same(entry))
-                || others.iter().any(|e| e.is_same(entry))
+                || wanted.iter().chain(&others).any(|e| e.is_same(entry))
         };
         let (kept, left): (Vec<&AddonObject>, Vec<&AddonObject>) =
             inventory.iter().rev().partition(is_kept);
@@ -344,12 +382,10 @@ impl AddonController {
             .chain(&others)
             .map(|entry| entry.namespace.clone())
             .collect();
-        let result = self.prune(&kinds, left, used_namespaces).await;
-        if let Ok(held) = &result {
-            *inventory = wanted.into_iter().map(|(_, entry, _)| entry).collect();
-            inventory.extend(held.iter().rev().map(|(entry, _)| entry.clone()));
-        }
-        Ok(result)
+        let held = self.prune(kinds, left, used_namespaces).await?;
+        *inventory = wanted;
+        inventory.extend(held.iter().rev().map(|(entry, _)| entry.clone()));
+        Ok(held)
     }
 
     async fn is_missing(&self, resource: &'static Resource, entry: &AddonObject) -> bool {
@@ -402,6 +438,22 @@ impl AddonController {
             used_namespaces.insert(namespace.clone());
         }
         Ok(held)
+    }
+}
+
+/// The entry of an object in an inventory. `default_namespace` is for one that names none.
+fn entry_of(object: &Value, resource: &Resource, default_namespace: &str) -> AddonObject {
+    let namespace = match namespace(object) {
+        _ if !resource.namespaced => "",
+        "" => default_namespace,
+        namespace => namespace,
+    };
+    AddonObject {
+        api_version: text(object, &["apiVersion"]).into(),
+        kind: text(object, &["kind"]).into(),
+        namespace: namespace.into(),
+        name: name(object).into(),
+        existed_before: false,
     }
 }
 

@@ -27,7 +27,16 @@ pub(crate) async fn download(
     let copied = timeout(TIME_MAX, copy(url, bytes_max, to))
         .await
         .unwrap_or_else(|late| Err(late.into()));
-    copied.map_err(|e| format!("cannot download {url}: {}", error_chain(&*e)))
+    copied.map_err(|e| format!("cannot download {}: {}", shown_url(url), error_chain(&*e)))
+}
+
+/// A URL without its login and its query, which can be secrets, for conditions and Events.
+pub(crate) fn shown_url(url: &str) -> String {
+    let url = url.split(['?', '#']).next().unwrap_or_default();
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host_and_path = &rest[authority.rfind('@').map_or(0, |at| at + 1)..];
+    format!("{scheme}://{host_and_path}")
 }
 
 async fn copy(
@@ -65,4 +74,15 @@ async fn copy(
         return Ok(to.flush().await?);
     }
     Err("there are too many redirects".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shown_url_has_no_secrets() {
+        let url = "https://user:p@ss@example.com/a@1.yaml?token=secret";
+        assert_eq!(shown_url(url), "https://example.com/a@1.yaml");
+    }
 }

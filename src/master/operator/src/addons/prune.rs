@@ -12,6 +12,8 @@ use super::{Kinds, MANAGER_PREFIX};
 
 /// With `false` an object is never deleted, and with `true` also if it holds data.
 pub(super) const PRUNE_ANNOTATION: &str = "kontiki.dev/prune";
+/// The field manager of the objects of charts.
+const HELM_MANAGER: &str = "helm";
 
 /// The kinds whose objects stand for more than their manifests.
 const STATEFUL_KINDS: [(&str, &str); 10] = [
@@ -225,7 +227,9 @@ fn own_data(resource: &Resource, object: &LiveMetadata) -> Option<String> {
         let has_data = ["f:data", "f:binaryData", "f:stringData"]
             .into_iter()
             .any(|field| entry.fields_v1.get(field).is_some());
-        has_data && !entry.manager.starts_with(MANAGER_PREFIX)
+        // The templates of Secrets often generate passwords.
+        let is_of_chart = entry.manager == HELM_MANAGER && resource.kind == "ConfigMap";
+        has_data && !is_of_chart && !entry.manager.starts_with(MANAGER_PREFIX)
     })?;
     Some(format!("{} has stored data in it", writer.manager))
 }
