@@ -168,7 +168,7 @@ impl PodExecutor {
             }
         };
         let terminating = state.lock().terminating.clone();
-        let refresh = self.refresh_and_report(state, pod, age_max);
+        let refresh = Box::pin(self.refresh_and_report(state, pod, age_max));
         terminating.run_until_cancelled(refresh).await;
     }
 
