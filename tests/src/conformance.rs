@@ -8,6 +8,7 @@
 // Formats the results as Markdown and as a summary.
 mod document;
 mod extended;
+pub mod gateway;
 mod outcome;
 mod suite;
 // An image registry on each worker, from which the specs' images are pulled.
@@ -131,27 +132,10 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     if specs.is_empty() {
         bail!("no spec matches");
     }
-    std::fs::create_dir_all(&options.log_dir)
-        .with_context(|| format!("cannot make {}", options.log_dir.display()))?;
-    let workers = WORKERS.len().to_string();
     let cores = std::thread::available_parallelism()?.get();
     let begun = Instant::now();
-    let mut flags = vec!["--workers", &workers, "--disk-size", DISK_MIB];
-    if options.set == SpecSet::Extended {
-        flags.extend(["--network-load-balancer-pool", LOAD_BALANCER_POOL]);
-    }
-    let lab = TestLab::start_with_masters(options.masters, &flags)?;
-    let mut registries = Vec::new();
-    if let Some(archive) = &options.images {
-        import_images(&lab, archive)?;
-        for worker in WORKERS {
-            registries.push(WorkerImageRegistry::start(&lab, worker, archive)?);
-        }
-    }
-    if let Some(dir) = &options.manifests {
-        let files = format!("--filename={}", dir.display());
-        lab.kubectl(&["apply", "--server-side", "--recursive", &files])?;
-    }
+    let pool = (options.set == SpecSet::Extended).then_some(LOAD_BALANCER_POOL);
+    let (lab, registries) = start_lab(options, pool)?;
     let (mut runs, mut due) = (Vec::new(), Vec::new());
     for (index, spec) in specs.into_iter().enumerate() {
         match earlier_outcome(options, &spec) {
@@ -184,6 +168,30 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
         duration: begun.elapsed(),
         spec_results: runs.into_iter().map(|(_, run)| run).collect(),
     })
+}
+
+/// Makes the directory of the logs, and starts a lab with the images and the manifests.
+fn start_lab(options: &Options, pool: Option<&str>) -> Result<(TestLab, Vec<WorkerImageRegistry>)> {
+    std::fs::create_dir_all(&options.log_dir)
+        .with_context(|| format!("cannot make {}", options.log_dir.display()))?;
+    let workers = WORKERS.len().to_string();
+    let mut flags = vec!["--workers", &workers, "--disk-size", DISK_MIB];
+    if let Some(pool) = pool {
+        flags.extend(["--network-load-balancer-pool", pool]);
+    }
+    let lab = TestLab::start_with_masters(options.masters, &flags)?;
+    let mut registries = Vec::new();
+    if let Some(archive) = &options.images {
+        import_images(&lab, archive)?;
+        for worker in WORKERS {
+            registries.push(WorkerImageRegistry::start(&lab, worker, archive)?);
+        }
+    }
+    if let Some(dir) = &options.manifests {
+        let files = format!("--filename={}", dir.display());
+        lab.kubectl(&["apply", "--server-side", "--recursive", &files])?;
+    }
+    Ok((lab, registries))
 }
 
 fn earlier_outcome(options: &Options, spec: &Spec) -> Option<Outcome> {

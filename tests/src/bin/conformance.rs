@@ -3,13 +3,15 @@
 
 #![allow(clippy::print_stdout, reason = "the run's own output")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_tests::conformance::{Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, run, serve_images};
+use kontiki_tests::conformance::{
+    Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, gateway, run, serve_images,
+};
 
-const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
+const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended|gateway] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
 /// Specs mostly wait, so one core can run several.
@@ -19,13 +21,15 @@ const MINUTES_MAX: u64 = 40;
 
 struct Args {
     options: Options,
+    /// Whether the test binary is that of the Gateway API, and not that of Kubernetes.
+    is_gateway: bool,
     /// Where the results are written, unless only some specs run.
     document: Option<PathBuf>,
 }
 
 fn args() -> Result<Args> {
     let cores = std::thread::available_parallelism()?.get();
-    let mut document = None;
+    let (mut document, mut is_gateway) = (None, false);
     let mut options = Options {
         e2e_binary: PathBuf::new(),
         images: None,
@@ -52,7 +56,8 @@ fn args() -> Result<Args> {
             "--manifests" => options.manifests = Some(value.into()),
             "--set" if value == "conformance" => options.set = SpecSet::Conformance,
             "--set" if value == "extended" => options.set = SpecSet::Extended,
-            "--set" => bail!("--set is conformance or extended"),
+            "--set" if value == "gateway" => is_gateway = true,
+            "--set" => bail!("--set is conformance, extended or gateway"),
             "--skip" => options.skip = Some(value.parse().context("--skip")?),
             "--only" => options.only = Some(value.parse().context("--only")?),
             "--masters" => options.masters = value.parse().context("--masters")?,
@@ -71,13 +76,43 @@ fn args() -> Result<Args> {
     }
     if !options.e2e_binary.is_file() {
         bail!(
-            "--e2e has to name the file e2e.test, which is in kubernetes-test-linux-ARCH.tar.gz of a release of Kubernetes\n{USAGE}"
+            "--e2e has to name the file e2e.test, which is in kubernetes-test-linux-ARCH.tar.gz of a release of Kubernetes, or for the set gateway the test binary of the Gateway API\n{USAGE}"
         );
     }
     if options.jobs == 0 {
         bail!("--jobs must be at least 1");
     }
-    Ok(Args { options, document })
+    let document = document.filter(|_| options.only.is_none());
+    Ok(Args {
+        options,
+        is_gateway,
+        document,
+    })
+}
+
+fn update_document(document: &Path, update: impl Fn(&str) -> Result<String>) -> Result<()> {
+    let write = || -> Result<()> {
+        let page = update(&std::fs::read_to_string(document)?)?;
+        Ok(std::fs::write(document, page)?)
+    };
+    write().with_context(|| format!("cannot update {}", document.display()))?;
+    println!("{} has the results", document.display());
+    Ok(())
+}
+
+fn run_gateway_suite(a: &Args) -> Result<()> {
+    println!(
+        "the suite writes its output to {}",
+        a.options.log_dir.display()
+    );
+    let results = gateway::run(&a.options)?;
+    println!("{}", results.summary());
+    if let Some(document) = &a.document {
+        update_document(document, |page| results.update_page(page))?;
+        std::fs::copy(&results.report, document.with_file_name(gateway::REPORT))?;
+    }
+    ensure!(results.named("FAIL").is_empty(), "tests have failed");
+    Ok(())
 }
 
 fn main() -> Result<()> {
@@ -87,19 +122,17 @@ fn main() -> Result<()> {
         return serve_images(archive.as_ref(), |address| println!("{address}"));
     }
     let a = args()?;
+    if a.is_gateway {
+        return run_gateway_suite(&a);
+    }
     let results = run(&a.options, &mut |line| println!("{line}"))?;
     println!("\n{}", results.summary());
     println!(
         "the output of each spec is in {}",
         a.options.log_dir.display()
     );
-    if let Some(document) = a.document.filter(|_| a.options.only.is_none()) {
-        let update = || -> Result<()> {
-            let page = results.update_page(&std::fs::read_to_string(&document)?)?;
-            Ok(std::fs::write(&document, page)?)
-        };
-        update().with_context(|| format!("cannot update {}", document.display()))?;
-        println!("{} has the results", document.display());
+    if let Some(document) = &a.document {
+        update_document(document, |page| results.update_page(page))?;
     }
     let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
     let unexpected = unexpected.count();

@@ -53,13 +53,25 @@ pub(super) fn update(page: &str, results: &Results) -> Result<String> {
         SpecSet::Conformance => "<!-- conformance -->",
         SpecSet::Extended => "<!-- extended -->",
     };
+    replace_section(page, begin, &render(results))
+}
+
+/// Replaces the generated section that starts with the comment `begin`.
+pub(super) fn replace_section(page: &str, begin: &str, text: &str) -> Result<String> {
     let missing = || format!("the page has no section from {begin} to {END}");
     let (before, rest) = page.split_once(begin).with_context(missing)?;
     let (_, after) = rest.split_once(END).with_context(missing)?;
-    Ok(format!(
-        "{before}{begin}\n{}\n{END}{after}",
-        render(results)
-    ))
+    Ok(format!("{before}{begin}\n{text}\n{END}{after}"))
+}
+
+/// The size of the lab and of its machine.
+pub(super) fn run_conditions(masters: usize, cores: usize) -> String {
+    format!(
+        "with {} and {} on {}",
+        count_with_noun(masters, "master"),
+        count_with_noun(WORKERS.len(), "worker"),
+        count_with_noun(cores, "processor core"),
+    )
 }
 
 fn render(results: &Results) -> String {
@@ -76,11 +88,9 @@ fn render(results: &Results) -> String {
         earlier => format!("several runs ({earlier} results are from before the last)"),
     };
     line(&format!(
-        "\nKubernetes {}, in {runs} with {} and {} on {}:\n",
+        "\nKubernetes {}, in {runs} {}:\n",
         results.version,
-        count_with_noun(results.masters, "master"),
-        count_with_noun(WORKERS.len(), "worker"),
-        count_with_noun(results.cores, "processor core"),
+        run_conditions(results.masters, results.cores),
     ));
     line("| group | specs | pass | skip themselves | fail |\n|---|---|---|---|---|");
     for (name, counts) in groups(&results.spec_results) {
