@@ -62,9 +62,17 @@ fn clean(path: &str) -> String {
 /// Replaces the contents of `dir` by these files, which the group can read. Owners and modes are
 /// set before the files become visible.
 ///
+/// `mount_points` are the relative paths at which containers mount other volumes. The runtime
+/// cannot create them in a read-only volume, and their removal would unmount these volumes.
+///
 /// # Errors
 /// A path is not safe, or a file cannot be written.
-pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), VolumeError> {
+pub fn write(
+    dir: &Path,
+    files: &VolumeFiles,
+    group: Option<u32>,
+    mount_points: &[String],
+) -> Result<(), VolumeError> {
     let cleaned = files.iter().map(|(path, file)| (clean(path), file.clone()));
     let is_clean = files.keys().all(|path| *path == clean(path));
     let files = if is_clean { files } else { &cleaned.collect() };
@@ -90,8 +98,19 @@ pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), 
         symlink(&next, &link).map_err(file_error("link", &link))?;
         fs::rename(&link, &data).map_err(file_error("move into place", &link))?;
     }
+    let mut mounted = BTreeSet::new();
+    for path in mount_points.iter().filter(|path| is_safe(path)) {
+        let name = path.split('/').next().unwrap_or_default();
+        // A file or directory of the volume serves as the mount point, unless it is the later one.
+        let entry = dir.join(name);
+        if !entry.is_symlink() && (entry.is_dir() || !names.contains(name)) {
+            let path = dir.join(path);
+            fs::create_dir_all(&path).map_err(file_error("create", &path))?;
+            mounted.insert(name);
+        }
+    }
     // The first component of each path is a link into `..data`.
-    for name in &names {
+    for name in names.difference(&mounted) {
         let link = dir.join(name);
         if !link.is_symlink() {
             // A sub-path for a key that was missing has left a directory.
@@ -103,7 +122,10 @@ pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), 
     }
     let current = fs::read_link(&data).map_err(file_error("read", &data))?;
     retain(dir, |name| {
-        name == DATA_LINK || Path::new(name) == current || names.contains(name)
+        name == DATA_LINK
+            || Path::new(name) == current
+            || names.contains(name)
+            || mounted.contains(name)
     })
 }
 
@@ -203,16 +225,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
         let data = || fs::read_link(root.join(DATA_LINK)).expect("a link");
-        write(root, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("written");
+        write(root, &files(&[("a", "1"), ("sub/b", "2")]), None, &[]).expect("written");
         let before = data();
-        write(root, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("same");
+        write(root, &files(&[("a", "1"), ("sub/b", "2")]), None, &[]).expect("same");
         assert_eq!(before, data(), "nothing changed");
-        write(root, &files(&[("a", "9")]), None).expect("written");
+        write(root, &files(&[("a", "9")]), None, &[]).expect("written");
         assert_eq!(fs::read_to_string(root.join("a")).expect("there"), "9");
         assert!(!root.join("sub").exists() && !root.join(before).exists());
         let names = fs::read_dir(root).expect("readable").count();
         assert_eq!(names, 3, "the link, its directory, one name");
-        write(root, &VolumeFiles::new(), None).expect("emptied");
+        write(root, &VolumeFiles::new(), None, &[]).expect("emptied");
         assert!(root.join(DATA_LINK).exists());
     }
 
@@ -220,10 +242,10 @@ mod tests {
     fn files_of_an_interrupted_update_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
-        write(root, &files(&[("a", "1")]), None).expect("written");
+        write(root, &files(&[("a", "1")]), None, &[]).expect("written");
         fs::create_dir(root.join("..2026_01_01_00_00_00.1")).expect("made");
         symlink("..2026_01_01_00_00_00.1", root.join(NEW_DATA_LINK)).expect("linked");
-        write(root, &files(&[("a", "2")]), None).expect("written");
+        write(root, &files(&[("a", "2")]), None, &[]).expect("written");
         assert_eq!(fs::read_to_string(root.join("a")).expect("there"), "2");
         assert_eq!(fs::read_dir(root).expect("readable").count(), 3);
     }
@@ -235,9 +257,9 @@ mod tests {
         let mode = |p: &str| fs::metadata(root.join(p)).expect("there").mode() & 0o7777;
         // The test's own group, so that no privileges are needed.
         let group = fs::metadata(root).expect("there").gid();
-        write(root, &files(&[("sub/a", "1")]), None).expect("written");
+        write(root, &files(&[("sub/a", "1")]), None, &[]).expect("written");
         assert_eq!(mode("sub/a"), 0o600);
-        write(root, &files(&[("sub/a", "1")]), Some(group)).expect("written");
+        write(root, &files(&[("sub/a", "1")]), Some(group), &[]).expect("written");
         assert_eq!((mode("sub/a"), mode("sub")), (0o640, 0o2755));
     }
 
@@ -245,7 +267,7 @@ mod tests {
     fn paths_outside_of_the_volume_are_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         for bad in ["../x", "/x", "a/../../x", "..data", "./..data", ".", ""] {
-            let result = write(dir.path(), &files(&[(bad, "")]), None);
+            let result = write(dir.path(), &files(&[(bad, "")]), None, &[]);
             assert!(result.is_err(), "{bad:?}");
         }
     }
@@ -253,8 +275,33 @@ mod tests {
     #[test]
     fn paths_are_cleaned() {
         let dir = tempfile::tempdir().expect("a directory");
-        write(dir.path(), &files(&[("./a", "1"), ("b//c/", "2")]), None).expect("written");
+        write(
+            dir.path(),
+            &files(&[("./a", "1"), ("b//c/", "2")]),
+            None,
+            &[],
+        )
+        .expect("written");
         let read = |path: &str| fs::read_to_string(dir.path().join(path)).expect("there");
         assert_eq!(["a", "b/c"].map(read), ["1", "2"]);
+    }
+
+    #[test]
+    fn mount_points_are_created_and_outlast_updates() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let volume = dir.path().join("volume");
+        let mount_points = ["a", "b", "c/d", "../outside"].map(str::to_owned);
+        for keys in [&["a"][..], &["a", "b"], &["a"]] {
+            let file = |key: &&str| ((*key).to_owned(), VolumeFile::new(Vec::new(), 0o644));
+            write(
+                &volume,
+                &keys.iter().map(file).collect(),
+                None,
+                &mount_points,
+            )
+            .expect("written");
+            let is_dir = ["a", "b", "c/d", "../outside"].map(|path| volume.join(path).is_dir());
+            assert_eq!(is_dir, [false, true, true, false], "{keys:?}");
+        }
     }
 }

@@ -106,6 +106,24 @@ impl From<&ProjectedSource> for ProjectedVolume {
     }
 }
 
+/// The paths within a volume at which the pod's containers mount other volumes.
+fn nested_mount_points(pod: &Pod, volume: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for mounts in pod
+        .all_containers()
+        .map(|container| &container.volume_mounts)
+    {
+        for outer in mounts.iter().filter(|mount| mount.name == volume) {
+            let inner = mounts.iter().map(|mount| Path::new(&mount.mount_path));
+            let inner = inner.filter_map(|path| path.strip_prefix(&outer.mount_path).ok());
+            let inner = inner.filter(|path| !path.as_os_str().is_empty());
+            let root = Path::new(outer.sub_path.as_deref().unwrap_or_default());
+            paths.extend(inner.map(|path| root.join(path).to_string_lossy().into_owned()));
+        }
+    }
+    paths
+}
+
 /// The plugin.
 pub struct ProjectedPlugin {
     mounts: Arc<dyn Mounts>,
@@ -135,13 +153,14 @@ impl VolumePlugin for ProjectedPlugin {
             ensure_tmpfs(&*self.mounts, &dir, None, None)?;
         }
         let group = fs_group(context.pod)?;
+        let mount_points = nested_mount_points(context.pod, name);
         let key = Path::new(&context.pod.metadata.uid).join(name);
         let locked = self.write_locks.lock(&key).await;
         // A ConfigMap can have ten thousand keys, so this must not run on a thread of the async
         // runtime.
         let written = blocking::run(move || {
             let _locked = locked;
-            atomic_writer::write(&dir, &files, group).map(|()| dir)
+            atomic_writer::write(&dir, &files, group, &mount_points).map(|()| dir)
         });
         written.await
     }
