@@ -97,7 +97,7 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
 fn gateways_with_a_pool_are_independent() -> Result<()> {
     let flags = [
         "--workers",
-        "1",
+        "2",
         "--network-load-balancer-pool",
         "192.0.2.224/28",
     ];
@@ -147,6 +147,28 @@ fn gateways_with_a_pool_are_independent() -> Result<()> {
         })
     };
     wait::until("each Gateway answers", DEADLINE, check_answers)?;
+    // The connections of a pod go to the proxies of both workers.
+    let image = xtask::artefacts::web_image()?;
+    for worker in ["worker-1", "worker-2"] {
+        lab.run_subcommand(
+            "exec",
+            &[worker, "--", "kontiki", "image", "import", &image],
+        )?;
+    }
+    lab.kubectl(&["run", "client", "--image=nginx:stable"])?;
+    lab.kubectl(&[
+        "wait",
+        "--for=condition=Ready",
+        "--timeout=60s",
+        "pod/client",
+    ])?;
+    let requests =
+        "for i in $(seq 30); do timeout 5 wget -O- http://a-gateway:8080/ 2>&1; done; true";
+    wait::until("a pod reaches the Gateway", DEADLINE, || {
+        let output = lab.kubectl(&["exec", "client", "--", "sh", "-c", requests])?;
+        ensure!(output.matches("404 Not Found").count() == 30, "{output}");
+        Ok(())
+    })?;
     lab.kubectl(&["delete", "service", "a-gateway"])?;
     wait::until("the Service is back", DEADLINE, check_answers)?;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use kontiki_api::core_v1::{Protocol, ServiceType};
 use kontiki_api::discovery_v1::AddressType;
+use kontiki_api::well_known::GATEWAY_SERVICE_LABEL;
 use kontiki_base::HasIpFamily;
 
 use crate::config::{BackendProtocol, BackendTls, EndpointAffinity, GatewayBackend};
@@ -104,7 +105,7 @@ impl BackendRef {
     /// Finds the referenced port in the Service.
     ///
     /// # Errors
-    /// The Service or its port is missing, or the Service is of type ExternalName.
+    /// The Service or its port is missing, or the Service is of type ExternalName or a Gateway's.
     pub fn find_service_port<'a>(
         &self,
         service: Option<&'a ServiceView>,
@@ -115,6 +116,11 @@ impl BackendRef {
         if service.spec.kind == ServiceType::ExternalName {
             let message =
                 format!("Service {name} has the type ExternalName, which has no endpoints");
+            return Err(Problem::new("UnsupportedBackend", message));
+        }
+        if service.metadata.labels.contains_key(GATEWAY_SERVICE_LABEL) {
+            let message =
+                format!("Service {name} leads back to the gateway, where requests could loop");
             return Err(Problem::new("UnsupportedBackend", message));
         }
         self.find_port(service).ok_or_else(|| {
@@ -175,6 +181,7 @@ fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec
         for slice in slices
             .iter()
             .filter(|slice| slice.address_type != AddressType::FQDN)
+            .filter(|slice| !slice.metadata.labels.contains_key(GATEWAY_SERVICE_LABEL))
         {
             let mut ports = slice.ports.iter();
             let number = ports.find(|p| {

@@ -300,3 +300,19 @@ fn a_listener_of_one_letter_is_more_specific_than_a_wildcard() {
         ));
     }
 }
+
+#[test]
+fn no_route_leads_back_to_the_gateway() {
+    for labelled in ["Service", "EndpointSlice"] {
+        let mut objects =
+            objects_with_services([class(), gateway(&["HTTP 80"]), route_to_a("HTTPRoute", &[])]);
+        for (_, object) in objects
+            .0
+            .iter_mut()
+            .filter(|((kind, _), _)| *kind == labelled)
+        {
+            object["metadata"]["labels"][GATEWAY_SERVICE_LABEL] = "".into();
+        }
+        assert_eq!(objects.plan().config().backends["shop/a:80"].endpoints, []);
+    }
+}

@@ -11,7 +11,9 @@ use kontiki_api::core_v1::{
     ServiceInternalTrafficPolicy, ServiceType,
 };
 use kontiki_api::reserved_ports;
-use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
+use kontiki_api::well_known::{
+    ANNOUNCED_BY_ANNOTATION, GATEWAY_SERVICE_LABEL, LOAD_BALANCER_CLASS,
+};
 use kontiki_base::{HasIpFamily, IpFamily};
 
 use super::endpoints::{CategorizedEndpoints, TrafficPolicy};
@@ -203,7 +205,14 @@ impl PortRoutes<'_> {
             .iter()
             .map(|ip| self.frontend(Some(*ip), self.port.port))
             .collect();
-        if has_node_port && self.port.node_port > 0 {
+        // The node port of a Gateway's Service is its endpoint. Translating it again could send a
+        // connection back to the node that has chosen this one.
+        let is_endpoint = self
+            .service
+            .metadata
+            .labels
+            .contains_key(GATEWAY_SERVICE_LABEL);
+        if has_node_port && self.port.node_port > 0 && !is_endpoint {
             frontends.push(self.frontend(None, self.port.node_port));
         }
         out.extend(frontends.into_iter().map(|f| (f, unrestricted.clone())));
