@@ -131,6 +131,15 @@ pub fn run(helm: &str, image: &str) -> Result<()> {
         r#"{"spec": {"prune": true}}"#,
     ])?;
 
+    lab.kubectl_command("patch configmap web -n shop -p")
+        .arg(r#"{"data": {"text": "edited"}}"#)
+        .run()?;
+    let rival = json!({"apiVersion": "kontiki.dev/v1", "kind": "Addon", "metadata": {"name": "rival"},
+        "spec": {"helm": {"chart": "oci://charts/web", "namespace": "shop", "releaseName": "web"}}});
+    let created = lab
+        .kubectl_command("apply -f -")
+        .read_with_input(&rival.to_string());
+    ensure!(created.is_err_and(|e| format!("{e:#}").contains("has this release")));
     let message = apply("text: b", "5 Applied")?;
     ensure!(
         message.contains("PersistentVolumeClaim shop/extra"),

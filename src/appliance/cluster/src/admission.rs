@@ -81,7 +81,7 @@ pub fn check(
                 }
             }
             if let Some(chart) = &addon.spec.helm {
-                check_chart(&addon.metadata.name, chart).map_err(|e| format!("spec.helm.{e}"))?;
+                check_chart(&addon.metadata.name, chart, write).map_err(|e| format!("spec.helm.{e}"))?;
             }
             Ok(Vec::new())
         }
@@ -135,11 +135,25 @@ pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<Stri
 }
 
 /// Refuses what Helm would refuse only in its Job. The error begins with the field.
-fn check_chart(addon: &str, chart: &AddonChart) -> Result<(), String> {
+fn check_chart(addon: &str, chart: &AddonChart, write: &OwnKindWrite<'_>) -> Result<(), String> {
     if addon.len() > RELEASE_NAME_LENGTH_MAX {
         return Err(format!(
             "chart: the name of an Addon with a chart can have {RELEASE_NAME_LENGTH_MAX} characters"
         ));
+    }
+    let mut rival = None;
+    write.objects.for_each(GROUP, "addons", &mut |other| {
+        let helm = &other["spec"]["helm"];
+        if name(other) != addon
+            && helm["namespace"] == *chart.namespace
+            && helm["releaseName"].as_str().unwrap_or(name(other))
+                == chart.release_name.as_deref().unwrap_or(addon)
+        {
+            rival = Some(name(other).to_owned());
+        }
+    });
+    if let Some(rival) = rival {
+        return Err(format!("releaseName: the Addon {rival} has this release"));
     }
     if chart.repository.is_some() == chart.chart.contains("://") {
         return Err("chart: give either a name and a repository, or a URL without one".into());

@@ -64,6 +64,16 @@ fn objects_of(revision: &Value) -> Result<Vec<Value>, String> {
     }
 }
 
+/// The objects that a release may have: those of its deployed revision, from which Helm upgrades,
+/// and those of the later ones, which have got only part of the way.
+fn objects_of_release(revisions: &[Value]) -> Result<Vec<Value>, String> {
+    let deployed = revisions
+        .iter()
+        .rposition(|revision| label(revision, "status") == "deployed");
+    let all = revisions[deployed.unwrap_or(0)..].iter().map(objects_of);
+    Ok(all.collect::<Result<Vec<_>, _>>()?.concat())
+}
+
 impl AddonController {
     /// Takes the next step towards the chart, or towards its removal.
     pub(super) async fn sync_chart(
@@ -82,10 +92,11 @@ impl AddonController {
         let present = self
             .client
             .get_opt::<Value>(known::jobs(), NAMESPACE, &job.name);
-        if let Some(present) = present.await? {
-            let hash = text(&present, &["metadata", "annotations", HASH_ANNOTATION]);
+        let present = present.await?;
+        if let Some(present) = &present {
+            let hash = text(present, &["metadata", "annotations", HASH_ANNOTATION]);
             let is_current = !is_deleting && hash == job.hash;
-            installed = match self.outcome(&job, &present, is_current).await? {
+            installed = match self.outcome(&job, present, is_current).await? {
                 Err(not_applied) => return Ok(Err(not_applied)),
                 Ok(true) if is_current => &job.hash,
                 Ok(_) => NOT_INSTALLED,
@@ -94,29 +105,34 @@ impl AddonController {
             self.remove(&job).await?;
         }
         let (revisions, kinds) = (self.revisions(&job).await?, self.kinds(&[]).await?);
-        let objects = match revisions.last().map(objects_of).transpose() {
+        let objects = match objects_of_release(&revisions) {
             Err(why) if !is_deleting => return Ok(Err(NotApplied::Failed(why))),
-            read => read.ok().flatten().unwrap_or_default(),
+            read => read.unwrap_or_default(),
         };
-        // A release that is there before the first Job is adopted.
-        let wanted = add_to_inventory(&objects, &kinds, chart, inventory, installed.is_empty());
+        // A release that is there before the first Job is adopted, with all that it gains later.
+        let is_adopted = installed.is_empty() || inventory.iter().any(|e| e.existed_before);
+        let wanted = add_to_inventory(&objects, &kinds, chart, inventory, is_adopted);
         if is_deleting {
             self.remove(&job).await?;
             if self.is_orphaning(addon) {
                 return Ok(Ok(Held::new()));
             }
-            let is_own = !installed.is_empty() && inventory.iter().all(|e| !e.existed_before);
             let pruned = self
                 .replace_inventory(addon, &kinds, inventory, Vec::new())
                 .await;
-            if addon.spec.prune && is_own && pruned.is_ok() {
+            if addon.spec.prune && !is_adopted && pruned.is_ok() {
                 self.delete_revisions(chart, revisions.iter()).await?;
             }
             return Ok(pruned.map_err(NotApplied::Failed));
         }
-        // A release that was uninstalled by hand is installed again.
-        let newest = revisions.last().map(|revision| label(revision, "status"));
-        if installed == job.hash && newest.is_some_and(|status| status != "uninstalled") {
+        // Helm can succeed without recording that. Later, a pending revision is that of a user's
+        // Helm.
+        let newest = revisions
+            .last()
+            .map_or("", |revision| label(revision, "status"));
+        let is_deployed =
+            newest == "deployed" || present.is_none() && newest.starts_with("pending-");
+        if installed == job.hash && is_deployed {
             let pruned = self
                 .replace_inventory(addon, &kinds, inventory, wanted)
                 .await;
@@ -327,7 +343,9 @@ fn add_to_inventory(
         if known.is_none() {
             inventory.push(entry.clone());
         }
-        entries.push(entry);
+        if !entries.contains(&entry) {
+            entries.push(entry);
+        }
     }
     entries
 }
@@ -344,7 +362,11 @@ mod tests {
     use super::*;
 
     /// Writes the objects and the Secret of a revision, as Helm does.
-    fn install(api: &FakeApi, version: u32, objects: &[(&'static Resource, &str)]) {
+    fn install(
+        api: &FakeApi,
+        (version, status): (u32, &str),
+        objects: &[(&'static Resource, &str)],
+    ) {
         let mut manifest = String::new();
         for (resource, name) in objects {
             let metadata = json!({"name": name, "namespace": "shop"});
@@ -355,7 +377,7 @@ mod tests {
         let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
         write!(encoder, "{}", json!({"manifest": manifest})).expect("written");
         let release = STANDARD.encode(STANDARD.encode(encoder.finish().expect("compressed")));
-        let labels = json!({"owner": "helm", "name": "web", "version": version.to_string(), "status": "deployed"});
+        let labels = json!({"owner": "helm", "name": "web", "version": version.to_string(), "status": status});
         let metadata =
             json!({"name": format!("web.v{version}"), "namespace": "shop", "labels": labels});
         api.put(
@@ -368,7 +390,12 @@ mod tests {
     async fn a_release_is_adopted_and_its_claim_is_protected_before_helm_runs() {
         let (api, tasks) = (FakeApi::default(), Tasks::default());
         let claims = known::persistentvolumeclaims();
-        install(&api, 1, &[(claims, "data"), (known::services(), "web")]);
+        install(
+            &api,
+            (1, "deployed"),
+            &[(claims, "data"), (known::services(), "web")],
+        );
+        install(&api, (2, "failed"), &[]);
         let helm = json!({"chart": "oci://example.com/web", "namespace": "shop", "values": "a: b"});
         api.put(
             addons(),
@@ -387,7 +414,7 @@ mod tests {
 
         install(
             &api,
-            2,
+            (3, "deployed"),
             &[(known::services(), "web"), (known::configmaps(), "new")],
         );
         let mut job = api.objects(known::jobs()).remove(0);
@@ -399,7 +426,7 @@ mod tests {
         let entries = list(&addon, &["status", "objects"]).iter();
         let entries =
             Vec::from_iter(entries.map(|e| (text(e, &["name"]), e["existedBefore"] == true)));
-        assert_eq!(entries, [("web", true), ("new", false)]);
+        assert_eq!(entries, [("web", true), ("new", true)]);
         assert_eq!(api.objects(claims).len(), 1);
         assert!(
             api.objects(known::jobs()).is_empty()

@@ -3,7 +3,7 @@
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::object::{list, text};
-use kontiki_cluster::{Addon, AddonChart};
+use kontiki_cluster::{API_VERSION, Addon, AddonChart};
 use kontiki_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -21,6 +21,8 @@ const USER_ID: u32 = 65534;
 pub(super) struct HelmJob<'a> {
     /// The name of the Job and of the objects that it needs.
     pub(super) name: String,
+    /// Their `ownerReferences`, for an Addon whose finalizer is removed by hand.
+    owners: Value,
     pub(super) release: &'a str,
     pub(super) chart: &'a AddonChart,
     pub(super) hash: String,
@@ -39,7 +41,14 @@ impl<'a> HelmJob<'a> {
         // With the UID, the hash tells nothing about the values of another Addon.
         let hashed = json!([addon.metadata.uid, chart]).to_string();
         HelmJob {
-            name: format!("addon-{}", addon.metadata.name),
+            // With the UID no object of a user has this name. That of a Job has 63 characters at
+            // most.
+            name: format!(
+                "addon-{:.48}-{:.8}",
+                addon.metadata.name.replace('.', "-"),
+                addon.metadata.uid
+            ),
+            owners: json!([{"apiVersion": API_VERSION, "kind": "Addon", "name": addon.metadata.name, "uid": addon.metadata.uid}]),
             release: chart.release_name.as_ref().unwrap_or(&addon.metadata.name),
             chart,
             hash: hex::encode(Sha256::digest(hashed)),
@@ -51,10 +60,12 @@ impl<'a> HelmJob<'a> {
         // The kubelet would replace `$(NAME)` with the value of a variable.
         let literal = |text: &str| text.replace('$', "$$");
         let mut command = vec!["helm", "upgrade", "--install", self.release];
-        // Without `--reset-values`, Helm keeps the old values if the new ones are empty.
+        // Without `--reset-values`, Helm keeps the old values if the new ones are empty. With
+        // server-side apply, one `kubectl scale` would make every later upgrade fail.
         command.extend([
             "--create-namespace",
             "--reset-values",
+            "--server-side=false",
             "--values=/values/values.yaml",
         ]);
         let mut command = Vec::from_iter(command.into_iter().map(str::to_owned));
@@ -128,7 +139,8 @@ impl<'a> HelmJob<'a> {
         let rbac = "rbac.authorization.k8s.io";
         let bindings =
             catalogue::by_name(rbac, "v1", "clusterrolebindings").expect("it is in the catalogue");
-        let metadata = json!({"name": self.name, "namespace": NAMESPACE});
+        let metadata =
+            json!({"name": self.name, "namespace": NAMESPACE, "ownerReferences": self.owners});
         let mut job = json!({
             "apiVersion": "batch/v1",
             "kind": "Job",
@@ -139,7 +151,7 @@ impl<'a> HelmJob<'a> {
         let binding = json!({
             "apiVersion": format!("{rbac}/v1"),
             "kind": "ClusterRoleBinding",
-            "metadata": {"name": self.name},
+            "metadata": {"name": self.name, "ownerReferences": self.owners},
             "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": "cluster-admin"},
             "subjects": [{"kind": "ServiceAccount", "name": self.name, "namespace": NAMESPACE}],
         });
