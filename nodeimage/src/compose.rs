@@ -212,9 +212,11 @@ fn add_system_files(root: &mut FileTree) {
     root.add_file("/etc/os-release", release, 0o644);
 }
 
-/// The kernel image, and its modules with the indices of `depmod`.
+/// The kernel image, and its configuration and modules with the indices of `depmod`.
 fn unpack_kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
     let is_kernel = |p: &Path| p.starts_with("/boot/") && p.to_string_lossy().contains("vmlinuz");
+    // Longhorn and Cilium read the kernel's features from it.
+    let is_config = |p: &Path| p.to_string_lossy().starts_with("/boot/config-");
     let is_copyright = |p: &Path| p.starts_with("/usr/share/doc") && p.ends_with("copyright");
     let is_omitted = |p: &Path| {
         let path = p.to_string_lossy();
@@ -223,13 +225,13 @@ fn unpack_kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
         dirs.any(|dir| Path::new(below).starts_with(dir))
     };
     let files = deb::unpack(package, |p| {
-        is_kernel(p) || is_copyright(p) || p.starts_with(MODULES_DIR) && !is_omitted(p)
+        let is_module = p.starts_with(MODULES_DIR) && !is_omitted(p);
+        is_kernel(p) || is_config(p) || is_copyright(p) || is_module
     })?;
     let (mut modules, mut image) = (FileTree::default(), None);
     for (path, entry) in files.entries() {
         match entry {
             FileEntry::File { contents, .. } if is_kernel(path) => image = Some(contents.clone()),
-            _ if path.starts_with("/boot") => {}
             _ => modules.insert(path, entry.clone()),
         }
     }

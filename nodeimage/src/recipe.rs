@@ -125,7 +125,8 @@ const SYSTEM: [Package; 25] = [
         ],
     ),
     package("mount", &["/usr/bin/mount", "/usr/bin/umount"]),
-    package("util-linux", &["/usr/sbin/blkid"]),
+    // Longhorn runs the host's `fstrim`.
+    package("util-linux", &["/usr/sbin/blkid", "/usr/sbin/fstrim"]),
     package(
         "open-iscsi",
         &[

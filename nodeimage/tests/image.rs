@@ -57,12 +57,13 @@ fn builds_are_reproducible_and_incremental() -> Result<()> {
         "/usr/bin/kontiki",
         "/usr/sbin/runc",
         "/usr/sbin/modprobe",
+        "/usr/sbin/fstrim",
         "/etc/ssl/certs",
     ] {
         assert!(has(path), "{path} is missing");
     }
-    for module in ["vxlan.ko", "wireguard.ko", "ip_vs.ko"] {
-        assert!(list.contains(module), "{module} is missing");
+    for part in ["vxlan.ko", "wireguard.ko", "ip_vs.ko", "/boot/config-"] {
+        assert!(list.contains(part), "{part} is missing");
     }
     for path in [
         "/usr/bin/sh",
