@@ -6,7 +6,8 @@
 //! annotation, and the service proxy of that node announces the address: it answers ARP requests or
 //! neighbour solicitations for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
@@ -21,6 +22,7 @@ use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, WorkQueue,
 };
+use parking_lot::Mutex;
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
@@ -56,6 +58,8 @@ struct ServiceLbController {
     slices: [ManagedEndpointSlices; 2],
     recorder: EventRecorder,
     config: LoadBalancerConfig,
+    /// The addresses that this controller has last given each Service.
+    assigned: Mutex<HashMap<ControllerKey, Vec<IpAddr>>>,
 }
 
 /// Starts the controller.
@@ -98,6 +102,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         slices,
         recorder: context.recorder(NAME),
         config,
+        assigned: Mutex::default(),
     };
     context.run(&queue, WORKERS, controller);
 }
@@ -193,6 +198,7 @@ impl Reconciler<ControllerKey> for ServiceLbController {
             self.slices[1].wait_for_sync()
         );
         let service = self.services.get(&key.0, &key.1);
+        let assigned = self.assigned.lock().remove(key);
         let Some(service) = service.filter(|s| !s.metadata.is_deleting()) else {
             return Ok(Action::AwaitChange);
         };
@@ -213,12 +219,24 @@ impl Reconciler<ControllerKey> for ServiceLbController {
         } else {
             LoadBalancerPlan::default()
         };
-        if let Some(error) = &plan.error {
+        let warn = |reason, message| {
             let service_ref = ObjectRef::new(known::services(), &service.metadata);
-            self.recorder
-                .warning(service_ref, "SyncLoadBalancerFailed", error.clone());
+            self.recorder.warning(service_ref, reason, message);
+        };
+        if let Some(error) = &plan.error {
+            warn("SyncLoadBalancerFailed", error.clone());
+        }
+        let mut present = plan::ingress_addresses(&service).into_iter();
+        if let Some(foreign) = assigned.and_then(|own| present.find(|ip| !own.contains(ip))) {
+            let message = format!(
+                "another load balancer has written the address {foreign}, which the built-in one replaces. Give the Service the other's loadBalancerClass, or start the masters with --controllers '*,-{NAME}'"
+            );
+            warn("LoadBalancerConflict", message);
         }
         self.execute(&service, &plan).await?;
+        if service.spec.kind == ServiceType::LoadBalancer {
+            self.assigned.lock().insert(key.clone(), plan.ingress);
+        }
         Ok(Action::AwaitChange)
     }
 }

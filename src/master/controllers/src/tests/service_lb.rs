@@ -126,3 +126,30 @@ async fn a_service_with_slices_of_its_own_is_announced_until_the_controller_is_d
     .await;
     tasks.stop().await;
 }
+
+#[tokio::test]
+async fn the_address_of_another_load_balancer_is_reported() {
+    let fake = FakeApi::default();
+    put_node(&fake, "n1", "192.0.2.1", "True");
+    let ports = json!([{"protocol": "TCP", "port": 8080}]);
+    put_service(&fake, &json!({"type": "LoadBalancer", "ports": ports}));
+    let tasks = start(&fake, None);
+    let services = known::services();
+    let has = |ip: &'static str| move |all: &[Value]| ingress(all) == [ip];
+    fake.wait_for(services, "assigned", has("192.0.2.1")).await;
+    put_node(&fake, "n1", "192.0.2.2", "True");
+    fake.wait_for(services, "moved", has("192.0.2.2")).await;
+    let mut service = fake.objects(services).remove(0);
+    service["status"]["loadBalancer"]["ingress"] = json!([{"ip": "192.0.2.200"}]);
+    fake.put(services, service);
+    fake.wait_for(known::events(), "one conflict", |events| {
+        let names_it = |e: &Value| {
+            e["message"]
+                .as_str()
+                .is_some_and(|m| m.contains("192.0.2.200"))
+        };
+        matches!(events, [e] if e["reason"] == "LoadBalancerConflict" && names_it(e))
+    })
+    .await;
+    tasks.stop().await;
+}
