@@ -1,21 +1,23 @@
 //! Runs upstream's end-to-end specs against a lab (a local cluster of `kontiki lab`) with two
-//! workers, for `make conformance`.
+//! workers, or against two workers that boot the node image, for `make conformance`.
 //!
 //! Each spec runs in its own process of upstream's `e2e.test`, with a time limit. The process runs
-//! in the network namespace of the lab's first master, which has no route out of the machine.
+//! in the network namespace of the first master, which has no route out of the machine.
 //! Serial specs run alone, after all the others.
 
 // Formats the results as Markdown and as a summary.
 mod document;
-mod extended;
 pub mod gateway;
+mod node_image;
 mod outcome;
+mod sets;
 mod suite;
 // An image registry on each worker, from which the specs' images are pulled.
 mod worker_registry;
 
 use std::collections::VecDeque;
 use std::fs::File;
+use std::iter::repeat_n;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -31,6 +33,7 @@ pub use outcome::Outcome;
 pub use suite::{Spec, Suite};
 pub use worker_registry::{SERVE_IMAGES_SUBCOMMAND, serve_images};
 
+use node_image::NodeImageCluster;
 use worker_registry::WorkerImageRegistry;
 
 use crate::lab::TestLab;
@@ -45,6 +48,8 @@ const KUBECONFIG: &str = "/etc/kontiki/super-admin.kubeconfig";
 /// The time for a spec to clean up and report after its time limit, before its processes are
 /// killed.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// How many specs that wait for the CPU limits of their pods run beside the others.
+const THROTTLED_JOBS: usize = 14;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A set of specs.
@@ -54,6 +59,41 @@ pub enum SpecSet {
     Conformance,
     /// All others that a lab can run.
     Extended,
+    /// Those that depend on IPVS and cgroup v2, on the node image.
+    Image,
+}
+
+/// The cluster of a run.
+enum Cluster {
+    Lab {
+        _registries: Vec<WorkerImageRegistry>,
+        lab: TestLab,
+    },
+    NodeImage(NodeImageCluster),
+}
+
+impl Cluster {
+    fn start(options: &Options) -> Result<Cluster> {
+        let pool = match options.set {
+            SpecSet::Image => return NodeImageCluster::start(options).map(Cluster::NodeImage),
+            SpecSet::Extended => Some(LOAD_BALANCER_POOL),
+            SpecSet::Conformance => None,
+        };
+        let (lab, _registries) = start_lab(options, pool)?;
+        Ok(Cluster::Lab { _registries, lab })
+    }
+
+    /// A command that runs upstream's test binary against the cluster.
+    fn e2e_command(&self, e2e: &Path) -> Command {
+        match self {
+            Cluster::Lab { lab, .. } => {
+                let mut command = lab.exec_command("master-1");
+                command.arg(e2e).arg(format!("--kubeconfig={KUBECONFIG}"));
+                command
+            }
+            Cluster::NodeImage(cluster) => cluster.e2e_command(e2e),
+        }
+    }
 }
 
 /// The options of a run.
@@ -77,7 +117,7 @@ pub struct Options {
     pub jobs: usize,
     /// How long a spec may take.
     pub spec_timeout: Duration,
-    /// Where the whole output of each spec is kept.
+    /// The directory, which has to exist, in which the whole output of each spec is kept.
     pub log_dir: PathBuf,
     /// Whether results in `log_dir` count, unless they are failures.
     pub resume: bool,
@@ -113,7 +153,7 @@ pub struct Results {
     pub spec_results: Vec<SpecResult>,
 }
 
-/// Runs a set of specs on a new lab. `progress` receives each result as it arrives.
+/// Runs a set of specs on a new cluster. `progress` receives each result as it arrives.
 ///
 /// # Errors
 /// The test binary, the lab or the images cannot be used. A failed spec is not an error.
@@ -123,10 +163,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     let (left_out, specs): (Vec<Spec>, Vec<Spec>) = suite
         .specs
         .into_iter()
-        .filter(|s| match options.set {
-            SpecSet::Conformance => s.is_conformance(),
-            SpecSet::Extended => extended::contains(s),
-        })
+        .filter(|s| options.set.contains(s))
         .filter(|s| matches(&options.only, s).unwrap_or(true))
         .partition(|s| matches(&options.skip, s).unwrap_or(false));
     if specs.is_empty() {
@@ -134,8 +171,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     }
     let cores = std::thread::available_parallelism()?.get();
     let begun = Instant::now();
-    let pool = (options.set == SpecSet::Extended).then_some(LOAD_BALANCER_POOL);
-    let (lab, registries) = start_lab(options, pool)?;
+    let cluster = Cluster::start(options)?;
     let (mut runs, mut due) = (Vec::new(), Vec::new());
     for (index, spec) in specs.into_iter().enumerate() {
         match earlier_outcome(options, &spec) {
@@ -150,13 +186,15 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
         suite.version,
         options.jobs
     ));
+    let (throttled, due): (Vec<_>, Vec<_>) =
+        (due.into_iter()).partition(|(_, s)| options.set.is_throttled(s));
     let (serial, mut parallel): (Vec<_>, Vec<_>) =
         due.into_iter().partition(|(_, s)| s.is_serial());
     // Slow specs start first, so that they overlap with the others.
     parallel.sort_by_key(|(_, s)| !s.is_slow());
-    runs.extend(run_all(&lab, options, parallel, options.jobs, progress)?);
-    runs.extend(run_all(&lab, options, serial, 1, progress)?);
-    drop(registries);
+    let queues = vec![(parallel, options.jobs), (throttled, THROTTLED_JOBS)];
+    runs.extend(run_all(&cluster, options, queues, progress)?);
+    runs.extend(run_all(&cluster, options, vec![(serial, 1)], progress)?);
     runs.sort_by_key(|(index, _)| *index);
     Ok(Results {
         set: options.set,
@@ -170,10 +208,8 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     })
 }
 
-/// Makes the directory of the logs, and starts a lab with the images and the manifests.
+/// Starts a lab with the images and the manifests.
 fn start_lab(options: &Options, pool: Option<&str>) -> Result<(TestLab, Vec<WorkerImageRegistry>)> {
-    std::fs::create_dir_all(&options.log_dir)
-        .with_context(|| format!("cannot make {}", options.log_dir.display()))?;
     let workers = WORKERS.len().to_string();
     let mut flags = vec!["--workers", &workers, "--disk-size", DISK_MIB];
     if let Some(pool) = pool {
@@ -220,27 +256,26 @@ fn import_images(lab: &TestLab, archive: &Path) -> Result<()> {
     })
 }
 
-/// Runs specs, `jobs` at a time. Each result is returned with its spec's number.
+/// Runs the specs of all queues, of each queue so many at a time. Each result is returned with its spec's number.
 fn run_all(
-    lab: &TestLab,
+    cluster: &Cluster,
     options: &Options,
-    specs: Vec<(usize, Spec)>,
-    jobs: usize,
+    queues: Vec<(Vec<(usize, Spec)>, usize)>,
     progress: &mut dyn FnMut(&str),
 ) -> Result<Vec<(usize, SpecResult)>> {
-    let total = specs.len();
-    let queue = Mutex::new(VecDeque::from(specs));
+    let shared = |(specs, jobs)| (Mutex::new(VecDeque::from(specs)), jobs);
+    let queues = Vec::from_iter(queues.into_iter().map(shared));
     let (send, receive) = mpsc::channel();
     std::thread::scope(|scope| {
-        for _ in 0..jobs.min(total) {
-            let (send, queue) = (send.clone(), &queue);
+        for queue in queues.iter().flat_map(|(q, jobs)| repeat_n(q, *jobs)) {
+            let send = send.clone();
             scope.spawn(move || {
                 loop {
                     let Some((index, spec)) = queue.lock().pop_front() else {
                         return;
                     };
                     let begun = Instant::now();
-                    let outcome = run_one(lab, options, &spec);
+                    let outcome = run_one(cluster, options, &spec);
                     if send.send((index, spec, outcome, begun.elapsed())).is_err() {
                         return;
                     }
@@ -250,7 +285,8 @@ fn run_all(
         drop(send);
         let mut runs = Vec::new();
         for (index, spec, outcome, took) in receive {
-            let outcome = outcome.inspect_err(|_| queue.lock().clear())?;
+            let outcome =
+                outcome.inspect_err(|_| queues.iter().for_each(|q| q.0.lock().clear()))?;
             progress(&outcome.line(&spec.name, took));
             runs.push((index, SpecResult { spec, outcome }));
         }
@@ -258,14 +294,12 @@ fn run_all(
     })
 }
 
-fn run_one(lab: &TestLab, options: &Options, spec: &Spec) -> Result<Outcome> {
+fn run_one(cluster: &Cluster, options: &Options, spec: &Spec) -> Result<Outcome> {
     let path = options.log_dir.join(spec.file_name());
     let log = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut command = lab.exec_command("master-1");
+    let mut command = cluster.e2e_command(&options.e2e_binary);
     command
-        .arg(&options.e2e_binary)
         .args(["--provider=skeleton", "--ginkgo.no-color", "--ginkgo.v"])
-        .arg(format!("--kubeconfig={KUBECONFIG}"))
         .arg(format!("--ginkgo.focus={}", spec.focus_regex()))
         .arg(format!(
             "--ginkgo.timeout={}s",
@@ -303,11 +337,11 @@ fn run_with_timeout(mut command: Command, limit: Duration) -> Result<bool> {
 impl SpecResult {
     /// Whether the outcome fails the run: a failure without a known reason, or a conformance spec
     /// that has skipped itself.
-    pub fn is_unexpected(&self) -> bool {
+    pub fn is_unexpected(&self, set: SpecSet) -> bool {
         match self.outcome {
             Outcome::Passed => false,
             Outcome::Skipped(_) => self.spec.is_conformance(),
-            Outcome::Failed { .. } => extended::failure_reason(&self.spec).is_none(),
+            Outcome::Failed { .. } => set.failure_reason(&self.spec).is_none(),
         }
     }
 }

@@ -11,11 +11,13 @@ use kontiki_tests::conformance::{
     Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, gateway, run, serve_images,
 };
 
-const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended|gateway] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
+const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended|image|gateway] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
 /// Specs mostly wait, so one core can run several.
 const JOBS_PER_CORE: usize = 4;
+/// An emulated worker needs a core for itself, and specs fail if its commands take seconds.
+const IMAGE_JOBS_PER_CORE: usize = 2;
 /// The slowest spec watches the back-off of a container for half an hour.
 const MINUTES_MAX: u64 = 40;
 
@@ -30,6 +32,7 @@ struct Args {
 fn args() -> Result<Args> {
     let cores = std::thread::available_parallelism()?.get();
     let (mut document, mut is_gateway) = (None, false);
+    let (mut masters, mut jobs) = (None, None);
     let mut options = Options {
         e2e_binary: PathBuf::new(),
         images: None,
@@ -56,12 +59,13 @@ fn args() -> Result<Args> {
             "--manifests" => options.manifests = Some(value.into()),
             "--set" if value == "conformance" => options.set = SpecSet::Conformance,
             "--set" if value == "extended" => options.set = SpecSet::Extended,
+            "--set" if value == "image" => options.set = SpecSet::Image,
             "--set" if value == "gateway" => is_gateway = true,
-            "--set" => bail!("--set is conformance, extended or gateway"),
+            "--set" => bail!("--set is conformance, extended, image or gateway"),
             "--skip" => options.skip = Some(value.parse().context("--skip")?),
             "--only" => options.only = Some(value.parse().context("--only")?),
-            "--masters" => options.masters = value.parse().context("--masters")?,
-            "--jobs" => options.jobs = value.parse().context("--jobs")?,
+            "--masters" => masters = Some(value.parse().context("--masters")?),
+            "--jobs" => jobs = Some(value.parse().context("--jobs")?),
             "--minutes" => {
                 let minutes: f64 = value.parse().context("--minutes")?;
                 options.spec_timeout = Duration::from_secs_f64(minutes * 60.0);
@@ -79,6 +83,15 @@ fn args() -> Result<Args> {
             "--e2e has to name the file e2e.test, which is in kubernetes-test-linux-ARCH.tar.gz of a release of Kubernetes, or for the set gateway the test binary of the Gateway API\n{USAGE}"
         );
     }
+    if options.set == SpecSet::Image {
+        ensure!(
+            masters.is_none() && options.manifests.is_none(),
+            "the set image has one master, and takes neither --masters nor --manifests"
+        );
+        (options.masters, options.jobs) = (1, cores * IMAGE_JOBS_PER_CORE);
+    }
+    options.masters = masters.unwrap_or(options.masters);
+    options.jobs = jobs.unwrap_or(options.jobs);
     if options.jobs == 0 {
         bail!("--jobs must be at least 1");
     }
@@ -122,6 +135,9 @@ fn main() -> Result<()> {
         return serve_images(archive.as_ref(), |address| println!("{address}"));
     }
     let a = args()?;
+    let log_dir = &a.options.log_dir;
+    std::fs::create_dir_all(log_dir)
+        .with_context(|| format!("cannot make {}", log_dir.display()))?;
     if a.is_gateway {
         return run_gateway_suite(&a);
     }
@@ -134,7 +150,10 @@ fn main() -> Result<()> {
     if let Some(document) = &a.document {
         update_document(document, |page| results.update_page(page))?;
     }
-    let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
+    let unexpected = results
+        .spec_results
+        .iter()
+        .filter(|r| r.is_unexpected(results.set));
     let unexpected = unexpected.count();
     ensure!(
         unexpected == 0,

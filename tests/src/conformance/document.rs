@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use anyhow::{Context, Result};
 
-use super::{Outcome, Results, SpecResult, SpecSet, WORKERS, extended};
+use super::{Outcome, Results, SpecResult, SpecSet, WORKERS};
 
 /// Ends a generated section, which begins with a comment that names its set.
 const END: &str = "<!-- end -->";
@@ -35,13 +35,14 @@ impl Counts {
     }
 }
 
-/// The counts of each special interest group, and last those of all.
-fn groups(runs: &[SpecResult]) -> Vec<(&str, Counts)> {
-    let names: BTreeSet<&str> = runs.iter().map(|run| run.spec.sig()).collect();
+/// The counts of each group, and last those of all.
+fn groups(results: &Results) -> Vec<(&str, Counts)> {
+    let (set, runs) = (results.set, &results.spec_results);
+    let names: BTreeSet<&str> = runs.iter().map(|run| set.group(&run.spec)).collect();
     let group = |name| {
         (
             name,
-            Counts::of(runs.iter().filter(|r| r.spec.sig() == name)),
+            Counts::of(runs.iter().filter(|r| set.group(&r.spec) == name)),
         )
     };
     let all = ("all", Counts::of(runs));
@@ -52,6 +53,7 @@ pub(super) fn update(page: &str, results: &Results) -> Result<String> {
     let begin = match results.set {
         SpecSet::Conformance => "<!-- conformance -->",
         SpecSet::Extended => "<!-- extended -->",
+        SpecSet::Image => "<!-- image -->",
     };
     replace_section(page, begin, &render(results))
 }
@@ -79,10 +81,12 @@ fn render(results: &Results) -> String {
     let mut line = |l: &str| {
         let _infallible = writeln!(page, "{l}");
     };
-    if results.set == SpecSet::Extended {
-        line("\nThe set has all other specs, except those that:\n");
-        extended::exclusion_reasons().for_each(|reason| line(&format!("- {reason}")));
+    match results.set {
+        SpecSet::Conformance => {}
+        SpecSet::Extended => line("\nThe set has all other specs, except those that:\n"),
+        SpecSet::Image => line("\nThe set has the specs of the groups below, except those that:\n"),
     }
+    (results.set.exclusion_reasons()).for_each(|reason| line(&format!("- {reason}")));
     let runs = match results.resumed {
         0 => format!("one run of {}", minutes(results)),
         earlier => format!("several runs ({earlier} results are from before the last)"),
@@ -93,7 +97,7 @@ fn render(results: &Results) -> String {
         run_conditions(results.masters, results.cores),
     ));
     line("| group | specs | pass | skip themselves | fail |\n|---|---|---|---|---|");
-    for (name, counts) in groups(&results.spec_results) {
+    for (name, counts) in groups(results) {
         let (all, passed, skipped) = (counts.all, counts.passed, counts.skipped);
         line(&format!(
             "| {name} | {all} | {passed} | {skipped} | {} |",
@@ -109,7 +113,8 @@ fn render(results: &Results) -> String {
     let mut failures: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for run in &results.spec_results {
         if matches!(run.outcome, Outcome::Failed { .. }) {
-            let reason = extended::failure_reason(&run.spec).unwrap_or("**Not explained.**");
+            let reason = results.set.failure_reason(&run.spec);
+            let reason = reason.unwrap_or("**Not explained.**");
             failures.entry(reason).or_default().push(&run.spec.name);
         }
     }
@@ -155,7 +160,7 @@ fn display_name(spec: &str) -> String {
 
 pub(super) fn summary(results: &Results) -> String {
     let mut text = String::new();
-    for (name, counts) in groups(&results.spec_results) {
+    for (name, counts) in groups(results) {
         let (all, passed, skipped) = (counts.all, counts.passed, counts.skipped);
         let _infallible = writeln!(
             text,
@@ -217,7 +222,10 @@ mod tests {
             ..results.clone()
         };
         assert!(render(&resumed).contains("in several runs (3 results are from before the last)"));
-        let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
+        let unexpected = results
+            .spec_results
+            .iter()
+            .filter(|r| r.is_unexpected(results.set));
         assert_eq!(unexpected.count(), 2);
     }
 }

@@ -14,6 +14,7 @@ use super::{SingleNode, VM_LIFETIME_MAX};
 
 // Tests of what physical machines have: a BIOS, a TPM, several cards and disks.
 mod metal;
+mod out_of_memory;
 mod restore;
 mod upgrade;
 
