@@ -17,7 +17,6 @@ mod worker_registry;
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::iter::repeat_n;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -48,7 +47,8 @@ const KUBECONFIG: &str = "/etc/kontiki/super-admin.kubeconfig";
 /// The time for a spec to clean up and report after its time limit, before its processes are
 /// killed.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// How many specs that wait for the CPU limits of their pods run beside the others.
+/// How many specs that wait for the CPU limits of their pods run at a time. Beside other specs they
+/// would starve the pods that request no CPU.
 const THROTTLED_JOBS: usize = 14;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -192,9 +192,13 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
         due.into_iter().partition(|(_, s)| s.is_serial());
     // Slow specs start first, so that they overlap with the others.
     parallel.sort_by_key(|(_, s)| !s.is_slow());
-    let queues = vec![(parallel, options.jobs), (throttled, THROTTLED_JOBS)];
-    runs.extend(run_all(&cluster, options, queues, progress)?);
-    runs.extend(run_all(&cluster, options, vec![(serial, 1)], progress)?);
+    for (specs, jobs) in [
+        (parallel, options.jobs),
+        (serial, 1),
+        (throttled, THROTTLED_JOBS),
+    ] {
+        runs.extend(run_all(&cluster, options, specs, jobs, progress)?);
+    }
     runs.sort_by_key(|(index, _)| *index);
     Ok(Results {
         set: options.set,
@@ -256,18 +260,18 @@ fn import_images(lab: &TestLab, archive: &Path) -> Result<()> {
     })
 }
 
-/// Runs the specs of all queues, of each queue so many at a time. Each result is returned with its spec's number.
+/// Runs specs, `jobs` at a time. Each result is returned with its spec's number.
 fn run_all(
     cluster: &Cluster,
     options: &Options,
-    queues: Vec<(Vec<(usize, Spec)>, usize)>,
+    specs: Vec<(usize, Spec)>,
+    jobs: usize,
     progress: &mut dyn FnMut(&str),
 ) -> Result<Vec<(usize, SpecResult)>> {
-    let shared = |(specs, jobs)| (Mutex::new(VecDeque::from(specs)), jobs);
-    let queues = Vec::from_iter(queues.into_iter().map(shared));
+    let queue = &Mutex::new(VecDeque::from(specs));
     let (send, receive) = mpsc::channel();
     std::thread::scope(|scope| {
-        for queue in queues.iter().flat_map(|(q, jobs)| repeat_n(q, *jobs)) {
+        for _ in 0..jobs {
             let send = send.clone();
             scope.spawn(move || {
                 loop {
@@ -285,8 +289,7 @@ fn run_all(
         drop(send);
         let mut runs = Vec::new();
         for (index, spec, outcome, took) in receive {
-            let outcome =
-                outcome.inspect_err(|_| queues.iter().for_each(|q| q.0.lock().clear()))?;
+            let outcome = outcome.inspect_err(|_| queue.lock().clear())?;
             progress(&outcome.line(&spec.name, took));
             runs.push((index, SpecResult { spec, outcome }));
         }

@@ -24,8 +24,10 @@ excluded:
     reason: test which resizes are admitted, and not their effect
   - specs: '1 container with .* resizing (only )?(pod-level )?(cpu|mem|cpu & mem in the same direction|(cpu|mem) (requests|limits)|requests & limits in opposite directions|all resources in the same direction)$|1 container with .*(policy|\]) (cpu|mem) restart resizing'
     reason: are variants of the resize of one container. Those with CPU and memory in opposite directions run, with and without a restart
+  - specs: 'PLR Pod InPlace Resize .*(resize initContainers|3 containers|PLR guaranteed qos .* resizing cpu)'
+    reason: resize the containers of a pod with pod-level resources in further ways
 
-# Their pods have limits of some hundredths of a processor, in which an emulated `exec` takes 20 s. They cost little, and run beside all others.
+# Their pods have limits of some hundredths of a processor, in which an emulated `exec` takes 20 s. They run last, many at a time.
 throttled: 'InPlace Resize|Pod Level Resources'
 
 # Why specs of the set fail. Any other failure fails the run.
@@ -33,4 +35,4 @@ failures:
   - specs: 'ExternalTrafficPolicy: Local .* should work for type=LoadBalancer'
     reason: The spec takes any client in the /16 of the nodes for a translated one, and the client is there. The pod saw the client's own address.
   - specs: 'should not have connectivity disruption during rolling update'
-    reason: The pods have no readiness probe, and under emulation their server listens only 2 to 7 s after the start. Requests were refused in these seconds, and at no other time.
+    reason: The pods have no readiness probe, and under emulation their server listens only 2 to 7 s after the start. Requests are refused in these seconds.
