@@ -38,11 +38,16 @@ impl SingleNode {
     /// Boots the machine and waits until its node is ready. With extra kernel arguments, the
     /// machine first reboots to apply them.
     fn start(kernel_arguments: &str) -> Result<SingleNode> {
+        SingleNode::start_with_settings(kernel_arguments, "")
+    }
+
+    /// `settings` are further lines of the machine config.
+    fn start_with_settings(kernel_arguments: &str, settings: &str) -> Result<SingleNode> {
         let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
         let image = node_vm::build_test_image(&kontiki)?;
         let arguments = ["--endpoint", "10.0.2.15:6443", "--pods-on-masters"];
         let configs = ClusterConfigs::new(&kontiki, &arguments)?;
-        let config = machine_config(&configs, kernel_arguments)?;
+        let config = machine_config(&configs, kernel_arguments)? + settings;
         let (disks, [machine_api_port, api_port, sample_port]) =
             NodeVm::standalone(&config, FORWARDED_PORTS)?;
         let mut node = SingleNode {

@@ -313,10 +313,15 @@ impl FakeState {
             serde_json::from_slice(&request.body)
                 .map_err(|e| ApiError::bad_request(e.to_string()))?
         };
-        if request.verb == Verb::Create && request.subresource.is_empty() {
+        let key = key_of(resource, &request.namespace, &request.name);
+        let creates = match request.verb {
+            Verb::Create => true,
+            Verb::Patch(PatchKind::Apply) => !self.objects.contains_key(&key),
+            _ => false,
+        };
+        if creates && request.subresource.is_empty() {
             return self.create(resource, &request.namespace, body, clock);
         }
-        let key = key_of(resource, &request.namespace, &request.name);
         let old = self
             .objects
             .get(&key)

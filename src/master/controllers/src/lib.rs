@@ -410,7 +410,9 @@ impl Controllers {
             }
             running.get_or_create(&[("name", *name)]).set(1);
         }
-        if !enabled.is_empty() && !enabled.contains(&service_lb::NAME) {
+        // The withdrawal is in no hurry, and so needs no warm cache.
+        let is_running = !enabled.is_empty() && !tasks.token().is_cancelled();
+        if is_running && !enabled.contains(&service_lb::NAME) {
             service_lb::start_withdrawal(&context);
         }
         let token = tasks.token().clone();

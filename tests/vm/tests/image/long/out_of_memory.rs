@@ -18,7 +18,8 @@ fn container(script: &str, limit: Option<&str>) -> Value {
 
 #[test]
 fn a_container_that_runs_out_of_memory_is_killed_as_a_whole() -> Result<()> {
-    let node = SingleNode::start("")?;
+    // Upstream's specs reserve a third of the memory. The master runs here too.
+    let node = SingleNode::start_with_settings("", "\nkubelet: {kubeReserved: {memory: 500Mi}}\n")?;
     let kontiki = |arguments: &[&str]| node.configs.run_kontiki(&node.kubeconfig, arguments);
     kontiki(&["image", "push", &xtask::artefacts::web_image()?])?;
     let create = |name: &str, mut spec: Value| {
