@@ -98,6 +98,11 @@ pub mod networking {
     pub mod servicecidrs;
 }
 
+/// The controllers of `node.k8s.io`.
+pub mod node {
+    pub mod runtimeclass;
+}
+
 /// The controllers of `policy`.
 pub mod policy {
     pub mod disruption;
@@ -153,6 +158,7 @@ use crate::core::{
 };
 use crate::discovery::{endpointslice, endpointslicemirroring};
 use crate::networking::{ipaddresses, servicecidrs};
+use crate::node::runtimeclass;
 use crate::policy::disruption;
 use crate::rbac::clusterrole_aggregation;
 use crate::resource::{device_taint_eviction, resourceclaim};
@@ -250,9 +256,14 @@ enum StartController {
     Plain(fn(&ControllerContext)),
     /// It also needs the configuration or the cluster CIDR.
     Configured(fn(&ControllerContext, &ControllersConfig, DualStack<IpNet>)),
+    /// The second function starts what undoes its work while it is disabled.
+    WithCleanup(
+        fn(&ControllerContext, &ControllersConfig),
+        fn(&ControllerContext),
+    ),
 }
 
-use StartController::{Configured, Plain};
+use StartController::{Configured, Plain, WithCleanup};
 
 #[rustfmt::skip]
 const CONTROLLERS: &[(&str, StartController)] = &[
@@ -301,10 +312,9 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("root-ca-certificate-publisher-controller", Configured(|c, config, _| {
         root_ca::start(c, &config.root_ca_pem);
     })),
+    ("runtimeclass-controller", Plain(runtimeclass::start)),
     ("service-cidr-controller", Plain(servicecidrs::start)),
-    (service_lb::NAME, Configured(|c, config, _| {
-        service_lb::start(c, config.load_balancers.clone());
-    })),
+    (service_lb::NAME, WithCleanup(|c, config| service_lb::start(c, config.load_balancers.clone()), service_lb::start_withdrawal)),
     ("serviceaccount-controller", Plain(serviceaccount::start)),
     ("serviceaccount-token-controller", Configured(|c, config, _| {
         if let Some(signer) = &config.token_signer {
@@ -400,20 +410,19 @@ impl Controllers {
         );
         let context =
             ControllerContext::new(informers, api.clone(), tasks.clone(), config.clock.clone());
-        for (name, start) in CONTROLLERS
-            .iter()
-            .filter(|(name, _)| enabled.contains(name))
-        {
-            match start {
-                Plain(start) => start(&context),
-                Configured(start) => start(&context, config, cluster_cidr),
+        // A cleanup is in no hurry, and so needs no warm cache.
+        let cleans_up = !enabled.is_empty() && !tasks.token().is_cancelled();
+        for (name, start) in CONTROLLERS {
+            match (start, enabled.contains(name)) {
+                (Plain(start), true) => start(&context),
+                (Configured(start), true) => start(&context, config, cluster_cidr),
+                (WithCleanup(start, _), true) => start(&context, config),
+                (WithCleanup(_, clean_up), false) if cleans_up => clean_up(&context),
+                (_, false) => {}
             }
-            running.get_or_create(&[("name", *name)]).set(1);
         }
-        // The withdrawal is in no hurry, and so needs no warm cache.
-        let is_running = !enabled.is_empty() && !tasks.token().is_cancelled();
-        if is_running && !enabled.contains(&service_lb::NAME) {
-            service_lb::start_withdrawal(&context);
+        for name in &enabled {
+            running.get_or_create(&[("name", *name)]).set(1);
         }
         let token = tasks.token().clone();
         tasks.spawn("controllers", async move {
