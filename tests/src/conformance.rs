@@ -3,7 +3,8 @@
 //!
 //! Each spec runs in its own process of upstream's `e2e.test`, with a time limit. The process runs
 //! in the network namespace of the first master, which has no route out of the machine.
-//! Serial specs run alone, after all the others.
+//! Serial specs run alone, after the parallel ones. On the node image, those with tiny CPU limits
+//! come last.
 
 // Formats the results as Markdown and as a summary.
 mod document;

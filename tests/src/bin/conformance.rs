@@ -40,8 +40,9 @@ fn args() -> Result<Args> {
         set: SpecSet::Conformance,
         skip: None,
         only: None,
-        masters: MASTERS,
-        jobs: cores * JOBS_PER_CORE,
+        // The defaults of these two depend on the set.
+        masters: 0,
+        jobs: 0,
         spec_timeout: Duration::from_secs(MINUTES_MAX * 60),
         log_dir: std::env::temp_dir().join("kontiki-conformance"),
         resume: false,
@@ -83,15 +84,17 @@ fn args() -> Result<Args> {
             "--e2e has to name the file e2e.test, which is in kubernetes-test-linux-ARCH.tar.gz of a release of Kubernetes, or for the set gateway the test binary of the Gateway API\n{USAGE}"
         );
     }
-    if options.set == SpecSet::Image {
+    let (default_masters, jobs_per_core) = if options.set == SpecSet::Image {
         ensure!(
             masters.is_none() && options.manifests.is_none(),
             "the set image has one master, and takes neither --masters nor --manifests"
         );
-        (options.masters, options.jobs) = (1, cores * IMAGE_JOBS_PER_CORE);
-    }
-    options.masters = masters.unwrap_or(options.masters);
-    options.jobs = jobs.unwrap_or(options.jobs);
+        (1, IMAGE_JOBS_PER_CORE)
+    } else {
+        (MASTERS, JOBS_PER_CORE)
+    };
+    options.masters = masters.unwrap_or(default_masters);
+    options.jobs = jobs.unwrap_or(cores * jobs_per_core);
     if options.jobs == 0 {
         bail!("--jobs must be at least 1");
     }
