@@ -21,7 +21,7 @@ RELEASE_BIN := $(RELEASE_DIR)/kontiki
 UI := src/master/dashboard/ui
 
 # What is measured or released links an optimised RocksDB.
-release install image dist build-image-tool build-bench bench bench-ha sim: ROCKSDB_BUILD := release
+release install build-image-tool build-bench bench bench-ha sim: ROCKSDB_BUILD := release
 
 # $(call option,--name,VALUE) is empty without a value.
 option = $(if $(2),$(1) '$(2)')
@@ -46,11 +46,24 @@ install: release ## Puts the program into PREFIX/bin (PREFIX=/usr/local), where 
 
 SIGNING = $(call option,--key,$(KEY)) $(call option,--trust,$(TRUST)) $(call option,--secure-boot-key,$(SECURE_BOOT_KEY))
 
-image: build-image-tool ## Builds the node image: a disk that boots into Kontiki and nothing else, for metal, clouds and VMs
-	$(RELEASE_DIR)/kontiki-image build $(SIGNING)
+IMAGE_TOOL = tests/scripts/setup image && cargo run --quiet --locked -p kontiki-image --bin kontiki-image --
 
-dist: build-image-tool ## Builds a signed release with the Debian package and the node image: make dist [KEY=NAME.key] [TRUST=NEXT.pub] [SECURE_BOOT_KEY=NAME.key] [OUT=DIR]
-	$(RELEASE_DIR)/kontiki-image dist $(SIGNING) $(call option,--out,$(OUT))
+image: ## Builds the node image, a disk that boots into Kontiki and nothing else: make image [ARCH=arm64] [OUT=DIR]
+ifeq ($(ARCH),)
+	$(MAKE) build-image-tool
+	$(RELEASE_DIR)/kontiki-image build $(SIGNING) $(call option,--out,$(OUT))
+else
+	$(MAKE) portable
+	$(IMAGE_TOOL) build --architecture $(ARCH) --program $(KONTIKI_CACHE)/portable/$(ARCH)/kontiki $(SIGNING) --out $(or $(OUT),$(KONTIKI_CACHE)/image-$(ARCH))
+endif
+
+ARCHITECTURES = $(or $(ARCH),amd64 arm64)
+
+dist: preflight-dist portable ## Builds a signed release with packages and images: make dist [ARCH=amd64|arm64] [KEY=NAME.key] [TRUST=NEXT.pub] [SECURE_BOOT_KEY=NAME.key] [OUT=DIR]
+	$(IMAGE_TOOL) dist $(ARCHITECTURES) $(SIGNING) $(call option,--out,$(OUT))
+
+portable: setup-ui
+	@for architecture in $(ARCHITECTURES); do tests/scripts/portable $$architecture || exit; done
 
 build-image-tool: release
 	@tests/scripts/setup image
@@ -59,7 +72,7 @@ build-image-tool: release
 test: preflight-test build-programs ## Runs the tests that need neither a virtual machine nor a release build, and boots the node image once
 	@cargo xtask test
 
-test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,host,kernel,lifecycle,image,package,terraform] [RESUME=1]
+test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,host,kernel,lifecycle,image,arm64,package,terraform] [RESUME=1]
 	@cargo xtask test-all '$(ONLY)' $(if $(filter-out 0,$(RESUME)),--resume)
 
 # Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.
@@ -165,8 +178,10 @@ setup-cargo:
 	@tests/scripts/setup build
 	@tests/scripts/switch-clone
 
-setup-build: setup-cargo
+setup-build: setup-ui
 	@tests/scripts/rocksdb $(ROCKSDB_BUILD)
+
+setup-ui: setup-cargo
 	@[ $(UI)/node_modules/.package-lock.json -nt $(UI)/package-lock.json ] || npm --prefix $(UI) ci --prefer-offline --silent
 
 setup-test: setup-build

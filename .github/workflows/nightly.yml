@@ -59,6 +59,11 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - if: matrix.target == 'test-all'
+        uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
       - if: matrix.target == 'apidiff'
         run: |
           curl -fsSL -o /usr/local/bin/kube-apiserver https://dl.k8s.io/release/v1.36.2/bin/linux/amd64/kube-apiserver

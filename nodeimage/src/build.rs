@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
+use kontiki_machine::Architecture;
 use kontiki_machine::boot_entry::{
     BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, GRUB_DEFAULT_FILE, LOADER_CONFIG, LOADER_CONFIG_FILE,
     Slot,
@@ -19,7 +20,8 @@ use ring::digest::{SHA256, digest};
 use crate::command::run;
 use crate::lock::{self, PackageLock};
 use crate::{
-    FileTree, NodeImageFiles, SecureBootKey, compose, cpio, disk, grub, iso, sbom, uki, verity,
+    FileTree, NodeImageFiles, SecureBootKey, compose, cpio, disk, grub, iso, recipe, sbom, uki,
+    verity,
 };
 
 /// The zstd level for released images. Compression takes a few minutes.
@@ -34,7 +36,7 @@ const BOOT_FILES: usize = 7;
 /// The inputs of a build, and its output directory.
 #[derive(Clone, Debug)]
 pub struct BuildInputs {
-    /// The locked packages.
+    /// The locked packages, which decide the architecture.
     pub lock: PackageLock,
     /// The program `kontiki`.
     pub program: PathBuf,
@@ -116,7 +118,13 @@ fn build_files(
     let _missing = fs::remove_file(&fingerprint_file);
     let packages = inputs.lock.fetch(&inputs.cache)?;
     step("packages");
-    let mut contents = compose::compose(&packages, &inputs.program, &inputs.initramfs_init)?;
+    let architecture = inputs.lock.architecture;
+    let mut contents = compose::compose(
+        architecture,
+        &packages,
+        &inputs.program,
+        &inputs.initramfs_init,
+    )?;
     let keys = inputs.trusted_keys.as_str();
     contents.root.add_file(TRUSTED_KEYS_PATH, keys, 0o644);
     step("files");
@@ -126,19 +134,27 @@ fn build_files(
     let initramfs = &mut contents.initramfs;
     initramfs.add_file(verity::TABLE_PATH, table, 0o644);
     cpio::write(initramfs, BufWriter::new(fs::File::create(&image.initrd)?))?;
-    let stub = contents.efi.contents(Path::new("/linuxx64.efi.stub"))?;
-    uki::pack(stub, &image, inputs.secure_boot_key.as_ref())?;
+    let efi_program = |name: &str| {
+        let path = name.replace('*', recipe::efi_suffix(architecture));
+        contents.efi.contents(Path::new(&path))
+    };
+    let stub = efi_program("/linux*.efi.stub")?;
+    uki::pack(architecture, stub, &image, inputs.secure_boot_key.as_ref())?;
+    disk::check_kernel_size(image.uki.metadata()?.len())?;
     step("root file system");
-    let boot_loader = contents.efi.contents(Path::new("/systemd-bootx64.efi"))?;
+    let boot_loader = efi_program("/systemd-boot*.efi")?;
     let boot_loader = match &inputs.secure_boot_key {
         Some(key) => key.sign(boot_loader)?,
         None => boot_loader.to_vec(),
     };
-    disk::write(&image.disk, &esp_files(boot_loader, &image)?, &image.root)?;
-    let grub = grub::link(&contents.grub)?;
-    disk::add_grub(&image.disk, &grub)?;
-    iso::write(&image, &grub)?;
-    fs::write(&image.ipxe, iso::ipxe_script())?;
+    let esp_files = esp_files(architecture, boot_loader, &image)?;
+    disk::write(&image.disk, &esp_files, &image.root)?;
+    let grub = contents.grub.as_ref().map(grub::link).transpose()?;
+    if let Some(grub) = &grub {
+        disk::add_grub(&image.disk, grub)?;
+    }
+    iso::write(architecture, &image, grub.as_ref())?;
+    fs::write(&image.ipxe, iso::ipxe_script(architecture))?;
     step("disk and ISO");
     if scope == BuildScope::Release {
         let mut convert = Command::new("qemu-img");
@@ -163,12 +179,20 @@ fn build_files(
 /// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key
 /// is held, and the kernel of slot A, the first of the two A/B slots that upgrades alternate
 /// between.
-fn esp_files(boot_loader: Vec<u8>, image: &NodeImageFiles) -> Result<BTreeMap<String, Vec<u8>>> {
-    let (entry, kernel) = (BootEntry::new(Slot::A, &[]), fs::read(&image.uki)?);
+fn esp_files(
+    architecture: Architecture,
+    boot_loader: Vec<u8>,
+    image: &NodeImageFiles,
+) -> Result<BTreeMap<String, Vec<u8>>> {
+    let entry = BootEntry {
+        slot: Slot::A,
+        arguments: architecture.kernel_arguments().to_owned(),
+    };
+    let kernel = fs::read(&image.uki)?;
     let for_grub = entry.render_for_grub(&kernel);
     let for_grub = for_grub.context("the unified kernel image lacks a section")?;
     Ok(BTreeMap::from([
-        (disk::EFI_BOOT_FILE.into(), boot_loader),
+        (disk::efi_boot_file(architecture), boot_loader),
         (Slot::A.kernel_path().into(), kernel),
         (LOADER_CONFIG_FILE.into(), LOADER_CONFIG.into()),
         (

@@ -1,5 +1,5 @@
 //! Composes the node image's root file system and initramfs in memory, from Debian packages and
-//! Kontiki's programs. Runs `strip` and `depmod`.
+//! Kontiki's programs. Runs `strip`, `modinfo` and `depmod`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_machine::Architecture;
 
 use crate::command::run;
-use crate::recipe::{self, DMSETUP_PATH, GRUB_MKIMAGE_PATH, LIBRARY_DIR, Package};
+use crate::libraries::Libraries;
+use crate::recipe::{self, DMSETUP_PATH, GRUB_MKIMAGE_PATH, Package};
 use crate::tree::{FileEntry, FileTree};
 use crate::{deb, libraries};
 
@@ -70,8 +72,8 @@ pub(crate) struct ImageContents {
     pub(crate) kernel: Vec<u8>,
     /// The boot loader and the stub of unified kernel images.
     pub(crate) efi: FileTree,
-    /// GRUB's parts, and the program that links them with its libraries.
-    pub(crate) grub: FileTree,
+    /// GRUB's parts, and the program that links them with its libraries; only for amd64.
+    pub(crate) grub: Option<FileTree>,
 }
 
 /// Composes the contents. `packages` are the kernel and those of [`recipe::packages`], in order.
@@ -80,6 +82,7 @@ pub(crate) struct ImageContents {
 /// # Errors
 /// A package lacks a file of the recipe, or a program lacks a library.
 pub(crate) fn compose(
+    architecture: Architecture,
     packages: &[PathBuf],
     program: &Path,
     stage1: &Path,
@@ -87,25 +90,28 @@ pub(crate) fn compose(
     let (kernel, packages) = packages
         .split_first()
         .context("the package list has no kernel")?;
-    let (mut root, mut library_files) = (FileTree::default(), FileTree::default());
-    for (recipe, package) in recipe::packages().zip(packages) {
-        for (path, entry) in unpack_package(&recipe, package)?.entries() {
-            let target_tree = if is_library(path) {
-                &mut library_files
+    let mut root = FileTree::default();
+    let mut library_files = Libraries {
+        architecture,
+        files: FileTree::default(),
+    };
+    for (recipe, package) in recipe::packages(architecture).zip(packages) {
+        for (path, entry) in unpack_package(architecture, &recipe, package)?.entries() {
+            let target_tree = if is_library(architecture, path) {
+                &mut library_files.files
             } else {
                 &mut root
             };
             target_tree.insert(path, entry.clone());
         }
     }
-    let mut grub = FileTree::default();
-    root.move_subtree_to(Path::new("/usr/lib/grub"), &mut grub);
-    let mkimage = root.remove(Path::new(GRUB_MKIMAGE_PATH));
-    grub.insert(
-        GRUB_MKIMAGE_PATH,
-        mkimage.context("the recipe has no GRUB")?,
-    );
-    libraries::add_needed_libraries(&mut grub, &library_files)?;
+    let mut grub = None;
+    if let Some(mkimage) = root.remove(Path::new(GRUB_MKIMAGE_PATH)) {
+        let grub = grub.insert(FileTree::default());
+        root.move_subtree_to(Path::new("/usr/lib/grub"), grub);
+        grub.insert(GRUB_MKIMAGE_PATH, mkimage);
+        libraries::add_needed_libraries(grub, &library_files)?;
+    }
     for name in recipe::LOADED_LIBRARIES {
         libraries::add_library(&mut root, &library_files, name)?;
     }
@@ -114,9 +120,9 @@ pub(crate) fn compose(
     let dmsetup = root.remove(Path::new(DMSETUP_PATH));
     let dmsetup = dmsetup.context("the recipe has no dmsetup")?;
     bundle_certificates(&mut root)?;
-    root.add_file(KONTIKI_PATH, strip_debug_info(program)?, 0o755);
+    root.add_file(KONTIKI_PATH, program_for(architecture, program)?, 0o755);
     libraries::add_needed_libraries(&mut root, &library_files)?;
-    let (kernel, modules) = unpack_kernel(kernel)?;
+    let (kernel, modules) = unpack_kernel(architecture, kernel)?;
     let initramfs = build_initramfs(&modules, stage1, dmsetup, &library_files)?;
     for (path, entry) in modules.entries() {
         root.insert(path, entry.clone());
@@ -136,14 +142,24 @@ pub(crate) fn compose(
 ///
 /// # Errors
 /// The package lacks a file.
-pub(crate) fn unpack_package(recipe: &Package, package: &Path) -> Result<FileTree> {
+fn unpack_package(
+    architecture: Architecture,
+    recipe: &Package,
+    package: &Path,
+) -> Result<FileTree> {
     let copyright = format!("/usr/share/doc/{}/copyright", recipe.name);
+    let library_dir = recipe::library_dir(architecture);
+    let listed = recipe
+        .files
+        .iter()
+        .map(|f| f.replacen("LIB", &library_dir, 1));
+    let listed: Vec<String> = listed.collect();
     let files = deb::unpack(package, |p| {
-        let selects = |f: &&str| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);
-        let is_wanted = recipe.files.iter().any(selects) || p == Path::new(&copyright);
-        is_wanted || recipe.files.is_empty() && is_library(p)
+        let selects = |f: &String| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);
+        let is_wanted = listed.iter().any(selects) || p == Path::new(&copyright);
+        is_wanted || listed.is_empty() && is_library(architecture, p)
     })?;
-    for file in recipe.files {
+    for file in &listed {
         if !files.entries().any(|(p, _)| p.starts_with(file)) {
             bail!("{} has no {file}", package.display());
         }
@@ -151,11 +167,25 @@ pub(crate) fn unpack_package(recipe: &Package, package: &Path) -> Result<FileTre
     Ok(files)
 }
 
-fn is_library(path: &Path) -> bool {
+fn is_library(architecture: Architecture, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let parent = path.parent().unwrap_or(path);
-    let dirs = [LIBRARY_DIR, &format!("{LIBRARY_DIR}/systemd"), "/usr/lib64"];
+    let dir = &recipe::library_dir(architecture);
+    // The last two have the dynamic loader.
+    let dirs = [dir, &format!("{dir}/systemd"), "/usr/lib", "/usr/lib64"];
     name.contains(".so") && dirs.iter().any(|dir| parent == Path::new(dir))
+}
+
+/// As [`strip_debug_info`], for a program that has to be one for this architecture.
+pub(crate) fn program_for(architecture: Architecture, program: &Path) -> Result<Vec<u8>> {
+    let stripped = strip_debug_info(program)?;
+    let found = libraries::architecture_of(&stripped)?;
+    ensure!(
+        found == architecture,
+        "{} is for {found}, not for {architecture}",
+        program.display()
+    );
+    Ok(stripped)
 }
 
 /// A program without debug information, which is most of its size. Function names stay for
@@ -165,7 +195,10 @@ fn is_library(path: &Path) -> bool {
 /// `strip` is not installed, or does not support the file.
 pub fn strip_debug_info(program: &Path) -> Result<Vec<u8>> {
     let copy = tempfile::NamedTempFile::new()?;
-    let mut strip = Command::new("strip");
+    let unusable = || format!("cannot use the program {}", program.display());
+    let contents = std::fs::read(program).with_context(unusable)?;
+    let architecture = libraries::architecture_of(&contents).with_context(unusable)?;
+    let mut strip = Command::new(recipe::tool(architecture, "strip"));
     run(strip
         .args(["--strip-debug", "-o"])
         .args([copy.path(), program]))?;
@@ -213,25 +246,27 @@ fn add_system_files(root: &mut FileTree) {
 }
 
 /// The kernel image, and its configuration and modules with the indices of `depmod`.
-fn unpack_kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
+fn unpack_kernel(architecture: Architecture, package: &Path) -> Result<(Vec<u8>, FileTree)> {
     let is_kernel = |p: &Path| p.starts_with("/boot/") && p.to_string_lossy().contains("vmlinuz");
     // Longhorn and Cilium read the kernel's features from it.
     let is_config = |p: &Path| p.to_string_lossy().starts_with("/boot/config-");
     let is_copyright = |p: &Path| p.starts_with("/usr/share/doc") && p.ends_with("copyright");
+    let recipe = recipe::modules(architecture);
     let is_omitted = |p: &Path| {
         let path = p.to_string_lossy();
         let (_, below) = path.split_once("/kernel/").unwrap_or_default();
-        let mut dirs = recipe::OMITTED_MODULES.split_whitespace();
+        let mut dirs = recipe.omitted.split_whitespace();
         dirs.any(|dir| Path::new(below).starts_with(dir))
     };
     let files = deb::unpack(package, |p| {
-        let is_module = p.starts_with(MODULES_DIR) && !is_omitted(p);
-        is_kernel(p) || is_config(p) || is_copyright(p) || is_module
+        is_kernel(p) || is_config(p) || is_copyright(p) || p.starts_with(MODULES_DIR)
     })?;
+    let kept = with_dependencies(&files, recipe.kept)?;
     let (mut modules, mut image) = (FileTree::default(), None);
     for (path, entry) in files.entries() {
         match entry {
             FileEntry::File { contents, .. } if is_kernel(path) => image = Some(contents.clone()),
+            _ if is_omitted(path) && !kept.contains(&path) => {}
             _ => modules.insert(path, entry.clone()),
         }
     }
@@ -267,6 +302,41 @@ fn unpack_kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
     Ok((image, modules))
 }
 
+/// The name of a module, as the kernel spells it.
+fn module_name(path: &str) -> String {
+    let file = path.rsplit('/').next().unwrap_or(path);
+    file.split('.').next().unwrap_or(file).replace('-', "_")
+}
+
+/// The files of these modules and of all that they need.
+fn with_dependencies<'a>(kernel: &'a FileTree, names: &str) -> Result<Vec<&'a Path>> {
+    let modules = kernel
+        .entries()
+        .map(|(path, _)| (path.to_string_lossy(), path));
+    let modules = modules.filter(|(text, _)| text.contains(".ko"));
+    let modules: BTreeMap<_, _> = modules
+        .map(|(text, path)| (module_name(&text), path))
+        .collect();
+    let scratch = tempfile::tempdir()?;
+    let mut pending: Vec<String> = names.split_whitespace().map(module_name).collect();
+    let mut found = Vec::new();
+    while let Some(name) = pending.pop() {
+        let path = modules.get(&name);
+        let path = *path.with_context(|| format!("the kernel has no module {name}"))?;
+        if !found.contains(&path) {
+            found.push(path);
+            let copy = scratch.path().join(path.file_name().unwrap_or_default());
+            std::fs::write(&copy, kernel.contents(path)?)?;
+            let needs = run(Command::new("/sbin/modinfo")
+                .args(["-F", "depends"])
+                .arg(copy))?;
+            let needs = needs.trim().split(',').filter(|name| !name.is_empty());
+            pending.extend(needs.map(module_name));
+        }
+    }
+    Ok(found)
+}
+
 /// The kernel release, which is the name of the modules' directory.
 fn kernel_release(modules: &FileTree) -> Result<String> {
     let mut dir_names = modules
@@ -282,10 +352,11 @@ fn build_initramfs(
     modules: &FileTree,
     stage1: &Path,
     dmsetup: FileEntry,
-    library_files: &FileTree,
+    library_files: &Libraries,
 ) -> Result<FileTree> {
+    let architecture = library_files.architecture;
     let mut tree = FileTree::default();
-    tree.add_file("/init", strip_debug_info(stage1)?, 0o755);
+    tree.add_file("/init", program_for(architecture, stage1)?, 0o755);
     tree.insert(DMSETUP_PATH, dmsetup);
     libraries::add_needed_libraries(&mut tree, library_files)?;
     tree.add_symlink("/lib64", "usr/lib64");
@@ -314,13 +385,26 @@ fn build_initramfs(
     let words = |text: &'static str| text.split_whitespace().collect::<Vec<_>>();
     add(&["always"], &words(recipe::INITRAMFS_MODULES))?;
     add(&["iso"], &words(recipe::ISO_MODULES))?;
-    for name in words(recipe::DISK_MODULES) {
-        let suffix = format!(" {}", name.replace('-', "_"));
-        let lines = aliases.lines();
-        let patterns = lines.filter_map(|l| l.strip_suffix(&suffix)?.strip_prefix("alias "));
-        let patterns: Vec<&str> = patterns.collect();
-        ensure!(!patterns.is_empty(), "the kernel has no module {name}");
-        add(&patterns, &[name])?;
+    let mut patterns: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for line in aliases.lines().filter_map(|l| l.strip_prefix("alias ")) {
+        let (pattern, name) = line.rsplit_once(' ').unwrap_or_default();
+        patterns.entry(name).or_default().push(pattern);
+    }
+    for entry in recipe::modules(architecture).for_disks.split_whitespace() {
+        let dir = format!("kernel/{entry}/");
+        let paths = dependencies.lines().filter_map(|l| l.split(':').next());
+        let mut names: Vec<String> = paths
+            .filter(|p| p.starts_with(&dir))
+            .map(module_name)
+            .collect();
+        if !entry.contains('/') {
+            names.push(module_name(entry));
+        }
+        names.retain(|name| patterns.contains_key(&**name));
+        ensure!(!names.is_empty(), "the kernel has no module {entry}");
+        for name in names {
+            add(&patterns[&*name], &[&name])?;
+        }
     }
     tree.add_file("/modules/index", index, 0o644);
     Ok(tree)
@@ -329,14 +413,10 @@ fn build_initramfs(
 /// The files of these modules, each after its dependencies. Modules that the kernel lacks are
 /// omitted.
 fn load_order(modules_dep: &str, wanted: &[&str]) -> Vec<String> {
-    let name = |path: &str| {
-        let file = path.rsplit('/').next().unwrap_or(path);
-        file.split('.').next().unwrap_or(file).replace('-', "_")
-    };
     let needs: BTreeMap<String, (&str, &str)> = modules_dep
         .lines()
         .filter_map(|l| l.split_once(':'))
-        .map(|(path, needs)| (name(path), (path, needs)))
+        .map(|(path, needs)| (module_name(path), (path, needs)))
         .collect();
     let mut order: Vec<String> = Vec::new();
     for wanted in wanted {

@@ -17,13 +17,13 @@ use gpt::disk::LogicalBlockSize;
 use gpt::mbr::ProtectiveMBR;
 use gpt::partition::Partition;
 use gpt::partition_types::{EFI, LINUX_FS, Type};
+use kontiki_machine::Architecture;
 use kontiki_machine::install_medium::ROOT_OFFSET;
 use uuid::Uuid;
 
 use crate::grub::{self, Grub};
+use crate::recipe;
 
-/// The program that firmware boots from an ESP.
-pub(crate) const EFI_BOOT_FILE: &str = "EFI/BOOT/BOOTX64.EFI";
 const SECTOR_BYTES: u64 = 512;
 const MIB: u64 = 1 << 20;
 /// Fixed IDs keep builds reproducible. Duplicate IDs on several machines are harmless, because
@@ -38,7 +38,7 @@ struct PartitionSpec {
     size_mib: u64,
 }
 
-/// The ESP fits two unified kernel images, and each slot three times the current size of the root
+/// The ESP fits two unified kernel images, and each slot twice the current size of the root
 /// file system.
 const PARTITIONS: [PartitionSpec; 4] = [
     PartitionSpec {
@@ -62,6 +62,26 @@ const PARTITIONS: [PartitionSpec; 4] = [
         size_mib: 1,
     },
 ];
+
+/// The program that firmware boots from an ESP.
+pub(crate) fn efi_boot_file(architecture: Architecture) -> String {
+    let suffix = recipe::efi_suffix(architecture).to_uppercase();
+    format!("EFI/BOOT/BOOT{suffix}.EFI")
+}
+
+/// Checks that the ESP has room for the kernels of both slots, the boot loader and FAT's tables.
+///
+/// # Errors
+/// A machine could boot this kernel, but not be upgraded.
+pub(crate) fn check_kernel_size(bytes: u64) -> Result<()> {
+    let mib_max = PARTITIONS[0].size_mib / 2 - 2;
+    ensure!(
+        bytes <= mib_max * MIB,
+        "the unified kernel image is {} MiB, and two fit the ESP only up to {mib_max} MiB",
+        bytes.div_ceil(MIB)
+    );
+    Ok(())
+}
 
 /// Makes a disk image bootable by a BIOS.
 ///

@@ -1,5 +1,5 @@
-//! Assembles a release in one directory that a web server can publish: the program in its
-//! packages, the node image, and the signed manifest of both.
+//! Assembles a release in a directory that a web server can publish. Each architecture has a
+//! subdirectory with the program in its packages, the node image, and the signed manifest of both.
 
 use std::fs;
 use std::io::{BufWriter, ErrorKind};
@@ -8,37 +8,27 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_machine::Architecture;
 use kontiki_machine::release::{
-    KEYS_FILE, MANIFEST_FILE, PROGRAM_FILE, RUNTIME_DIR, ReleaseManifest, TRUSTED_KEYS_PATH,
+    self, KEYS_FILE, MANIFEST_FILE, PROGRAM_FILE, RUNTIME_DIR, ReleaseManifest,
 };
 
 use crate::command::run;
-use crate::lock::PackageLock;
-use crate::{
-    FileEntry, FileTree, NodeImageFiles, ReleaseKey, compose, libraries, recipe, strip_debug_info,
-};
+use crate::packages::{DEBIAN_PACKAGE_FILE, HostPackage, RPM_FILE};
+use crate::{FileTree, NodeImageFiles, ReleaseKey, compose};
 
-/// The name of the Debian package in a release.
-pub const DEBIAN_PACKAGE_FILE: &str = "kontiki.deb";
 const CHANGELOG: &str = include_str!("../../CHANGELOG.md");
-const LICENSE: &str = include_str!("../../LICENSE");
 const INSTALL_SCRIPT: &str = include_str!("dist/install.sh");
-/// The scripts that dpkg runs.
-const MAINTAINER_SCRIPTS: [(&str, &str); 3] = [
-    ("postinst", include_str!("dist/postinst")),
-    ("prerm", include_str!("dist/prerm")),
-    ("postrm", include_str!("dist/postrm")),
-];
-/// The programs of a node that runs pods. Docker's package `containerd.io` provides the first two.
-const NODE_PACKAGES: &str =
-    "containerd, runc, containernetworking-plugins, nftables, conntrack, iproute2, ca-certificates";
+const INSTALL_SCRIPT_FILE: &str = "install.sh";
 
-/// The contents of a release.
+/// The contents of a release for one architecture.
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseInputs<'a> {
+    /// The architecture.
+    pub architecture: Architecture,
     /// The program `kontiki`.
     pub program: &'a Path,
-    /// The further files of the archive for other distributions; see [`container_runtime`].
+    /// The further files of the archive and the rpm; see [`crate::container_runtime`].
     pub runtime: &'a FileTree,
     /// Without the node image a release has only the packages.
     pub image: Option<&'a NodeImageFiles>,
@@ -46,29 +36,40 @@ pub struct ReleaseInputs<'a> {
     pub trusted_keys: &'a str,
 }
 
-/// The container runtime of the node image, in the directories where `bin/kontiki` looks for it.
+/// Checks that writing these architectures leaves only this version in the directory of a release.
 ///
 /// # Errors
-/// A package cannot be downloaded into the cache.
-pub fn container_runtime(lock: &PackageLock, cache: &Path) -> Result<FileTree> {
-    let mut tree = FileTree::default();
-    // The first package is the kernel.
-    for (recipe, package) in recipe::RUNTIME.iter().zip(&lock.fetch(cache)?[1..]) {
-        for (path, entry) in compose::unpack_package(recipe, package)?.entries() {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let to = match entry {
-                FileEntry::Directory => continue,
-                _ if name == "copyright" => format!("{}.copyright", recipe.name),
-                _ if path.starts_with("/usr/lib/cni") => format!("cni/{name}"),
-                _ => name.into_owned(),
-            };
-            tree.insert(Path::new("/").join(RUNTIME_DIR).join(to), entry.clone());
-        }
+/// It has another version for another architecture, or the files of one architecture at its top.
+pub fn check_release_dir(out: &Path, architectures: &[Architecture]) -> Result<()> {
+    for dir in release::directories(out) {
+        let Ok(manifest) = fs::read(dir.join(MANIFEST_FILE)) else {
+            continue;
+        };
+        let found = ReleaseManifest::parse_unverified(&manifest)?;
+        let is_replaced = architectures.iter().any(|a| dir == out.join(a.name()));
+        ensure!(
+            is_replaced || dir != out && found.version == ReleaseManifest::current().version,
+            "{} has release {} for {}, which would stay; remove it, or choose another directory",
+            dir.display(),
+            found.version,
+            found.architecture
+        );
     }
-    Ok(tree)
+    Ok(())
 }
 
-/// Writes a release to a directory, in place of an earlier one.
+/// Copies the files that are the same for all architectures to the top of a release.
+///
+/// # Errors
+/// The release lacks the architecture, or cannot be written.
+pub fn copy_common_files(out: &Path, from: Architecture) -> Result<()> {
+    for name in [INSTALL_SCRIPT_FILE, KEYS_FILE] {
+        fs::copy(out.join(from.name()).join(name), out.join(name))?;
+    }
+    Ok(())
+}
+
+/// Writes the files of an architecture to a directory, in place of earlier ones.
 ///
 /// # Errors
 /// The directory has other files than a release, or a tool is missing.
@@ -89,16 +90,22 @@ pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -
     let staging = tempfile::tempdir_in(parent)?;
     let dir = staging.path().join("release");
     fs::create_dir(&dir)?;
-    let program = strip_debug_info(inputs.program)?;
+    let program = compose::program_for(inputs.architecture, inputs.program)?;
     write_file(&dir.join(PROGRAM_FILE), &program, 0o755)?;
-    write_debian_package(&program, trusted_keys, &dir.join(DEBIAN_PACKAGE_FILE))?;
+    let package = HostPackage {
+        architecture: inputs.architecture,
+        program: &program,
+        trusted_keys,
+    };
+    package.write_deb(&dir.join(DEBIAN_PACKAGE_FILE))?;
+    package.write_rpm(inputs.runtime, &dir.join(RPM_FILE))?;
     let mut archive = inputs.runtime.clone();
     archive.add_file("/bin/kontiki", program, 0o755);
     archive.add_file(format!("/{RUNTIME_DIR}/{KEYS_FILE}"), trusted_keys, 0o644);
     archive.write_tar(BufWriter::new(fs::File::create(dir.join("kontiki.tar"))?))?;
     run(Command::new("gzip").arg("-n").arg(dir.join("kontiki.tar")))?;
     let script = INSTALL_SCRIPT.replace("@KEYS@", trusted_keys.trim());
-    write_file(&dir.join("install.sh"), script.as_bytes(), 0o755)?;
+    write_file(&dir.join(INSTALL_SCRIPT_FILE), script.as_bytes(), 0o755)?;
     fs::write(dir.join(KEYS_FILE), trusted_keys)?;
     fs::write(dir.join("release-notes.md"), release_notes(CHANGELOG))?;
     if let Some(image) = inputs.image {
@@ -106,7 +113,11 @@ pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -
         write_cloud_images(&image.disk, &dir)?;
     }
     let files = fs::read_dir(&dir)?.map(|entry| Ok(entry?.path()));
-    key.sign_files(&dir, &files.collect::<Result<Vec<PathBuf>>>()?)?;
+    key.sign_files(
+        inputs.architecture,
+        &dir,
+        &files.collect::<Result<Vec<PathBuf>>>()?,
+    )?;
     if out.join(MANIFEST_FILE).exists() {
         remove_release(&out)?;
     }
@@ -172,38 +183,6 @@ fn write_cloud_images(disk: &Path, dir: &Path) -> Result<()> {
 fn release_notes(changelog: &str) -> String {
     let newest = changelog.split("\n## ").nth(1).unwrap_or_default();
     format!("# Kontiki: {}\n", newest.trim_end())
-}
-
-fn write_debian_package(program: &[u8], trusted_keys: &str, to: &Path) -> Result<()> {
-    let release = ReleaseManifest::current();
-    // In Debian's order of versions, `~` marks a pre-release.
-    let version = release.version.to_string().replacen('-', "~", 1);
-    let glibc = libraries::glibc_version_min(program)?;
-    let control = format!(
-        "Package: kontiki\nVersion: {version}\nArchitecture: {}\nMaintainer: The Kontiki project\n\
-         Section: admin\nPriority: optional\nInstalled-Size: {}\n\
-         Depends: libc6 (>= {glibc}), libgcc-s1, libstdc++6, {NODE_PACKAGES}\n\
-         Description: Kubernetes in one program\n \
-         A master with its own replicated store, a worker, or both.\n",
-        release.architecture,
-        program.len().div_ceil(1024),
-    );
-    let mut tree = FileTree::default();
-    tree.add_file("/DEBIAN/control", control, 0o644);
-    tree.add_file(TRUSTED_KEYS_PATH, trusted_keys, 0o644);
-    for (name, script) in MAINTAINER_SCRIPTS {
-        tree.add_file(format!("/DEBIAN/{name}"), script, 0o755);
-    }
-    tree.add_file("/usr/bin/kontiki", program, 0o755);
-    tree.add_file("/usr/share/doc/kontiki/copyright", LICENSE, 0o644);
-    let dir = tempfile::tempdir()?;
-    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
-    tree.write_to_dir(dir.path())?;
-    run(Command::new("dpkg-deb")
-        .env("SOURCE_DATE_EPOCH", "1")
-        .args(["--root-owner-group", "-Zzstd", "-z6", "--build"])
-        .args([dir.path(), to]))
-    .map(drop)
 }
 
 fn write_file(path: &Path, contents: &[u8], mode: u32) -> Result<()> {

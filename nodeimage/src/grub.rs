@@ -4,11 +4,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use kontiki_machine::Architecture;
 
 use crate::FileTree;
 use crate::command::run;
-use crate::recipe::{GRUB_MKIMAGE_PATH, LIBRARY_DIR};
+use crate::recipe::{GRUB_MKIMAGE_PATH, library_dir};
 
 /// Where GRUB reads its script, on the ESP or on the ISO.
 pub(crate) const SCRIPT_FILE: &str = "grub/grub.cfg";
@@ -68,13 +69,18 @@ pub(crate) struct Grub {
 /// # Errors
 /// The program fails.
 pub(crate) fn link(files: &FileTree) -> Result<Grub> {
+    ensure!(
+        Architecture::CURRENT == Architecture::Amd64,
+        "the boot loader of the amd64 image is linked by an amd64 program; build on such a machine, or use ARCH=arm64"
+    );
     let dir = tempfile::tempdir()?;
     files.write_to_dir(dir.path())?;
     let path = |absolute: &str| dir.path().join(absolute.trim_start_matches('/'));
+    let libraries = path(&library_dir(Architecture::Amd64));
     let core = |format: &str, prefix: &str| -> Result<Vec<u8>> {
-        run(Command::new(path(LIBRARY_DIR).join("ld-linux-x86-64.so.2"))
+        run(Command::new(libraries.join("ld-linux-x86-64.so.2"))
             .arg("--library-path")
-            .args([path(LIBRARY_DIR), path(GRUB_MKIMAGE_PATH)])
+            .args([&libraries, &path(GRUB_MKIMAGE_PATH)])
             .args(["-d", "i386-pc", "-o", "core", "-O", format, "-p", prefix])
             .args(MODULES.split(' '))
             .current_dir(&dir))?;

@@ -1,5 +1,5 @@
-//! Writes the ISO that installs the image, with `xorriso`. It boots by UEFI or BIOS, from a CD or a
-//! USB drive. A network boot hands it to the kernel as a file of the initramfs.
+//! Writes the ISO that installs the image, with `xorriso`. It boots by UEFI, on amd64 also by BIOS,
+//! from a CD or a USB drive. A network boot hands it to the kernel as a file of the initramfs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
+use kontiki_machine::Architecture;
 use kontiki_machine::install_medium::{ISO_FILE, LABEL, PARTS_DIR};
-use kontiki_machine::launch::KERNEL_ARGUMENTS;
 
 use crate::command::run;
 use crate::grub::{self, Grub};
@@ -17,9 +17,10 @@ use crate::{NodeImageFiles, disk};
 const BIOS_IMAGE: &str = "grub/eltorito.img";
 
 /// The script for iPXE. Its names are relative to its own URL.
-pub(crate) fn ipxe_script() -> String {
+pub(crate) fn ipxe_script(architecture: Architecture) -> String {
+    let arguments = architecture.kernel_arguments();
     format!(
-        "#!ipxe\nkernel vmlinuz initrd=initrd.magic {KERNEL_ARGUMENTS}\ninitrd initrd\ninitrd {ISO_FILE} /{ISO_FILE}\nboot\n"
+        "#!ipxe\nkernel vmlinuz initrd=initrd.magic {arguments}\ninitrd initrd\ninitrd {ISO_FILE} /{ISO_FILE}\nboot\n"
     )
 }
 
@@ -27,20 +28,19 @@ pub(crate) fn ipxe_script() -> String {
 ///
 /// # Errors
 /// `xorriso` is not installed, or fails.
-pub(crate) fn write(image: &NodeImageFiles, grub: &Grub) -> Result<()> {
+pub(crate) fn write(
+    architecture: Architecture,
+    image: &NodeImageFiles,
+    grub: Option<&Grub>,
+) -> Result<()> {
     let work = tempfile::tempdir()?;
     let (tree, esp) = (work.path().join("tree"), work.path().join("esp"));
     fs::create_dir_all(tree.join(PARTS_DIR))?;
     for (offset, contents) in disk::read_parts(&image.disk, image.root.metadata()?.len())? {
         fs::write(tree.join(PARTS_DIR).join(offset.to_string()), contents)?;
     }
-    let boot_files = BTreeMap::from([(disk::EFI_BOOT_FILE.into(), fs::read(&image.uki)?)]);
+    let boot_files = BTreeMap::from([(disk::efi_boot_file(architecture), fs::read(&image.uki)?)]);
     fs::write(&esp, disk::smallest_esp(&boot_files)?)?;
-    fs::create_dir(tree.join("grub"))?;
-    fs::write(tree.join(BIOS_IMAGE), &grub.iso_core)?;
-    fs::write(tree.join(grub::SCRIPT_FILE), grub::ISO_SCRIPT)?;
-    let boot_code = work.path().join("mbr");
-    fs::write(&boot_code, &grub.iso_boot_code)?;
     let mut xorriso = Command::new("xorriso");
     xorriso
         .env("SOURCE_DATE_EPOCH", "1")
@@ -59,12 +59,21 @@ pub(crate) fn write(image: &NodeImageFiles, grub: &Grub) -> Result<()> {
             "2",
             "0xef",
         ])
-        .arg(&esp)
-        .args(["-b", BIOS_IMAGE, "-no-emul-boot", "-boot-load-size", "4"])
-        .args(["-boot-info-table", "--grub2-boot-info", "--grub2-mbr"])
-        .arg(&boot_code)
+        .arg(&esp);
+    if let Some(grub) = grub {
+        fs::create_dir(tree.join("grub"))?;
+        fs::write(tree.join(BIOS_IMAGE), &grub.iso_core)?;
+        fs::write(tree.join(grub::SCRIPT_FILE), grub::ISO_SCRIPT)?;
+        let boot_code = work.path().join("mbr");
+        fs::write(&boot_code, &grub.iso_boot_code)?;
+        xorriso
+            .args(["-b", BIOS_IMAGE, "-no-emul-boot", "-boot-load-size", "4"])
+            .args(["-boot-info-table", "--grub2-boot-info", "--grub2-mbr"])
+            .arg(&boot_code)
+            .arg("-eltorito-alt-boot");
+    }
+    xorriso
         .args([
-            "-eltorito-alt-boot",
             "-e",
             "--interval:appended_partition_2:all::",
             "-no-emul-boot",

@@ -1,4 +1,4 @@
-//! The lock file, which pins each Debian package for reproducible images. Reads the file, resolves
+//! The lock files, which pin each Debian package for reproducible images. Reads them, resolves
 //! new versions with apt, and downloads packages into a cache directory.
 
 use std::fmt::Write as _;
@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use kontiki_machine::Architecture;
 use ring::digest::{self, SHA256};
 use rustix::fs::FlockOperation;
 
 use crate::command::run;
-use crate::recipe::{self, ARCHITECTURE, KERNEL_METAPACKAGE, STABLE, TESTING};
+use crate::recipe::{self, STABLE, TESTING};
 
-/// The path of the lock file.
-pub const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packages.lock");
 /// Debian's mirror, which has the newest versions only.
 const MIRROR: &str = "http://deb.debian.org";
 /// Debian's snapshot archive, which keeps all versions.
@@ -46,28 +45,37 @@ impl LockedPackage {
 /// The contents of the lock file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackageLock {
+    /// The architecture of the packages.
+    pub architecture: Architecture,
     /// The time at which the versions were current, as in `20260131T000000Z`.
     pub snapshot_time: String,
     /// The packages, the kernel first.
     pub packages: Vec<LockedPackage>,
 }
 
+/// The path of an architecture's lock file.
+pub fn file(architecture: Architecture) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("packages-{architecture}.lock"))
+}
+
 impl PackageLock {
-    /// Reads the lock file.
+    /// Reads the lock file of an architecture.
     ///
     /// # Errors
     /// The file cannot be read or is not a lock file.
-    pub fn read(file: &Path) -> Result<PackageLock> {
+    pub fn read(architecture: Architecture) -> Result<PackageLock> {
+        let file = &file(architecture);
         let text = fs::read_to_string(file).with_context(|| {
             format!(
                 "cannot read {}; `kontiki-image lock` creates it",
                 file.display()
             )
         })?;
-        PackageLock::parse(&text).with_context(|| format!("{} is not a lock file", file.display()))
+        PackageLock::parse(architecture, &text)
+            .with_context(|| format!("{} is not a lock file", file.display()))
     }
 
-    fn parse(text: &str) -> Result<PackageLock> {
+    fn parse(architecture: Architecture, text: &str) -> Result<PackageLock> {
         let mut lines = text.lines().filter(|l| !l.starts_with('#'));
         let time = lines.next().and_then(|l| l.strip_prefix("time "));
         let packages = lines.map(|line| {
@@ -83,6 +91,7 @@ impl PackageLock {
             })
         });
         Ok(PackageLock {
+            architecture,
             snapshot_time: time.context("the line `time` is missing")?.to_owned(),
             packages: packages.collect::<Result<_>>()?,
         })
@@ -101,15 +110,13 @@ impl PackageLock {
         text
     }
 
-    /// The kernel's package.
+    /// The index of a package.
     ///
     /// # Errors
-    /// The lock file has no kernel.
-    pub fn kernel(&self) -> Result<&LockedPackage> {
-        let mut packages = self.packages.iter();
-        packages
-            .find(|p| p.name.starts_with("linux-image-"))
-            .context("the lock file has no kernel")
+    /// The lock file lacks it.
+    pub fn position(&self, name: &str) -> Result<usize> {
+        let position = self.packages.iter().position(|p| p.name == name);
+        position.with_context(|| format!("the lock file lacks {name}; run `kontiki-image lock`"))
     }
 
     /// Downloads the packages that are missing or damaged in the cache. Returns the paths of all
@@ -227,17 +234,17 @@ fn download(
 ///
 /// # Errors
 /// The package lists cannot be downloaded or lack a package.
-pub fn resolve_newest(cache: &Path) -> Result<PackageLock> {
-    let stable = IsolatedApt::new(cache, STABLE)?;
-    let testing = IsolatedApt::new(cache, TESTING)?;
-    let kernel = stable.show(KERNEL_METAPACKAGE)?;
+pub fn resolve_newest(architecture: Architecture, cache: &Path) -> Result<PackageLock> {
+    let stable = IsolatedApt::new(architecture, cache, STABLE)?;
+    let testing = IsolatedApt::new(architecture, cache, TESTING)?;
+    let kernel = stable.show(&format!("linux-image-{architecture}"))?;
     let depends = field(&kernel, "Depends")?.split([' ', ',']);
     let mut depends = depends.filter(|d| d.starts_with("linux-image-"));
     let kernel = depends
         .next()
         .context("the metapackage does not depend on a kernel")?;
     let mut packages = vec![(kernel, STABLE)];
-    packages.extend(recipe::packages().map(|p| (p.name, p.release)));
+    packages.extend(recipe::packages(architecture).map(|p| (p.name, p.release)));
     let packages = packages.into_iter().map(|(name, release)| {
         let apt = if release == STABLE { &stable } else { &testing };
         let text = &apt.show(name)?;
@@ -251,6 +258,7 @@ pub fn resolve_newest(cache: &Path) -> Result<PackageLock> {
     });
     let time = run(Command::new("date").args(["--utc", "+%Y%m%dT%H%M%SZ"]))?;
     Ok(PackageLock {
+        architecture,
         packages: packages.collect::<Result<_>>()?,
         snapshot_time: time.trim().to_owned(),
     })
@@ -260,8 +268,8 @@ pub fn resolve_newest(cache: &Path) -> Result<PackageLock> {
 struct IsolatedApt(Vec<String>);
 
 impl IsolatedApt {
-    fn new(cache: &Path, release: &str) -> Result<IsolatedApt> {
-        let dir = &cache.join(format!("apt-{release}"));
+    fn new(architecture: Architecture, cache: &Path, release: &str) -> Result<IsolatedApt> {
+        let dir = &cache.join(format!("apt-{release}-{architecture}"));
         for part in ["lists/partial", "cache/archives/partial"] {
             fs::create_dir_all(dir.join(part))?;
         }
@@ -281,7 +289,8 @@ impl IsolatedApt {
             ("Dir::State::lists", dir.join("lists")),
             ("Dir::State::status", dir.join("status")),
             ("Dir::Cache", dir.join("cache")),
-            ("APT::Architecture", ARCHITECTURE.into()),
+            ("APT::Architecture", architecture.name().into()),
+            ("APT::Architectures", architecture.name().into()),
             ("APT::Sandbox::User", "root".into()),
         ];
         let options = options.map(|(name, value)| format!("-o={name}={}", value.display()));
@@ -309,19 +318,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_file_contains_every_package_of_the_recipe() {
-        let lock = PackageLock::read(Path::new(FILE)).expect("the lock file is readable");
-        assert_eq!(PackageLock::parse(&lock.text()).expect("a lock"), lock);
-        lock.kernel().expect("a kernel");
-        for package in recipe::packages() {
-            let known = lock.packages.iter().any(|p| p.name == package.name);
-            assert!(
-                known,
-                "{} is missing: run `kontiki-image lock`",
-                package.name
-            );
+    fn the_lock_files_have_the_kernel_and_then_the_packages_of_the_recipe() {
+        for architecture in Architecture::ALL {
+            let lock = PackageLock::read(architecture).expect("the lock file is readable");
+            let again = PackageLock::parse(architecture, &lock.text());
+            assert_eq!(again.expect("a lock"), lock);
+            let names: Vec<&str> = lock.packages.iter().map(|p| &*p.name).collect();
+            assert!(names[0].starts_with("linux-image-"));
+            let wanted: Vec<&str> = recipe::packages(architecture).map(|p| p.name).collect();
+            assert_eq!(names[1..], wanted, "run `kontiki-image lock`");
         }
-        assert_eq!(lock.packages.len(), recipe::packages().count() + 1);
     }
 
     #[test]
@@ -341,8 +347,8 @@ mod tests {
 
     #[test]
     fn an_error_names_the_invalid_line() {
-        let e = PackageLock::parse("time x\nkmod 30\n").expect_err("no lock");
+        let e = PackageLock::parse(Architecture::Amd64, "time x\nkmod 30\n").expect_err("no lock");
         assert!(e.to_string().contains("kmod 30"), "{e}");
-        assert!(PackageLock::parse("").is_err());
+        assert!(PackageLock::parse(Architecture::Amd64, "").is_err());
     }
 }

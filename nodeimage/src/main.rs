@@ -10,9 +10,11 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use kontiki_image::lock::{self, PackageLock};
 use kontiki_image::{
-    BuildInputs, ReleaseInputs, ReleaseKey, SecureBootKey, ZSTD_LEVEL_RELEASE, build,
-    container_runtime, nocloud_volume, read_public_keys, write_release,
+    BuildInputs, FileEntry, ReleaseInputs, ReleaseKey, SecureBootKey, ZSTD_LEVEL_RELEASE, build,
+    check_portable, check_release_dir, container_runtime, copy_common_files, nocloud_volume,
+    read_public_keys, write_release,
 };
+use kontiki_machine::Architecture;
 
 /// The default key, in the home directory.
 const DEFAULT_KEY: &str = ".config/kontiki/release.key";
@@ -22,9 +24,26 @@ const DEFAULT_KEY: &str = ".config/kontiki/release.key";
 #[command(name = "kontiki-image", disable_help_subcommand = true)]
 enum NodeImageArgs {
     /// Builds the image from the locked versions of Debian packages
-    Build(BuildArgs),
-    /// Builds a release: the image, the program and its Debian package, and an install script
-    Dist(BuildArgs),
+    Build {
+        /// amd64 or arm64
+        #[arg(long, default_value_t = Architecture::CURRENT)]
+        architecture: Architecture,
+        /// The `kontiki` binary, with `kontiki-stage1` beside it [default: the one in the directory
+        /// of this program]
+        #[arg(long, value_name = "FILE")]
+        program: Option<PathBuf>,
+        #[command(flatten)]
+        args: BuildArgs,
+    },
+    /// Builds a release from the programs of `tests/scripts/portable`: the image, the program and
+    /// its packages, and an install script
+    Dist {
+        /// amd64, arm64 or both
+        #[arg(required = true)]
+        architectures: Vec<Architecture>,
+        #[command(flatten)]
+        args: BuildArgs,
+    },
     /// Writes a machine config to a small disk image, for virtual machines without a cloud's user
     /// data
     Seed {
@@ -35,7 +54,7 @@ enum NodeImageArgs {
         #[arg(long, short, value_name = "FILE", default_value = "seed.img")]
         output: PathBuf,
     },
-    /// Updates the lock file to the newest versions of the packages
+    /// Updates the lock files to the newest versions of the packages
     Lock {
         /// Cache directory
         #[arg(long, value_name = "DIR", env = "KONTIKI_CACHE")]
@@ -45,9 +64,6 @@ enum NodeImageArgs {
 
 #[derive(Debug, clap::Args)]
 struct BuildArgs {
-    /// The `kontiki` binary [default: the one in the directory of this program]
-    #[arg(long, value_name = "FILE")]
-    program: Option<PathBuf>,
     /// The key of minisign that signs, with NAME.pub beside NAME.key [default:
     /// ~/.config/kontiki/release.key, which is generated]
     #[arg(long, value_name = "FILE")]
@@ -80,17 +96,21 @@ impl BuildArgs {
         ReleaseKey::open_or_generate(&file)
     }
 
-    fn inputs(&self, key: &ReleaseKey, out: PathBuf) -> Result<BuildInputs> {
+    fn inputs(
+        &self,
+        architecture: Architecture,
+        program: PathBuf,
+        key: &ReleaseKey,
+        out: PathBuf,
+    ) -> Result<BuildInputs> {
         let mut trusted_keys = key.public_key().to_owned();
         for file in &self.trust {
             trusted_keys += &read_public_keys(file)?;
         }
-        let this_program = std::env::current_exe()?;
-        let program = self.program.clone();
         Ok(BuildInputs {
-            lock: PackageLock::read(Path::new(lock::FILE))?,
-            program: program.unwrap_or_else(|| this_program.with_file_name("kontiki")),
-            initramfs_init: this_program.with_file_name("kontiki-stage1"),
+            lock: PackageLock::read(architecture)?,
+            initramfs_init: program.with_file_name("kontiki-stage1"),
+            program,
             trusted_keys,
             secure_boot_key: self.secure_boot_key.clone().map(|key| SecureBootKey {
                 certificate: key.with_extension("crt"),
@@ -115,26 +135,32 @@ fn main() -> ExitCode {
 
 fn run(args: NodeImageArgs) -> Result<()> {
     match args {
-        NodeImageArgs::Build(args) => {
+        NodeImageArgs::Build {
+            architecture,
+            program,
+            args,
+        } => {
             let key = args.key()?;
             let out = args.out.clone().unwrap_or(args.cache.join("image"));
-            let image = build(&args.inputs(&key, out.clone())?, print_step)?;
-            key.sign_files(&out, &image.files())?;
+            let program = program.unwrap_or(std::env::current_exe()?.with_file_name("kontiki"));
+            let image = build(
+                &args.inputs(architecture, program, &key, out.clone())?,
+                print_step,
+            )?;
+            key.sign_files(architecture, &out, &image.files())?;
             print_files(&out)
         }
-        NodeImageArgs::Dist(args) => {
+        NodeImageArgs::Dist {
+            architectures,
+            args,
+        } => {
             let key = args.key()?;
-            let inputs = args.inputs(&key, args.cache.join("dist-image"))?;
-            let image = build(&inputs, print_step)?;
-            let out = args.out.unwrap_or(args.cache.join("dist"));
-            let release = ReleaseInputs {
-                program: &inputs.program,
-                runtime: &container_runtime(&inputs.lock, &inputs.cache)?,
-                image: Some(&image),
-                trusted_keys: &inputs.trusted_keys,
-            };
-            write_release(&out, &release, &key)?;
-            print_files(&out)
+            let out = args.out.clone().unwrap_or(args.cache.join("dist"));
+            check_release_dir(&out, &architectures)?;
+            for architecture in architectures {
+                write_architecture(architecture, &args, &key, &out)?;
+            }
+            Ok(())
         }
         NodeImageArgs::Seed { document, output } => {
             let text = std::fs::read_to_string(&document)
@@ -143,17 +169,66 @@ fn run(args: NodeImageArgs) -> Result<()> {
                 .with_context(|| format!("cannot write {}", output.display()))
         }
         NodeImageArgs::Lock { cache } => {
-            let lock = lock::resolve_newest(&cache.join("packages"))?;
-            std::fs::write(lock::FILE, lock.text())
-                .with_context(|| format!("cannot write {}", lock::FILE))?;
-            print(&format!(
-                "{} packages in {}",
-                lock.packages.len(),
-                lock::FILE
-            ));
+            for architecture in Architecture::ALL {
+                let lock = lock::resolve_newest(architecture, &cache.join("packages"))?;
+                let file = lock::file(architecture);
+                std::fs::write(&file, lock.text())
+                    .with_context(|| format!("cannot write {}", file.display()))?;
+                print(&format!(
+                    "{} packages in {}",
+                    lock.packages.len(),
+                    file.display()
+                ));
+            }
             Ok(())
         }
     }
+}
+
+fn write_architecture(
+    architecture: Architecture,
+    args: &BuildArgs,
+    key: &ReleaseKey,
+    out: &Path,
+) -> Result<()> {
+    let work = args.cache.join("portable").join(architecture.name());
+    let inputs = args.inputs(architecture, work.join("kontiki"), key, work.join("image"))?;
+    let check = |path: &Path, program: &[u8]| {
+        check_portable(program, architecture).with_context(|| {
+            format!(
+                "{} does not run on every {architecture} host",
+                path.display()
+            )
+        })
+    };
+    let program = std::fs::read(&inputs.program).with_context(|| {
+        format!(
+            "cannot read {}; `make dist` builds it",
+            inputs.program.display()
+        )
+    })?;
+    check(&inputs.program, &program)?;
+    let runtime = container_runtime(&inputs.lock, &inputs.cache)?;
+    for (path, entry) in runtime.entries() {
+        match entry {
+            FileEntry::File {
+                contents,
+                permissions,
+            } if permissions & 0o111 != 0 => check(path, contents)?,
+            _ => {}
+        }
+    }
+    let release = ReleaseInputs {
+        architecture,
+        program: &inputs.program,
+        runtime: &runtime,
+        image: Some(&build(&inputs, print_step)?),
+        trusted_keys: &inputs.trusted_keys,
+    };
+    let dir = out.join(architecture.name());
+    write_release(&dir, &release, key)?;
+    copy_common_files(out, architecture)?;
+    print_files(&dir)
 }
 
 fn print_step(step: &str, ms: u128) {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
+use kontiki_machine::Architecture;
 use kontiki_machine::release::{self, FileDigest, MANIFEST_FILE, ReleaseManifest, SIGNATURE_FILE};
 
 use crate::command::run;
@@ -60,8 +61,17 @@ impl ReleaseKey {
     ///
     /// # Errors
     /// A file cannot be read, or the password is wrong.
-    pub fn sign_files(&self, dir: &Path, files: &[impl AsRef<Path>]) -> Result<()> {
-        self.sign_files_as(ReleaseManifest::current(), dir, files)
+    pub fn sign_files(
+        &self,
+        architecture: Architecture,
+        dir: &Path,
+        files: &[impl AsRef<Path>],
+    ) -> Result<()> {
+        let manifest = ReleaseManifest {
+            architecture: architecture.to_string(),
+            ..ReleaseManifest::current()
+        };
+        self.sign_files_as(manifest, dir, files)
     }
 
     /// As [`ReleaseKey::sign_files`], for another release than that of this program.

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use kontiki_machine::launch::KERNEL_ARGUMENTS;
+use kontiki_machine::Architecture;
 use kontiki_machine::pe::PeHeaders;
 
-use crate::NodeImageFiles;
 use crate::command::run;
+use crate::{NodeImageFiles, recipe};
 
 /// The alignment of sections.
 const PAGE_BYTES: u64 = 4096;
@@ -43,7 +43,12 @@ impl SecureBootKey {
 ///
 /// # Errors
 /// `objcopy` is not installed, or cannot read the stub.
-pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles, key: Option<&SecureBootKey>) -> Result<()> {
+pub(crate) fn pack(
+    architecture: Architecture,
+    stub: &[u8],
+    image: &NodeImageFiles,
+    key: Option<&SecureBootKey>,
+) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str, contents: &[u8]| -> Result<_> {
         let path = dir.path().join(name);
@@ -55,14 +60,14 @@ pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles, key: Option<&SecureBootK
         env!("CARGO_PKG_VERSION")
     );
     // The stub appends arguments from SMBIOS, even with Secure Boot. The kernel ignores them here.
-    let command_line = format!("{KERNEL_ARGUMENTS} --");
+    let command_line = format!("{} --", architecture.kernel_arguments());
     let sections = [
         (".osrel", file("osrel", release.as_bytes())?),
         (".cmdline", file("cmdline", command_line.as_bytes())?),
         (".initrd", image.initrd.clone()),
         (".linux", image.kernel.clone()),
     ];
-    let mut objcopy = Command::new("objcopy");
+    let mut objcopy = Command::new(recipe::tool(architecture, "objcopy"));
     let headers = PeHeaders::parse(stub).context("the stub is not a program for UEFI")?;
     let mut address = headers.end_address.next_multiple_of(PAGE_BYTES);
     for (name, contents) in &sections {

@@ -7,12 +7,13 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use kontiki_image::lock::{self, PackageLock};
 use kontiki_image::{BuildInputs, NodeImageFiles, ZSTD_LEVEL_FAST, build};
+use kontiki_machine::Architecture;
 
 fn inputs(out: &Path) -> Result<BuildInputs> {
     let cache = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
     let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".cache/kontiki")));
     Ok(BuildInputs {
-        lock: PackageLock::read(Path::new(lock::FILE))?,
+        lock: PackageLock::read(Architecture::CURRENT)?,
         program: env!("CARGO_BIN_EXE_kontiki-image").into(),
         initramfs_init: env!("CARGO_BIN_EXE_kontiki-stage1").into(),
         trusted_keys: String::new(),
@@ -64,6 +65,19 @@ fn builds_are_reproducible_and_incremental() -> Result<()> {
     }
     for part in ["vxlan.ko", "wireguard.ko", "ip_vs.ko", "/boot/config-"] {
         assert!(list.contains(part), "{part} is missing");
+    }
+    if Architecture::CURRENT == Architecture::Amd64 {
+        for part in [
+            "/i915.ko",
+            "/amdgpu.ko",
+            "/xe.ko",
+            "/drm.ko",
+            "/wmi.ko",
+            "/firmware/i915/",
+        ] {
+            assert!(list.contains(part), "{part} is missing");
+        }
+        assert!(!list.contains("nouveau.ko"));
     }
     for path in [
         "/usr/bin/sh",

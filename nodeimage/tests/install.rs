@@ -5,8 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use kontiki_image::{FileTree, ReleaseInputs, ReleaseKey, command, write_release};
-use kontiki_machine::release::{MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE};
+use kontiki_image::{
+    FileTree, RPM_FILE, ReleaseInputs, ReleaseKey, check_release_dir, command, write_release,
+};
+use kontiki_machine::Architecture;
+use kontiki_machine::release::{
+    MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE, TRUSTED_KEYS_PATH,
+};
 
 /// Runs the script of `release` with a copy of that directory that `change` has changed. Returns
 /// the error, or the empty string.
@@ -32,8 +37,9 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
     fs::create_dir(&release)?;
     let mut runtime = FileTree::default();
     runtime.add_file("/lib/kontiki/cni/bridge", "", 0o755);
-    runtime.add_file("/lib/kontiki/runc", "#!/bin/false\n", 0o755);
+    runtime.add_file("/lib/kontiki/runc", "", 0o755);
     let inputs = ReleaseInputs {
+        architecture: Architecture::CURRENT,
         program: Path::new("/bin/true"),
         runtime: &runtime,
         image: None,
@@ -62,7 +68,40 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
     assert_eq!(install(&release, &prefix, &sign("next"))?, "");
     assert_eq!(fs::read(&program)?, fs::read(release.join("kontiki"))?);
     assert!(prefix.join("lib/kontiki/cni/bridge").exists());
-    assert!(!prefix.join("lib/kontiki/runc").exists(), "it does not run");
+    assert!(prefix.join("lib/kontiki/runc").exists());
+
+    // The top of a published release has a directory for each architecture.
+    let publish =
+        |name: &str| format!("mkdir .a && mv * .a && mv .a {name} && cp {name}/install.sh .");
+    for architecture in Architecture::ALL {
+        let error = install(&release, &prefix, &publish(architecture.name()))?;
+        if architecture == Architecture::CURRENT {
+            assert_eq!(error, "");
+        } else {
+            let want = format!("no release for {}", Architecture::CURRENT);
+            assert!(error.contains(&want), "{error}");
+        }
+    }
+
+    let query = |arguments: &[&str]| {
+        let mut rpm = Command::new("rpm");
+        rpm.arg("--dbpath").arg(dir.path().join("rpm"));
+        command::run(rpm.arg("-qp").args(arguments).arg(release.join(RPM_FILE)))
+    };
+    let files = query(&["--list"])?;
+    let files: Vec<&str> = files.lines().collect();
+    for file in [
+        "/usr/bin/kontiki",
+        "/usr/lib/kontiki/runc",
+        TRUSTED_KEYS_PATH,
+    ] {
+        assert!(files.contains(&file), "{files:?}");
+    }
+    assert!(!files.contains(&"/usr/bin"), "{files:?}");
+    assert_eq!(
+        query(&["--qf", "%{ARCH}"])?,
+        Architecture::CURRENT.machine()
+    );
 
     for (installed, want) in [("10.0.0", "is older than"), ("0.0.9", "cannot upgrade")] {
         let old = format!("#!/bin/sh\necho kontiki v1.36.2+kontiki{installed}\n");
@@ -83,13 +122,37 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
 }
 
 #[test]
+fn a_release_has_one_version_for_all_architectures() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let write = |subdir: &str, version: &str| -> Result<()> {
+        let manifest = ReleaseManifest {
+            version: version.parse()?,
+            ..ReleaseManifest::current()
+        };
+        fs::create_dir_all(dir.path().join(subdir))?;
+        let file = dir.path().join(subdir).join(MANIFEST_FILE);
+        Ok(fs::write(file, serde_json::to_vec(&manifest)?)?)
+    };
+    let is_fine = |architectures: &[_]| check_release_dir(dir.path(), architectures).is_ok();
+    assert!(is_fine(&[Architecture::Arm64]));
+    write("", env!("CARGO_PKG_VERSION"))?;
+    assert!(!is_fine(&Architecture::ALL));
+    fs::remove_file(dir.path().join(MANIFEST_FILE))?;
+    write("amd64", env!("CARGO_PKG_VERSION"))?;
+    assert!(is_fine(&[Architecture::Arm64]));
+    write("amd64", "0.0.1")?;
+    assert!(!is_fine(&[Architecture::Arm64]) && is_fine(&Architecture::ALL));
+    Ok(())
+}
+
+#[test]
 fn only_an_unchanged_manifest_of_a_trusted_key_is_accepted() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
     let old = ReleaseKey::open_or_generate(&dir.join("old.key"))?;
     let new = ReleaseKey::open_or_generate(&dir.join("new.key"))?;
     fs::write(dir.join("a"), "abc")?;
-    new.sign_files(dir, &[dir.join("a")])?;
+    new.sign_files(Architecture::CURRENT, dir, &[dir.join("a")])?;
     let manifest = fs::read_to_string(dir.join(MANIFEST_FILE))?;
     let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
     let verify = |manifest: &str, signature: &str, keys: &str| {

@@ -21,11 +21,11 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 /// Each crate has its own copies of generic functions, and LLD keeps one of those that are equal.
-/// It is the linker on this target if the toolchain has it.
+/// If the toolchain has it, it is the linker on this target, and that of `tests/scripts/portable`.
 fn fold_identical_code() -> Option<()> {
     const TARGET: &str = "x86_64-unknown-linux-gnu";
     let is = |name, value| std::env::var(name).is_ok_and(|found| found == value);
-    if !is("PROFILE", "release") || !is("TARGET", TARGET) {
+    if !is("PROFILE", "release") || !(is("TARGET", TARGET) || is("KONTIKI_LINKER", "lld")) {
         return None;
     }
     let mut rustc = Command::new(std::env::var_os("RUSTC")?);

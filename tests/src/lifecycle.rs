@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_base::testing::Wait;
 use kontiki_client::Kubeconfig;
 use kontiki_json::{Value, json};
+use kontiki_machine::Architecture;
 use kontiki_machine::release::{KEYS_FILE, PROGRAM_FILE, program_version};
 
 use crate::lab::TestLab;
@@ -212,7 +213,7 @@ impl<'a> Administrator<'a> {
         let dir = tempfile::tempdir()?;
         let program = dir.path().join(PROGRAM_FILE);
         write(&program)?;
-        kontiki_vm::sign_release(dir.path(), version, &[program])?;
+        kontiki_vm::sign_release(dir.path(), Architecture::CURRENT, version, &[program])?;
         self.kontiki(&format!("upgrade push {}", dir.path().display()))
             .map(drop)
     }

@@ -3,8 +3,9 @@
 #
 #   sh install.sh URL|DIRECTORY
 #
-# With apt it installs the Debian package. Elsewhere, or with PREFIX set, it puts the program into
-# PREFIX/bin (default /usr/local), and containerd, runc and the CNI plugins into PREFIX/lib/kontiki.
+# With apt it installs the Debian package, with dnf the rpm. Elsewhere, or with PREFIX set, it
+# puts the program into PREFIX/bin (default /usr/local), and containerd, runc and the CNI plugins
+# into PREFIX/lib/kontiki.
 # It starts no node; one that runs is restarted, and keeps its pods.
 #
 # KONTIKI_KEYS replaces the trusted public keys. ALLOW_DOWNGRADE=1 accepts an older release.
@@ -15,22 +16,27 @@ fail() {
   exit 1
 }
 
+# fetch DIRECTORY NAME
+fetch() {
+  case $1 in
+    http://* | https://*) curl --fail --silent --show-error --location --output "$work/$2" "$1/$2" ;;
+    *) cp "$1/$2" "$work/$2" ;;
+  esac
+}
+
 # download NAME
 download() {
-  case $source in
-    http://* | https://*) curl --fail --silent --show-error --location --output "$work/$1" "$source/$1" ;;
-    *) cp "$source/$1" "$work/$1" ;;
-  esac || fail "cannot get $source/$1; nothing was installed"
+  fetch "$source" "$1" || fail "cannot get $source/$1; nothing was installed"
 }
 
 # A key of minisign is an algorithm (2 bytes), an id (8) and an Ed25519 key (32). A signature has
 # the same prefix, and signs the BLAKE2b hash of the file.
 is_signed() {
   sed -n 2p "$work/release.json.minisig" | base64 -d 2>/dev/null | tail -c 64 >"$work/signature"
-  openssl dgst -blake2b512 -binary "$work/release.json" >"$work/hash"
+  $openssl dgst -blake2b512 -binary "$work/release.json" >"$work/hash"
   for key in $keys; do
     { echo MCowBQYDK2VwAyEA | base64 -d && echo "$key" | base64 -d | tail -c 32; } >"$work/key.der"
-    openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$work/key.der" \
+    $openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$work/key.der" \
       -in "$work/hash" -sigfile "$work/signature" >/dev/null 2>&1 && return
   done
   return 1
@@ -51,28 +57,39 @@ main() {
   keys=${KONTIKI_KEYS:-"@KEYS@"}
   [ $# -eq 1 ] || fail "give the URL or the directory of a release: sh install.sh URL"
   source=${1%/}
-  case $(openssl version 2>/dev/null) in
+  # RHEL 8 has it under this name, from EPEL.
+  openssl=$(command -v openssl3 || echo openssl)
+  case $($openssl version 2>/dev/null) in
     "OpenSSL "[3-9]*) ;;
-    *) fail "the signature cannot be verified without OpenSSL 3; install the package openssl" ;;
+    *) fail "the signature cannot be verified without OpenSSL 3; install the package openssl, or openssl3" ;;
   esac
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
 
-  download release.json
+  machine=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+  # Raspberry Pi OS can have a 64-bit kernel under 32-bit programs.
+  [ "$(getconf LONG_BIT 2>/dev/null)" != 32 ] || fail "this is a 32-bit system; Kontiki needs a 64-bit one, for amd64 or arm64"
+  if fetch "$source/$machine" release.json 2>"$work/error"; then
+    source=$source/$machine
+  else
+    fetch "$source" release.json 2>/dev/null || fail "$source has no release for $machine: $(cat "$work/error")"
+  fi
   download release.json.minisig
   is_signed || fail "release.json is not signed with a trusted key, or was changed; nothing was installed"
 
-  machine=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
   architecture=$(field '"architecture"')
   [ "$architecture" = "$machine" ] || fail "the release is for $architecture, and this machine needs one for $machine"
 
-  if [ -z "${PREFIX:-}" ] && command -v apt-get >/dev/null; then
-    file=kontiki.deb program=/usr/bin/kontiki
-    [ ! -e /usr/local/bin/kontiki ] ||
-      fail "/usr/local/bin/kontiki would hide the program of the package. Remove it, or replace it with PREFIX=/usr/local"
-  else
-    prefix=${PREFIX:-/usr/local}
-    file=kontiki.tar.gz program=$prefix/bin/kontiki
+  prefix=${PREFIX:-/usr/local}
+  file=kontiki.tar.gz program=$prefix/bin/kontiki
+  if [ -z "${PREFIX:-}" ]; then
+    ! command -v dnf >/dev/null || file=kontiki.rpm
+    ! command -v apt-get >/dev/null || file=kontiki.deb
+  fi
+  if [ $file != kontiki.tar.gz ]; then
+    [ ! -e $program ] || fail "$program would hide the program of the package. Remove it, or replace it with PREFIX=/usr/local"
+    [ "$(id -u)" -eq 0 ] || fail "installing the package requires root; use sudo"
+    program=/usr/bin/kontiki
   fi
   version=$(field '"version"')
   required=$(field '"upgradesFrom"')
@@ -88,8 +105,14 @@ main() {
   [ "$(sha256sum <"$work/$file" | cut -d ' ' -f 1)" = "$(field "\"$file\":{\"bytes\":[0-9]*,\"sha256\"")" ] ||
     fail "$file does not match release.json: it is incomplete, damaged or changed; nothing was installed"
 
+  if [ $file = kontiki.rpm ]; then
+    verb=install
+    [ "$installed" != "$version" ] || verb=reinstall
+    # The signature of the release has been verified.
+    dnf $verb -y --setopt=localpkg_gpgcheck=0 "$work/$file" </dev/null
+    return
+  fi
   if [ $file = kontiki.deb ]; then
-    [ "$(id -u)" -eq 0 ] || fail "installing the package requires root; use sudo"
     # apt reads the file as another user.
     chmod 755 "$work"
     apt-get install --simulate --allow-downgrades "$work/$file" >/dev/null 2>&1 || apt-get update -qq
@@ -102,12 +125,7 @@ main() {
   trap 'rm -rf "$work" "$new"' EXIT
   tar -xzf "$work/$file" -C "$new" || fail "cannot unpack $file into $prefix; nothing was installed"
   "$new/bin/kontiki" --version >/dev/null ||
-    fail "the program does not run on this system, whose libraries may be too old; nothing was installed"
-  if [ -e "$new/lib/kontiki/runc" ] && ! "$new/lib/kontiki/runc" --version >/dev/null 2>&1; then
-    rm -f "$new/lib/kontiki/runc" "$prefix/lib/kontiki/runc"
-    command -v runc >/dev/null ||
-      echo "The runc of this release needs glibc 2.38 and libseccomp. Install the runc of your distribution instead."
-  fi
+    fail "the program does not run on this system: it needs glibc 2.28 or newer; nothing was installed"
   for part in $(cd "$new" && find . -type f | sort -r); do
     mv -f "$new/$part" "$prefix/$part"
   done

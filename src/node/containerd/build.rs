@@ -33,6 +33,9 @@ fn main() {
     if let Ok(linker) = std::env::var("RUSTC_LINKER") {
         rustc.arg(format!("-Clinker={linker}"));
     }
+    // A cross-compilation can have its standard library in another place.
+    let flags = var("CARGO_ENCODED_RUSTFLAGS");
+    rustc.args(flags.split('\x1f').filter(|f| f.starts_with("--sysroot=")));
     let status = rustc
         .arg("-o")
         .arg(&out)

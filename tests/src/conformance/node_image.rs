@@ -1,8 +1,7 @@
 //! A cluster whose workers boot the node image in virtual machines, so that specs meet what users
 //! run: the image's kernel and containerd, IPVS and cgroup v2.
 //!
-//! The master and the specs run on the host, in the network of the machines, because emulation is
-//! twenty times slower.
+//! The master and the specs run on the host, in the network of the machines.
 
 use std::fs::File;
 use std::io::Write;
@@ -12,14 +11,13 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_vm::node_vm::{self, Lan, Server};
+use kontiki_vm::node_vm::{self, Lan};
+use kontiki_vm::{HostMaster, worker_config};
 use rustix::process::Signal;
 
 use super::{LOAD_BALANCER_POOL, Options, WORKERS};
 use crate::process;
 
-/// The address of the host in a [`Lan`].
-const MASTER_IP: &str = "192.0.2.254";
 /// The last number of the first worker's address.
 const FIRST_WORKER: u8 = 11;
 /// Specs of resources create pods that request more than a processor and a gibibyte.
@@ -31,10 +29,8 @@ const VM_LIFETIME_MAX: Duration = Duration::from_secs(6 * 3600);
 #[derive(Debug)]
 pub(super) struct NodeImageCluster {
     workers: Vec<Worker>,
-    _master: Server,
+    master: HostMaster,
     lan: Lan,
-    /// The directories of the master.
-    dir: tempfile::TempDir,
 }
 
 /// The process of QEMU, and the thread that copies its console to a file.
@@ -50,27 +46,19 @@ impl NodeImageCluster {
     pub(super) fn start(options: &Options) -> Result<NodeImageCluster> {
         let kontiki = process::kontiki_path()?;
         let image = node_vm::build_test_image(&kontiki)?;
-        let (lan, dir) = (Lan::new(), tempfile::tempdir()?);
-        let directories = process::DIRECTORY_OPTIONS
-            .map(|(flag, name)| format!("{flag} '{}'", dir.path().join(name).display()));
-        let master = lan.spawn(&format!(
-            "'{}' server {} --node-name master-1 --node-ip {MASTER_IP} \
-             --network-load-balancer-pool {LOAD_BALANCER_POOL} 2>'{}'",
-            kontiki.display(),
-            directories.join(" "),
-            options.log_dir.join("master-1.log").display()
-        ))?;
+        let lan = Lan::new();
+        let pool = format!("--network-load-balancer-pool {LOAD_BALANCER_POOL}");
+        let log = options.log_dir.join("master-1.log");
         let mut cluster = NodeImageCluster {
             workers: Vec::new(),
-            _master: master,
+            master: HostMaster::start(&lan, &kontiki, &pool, &log)?,
             lan,
-            dir,
         };
-        let kubeconfig = cluster.kubeconfig_flag();
+        let kubeconfig = cluster.master.kubeconfig_flag();
         let create = ["token", "create", "--print-join-command", &kubeconfig];
         let join = (cluster.lan).run_until(BOOT_TIMEOUT, &kontiki, &create, |_| true)?;
         for (name, number) in WORKERS.into_iter().zip(FIRST_WORKER..) {
-            let config = machine_config(&join, name, number)?;
+            let config = worker_config(&join, name, number)? + "disks: {state: /dev/vdb}\n";
             let mut vm = cluster.lan.create_vm(number, &config)?;
             vm.add_arguments(WORKER_SIZE);
             if let Some(archive) = &options.images {
@@ -85,13 +73,8 @@ impl NodeImageCluster {
         Ok(cluster)
     }
 
-    fn kubeconfig_flag(&self) -> String {
-        let file = self.dir.path().join("config/super-admin.kubeconfig");
-        format!("--kubeconfig={}", file.display())
-    }
-
     fn wait_for_workers(&self, kontiki: &Path) -> Result<()> {
-        let kubeconfig = self.kubeconfig_flag();
+        let kubeconfig = self.master.kubeconfig_flag();
         for name in WORKERS {
             let get = [
                 "get",
@@ -113,30 +96,9 @@ impl NodeImageCluster {
     pub(super) fn e2e_command(&self, e2e: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.lan.namespace().path()));
-        command.arg(e2e).arg(self.kubeconfig_flag());
+        command.arg(e2e).arg(self.master.kubeconfig_flag());
         command
     }
-}
-
-/// The config of a worker that joins as the command `join` would.
-fn machine_config(join: &str, name: &str, number: u8) -> Result<String> {
-    let value = |flag: &str| {
-        let mut words = join.split_whitespace().skip_while(|word| *word != flag);
-        let missing = || format!("the join command has no {flag}");
-        words.nth(1).with_context(missing)
-    };
-    let (token, pin) = (value("--token")?, value("--discovery-token-ca-cert-hash")?);
-    Ok(format!(
-        "apiVersion: kontiki.dev/v1
-kind: MachineConfig
-role: worker
-cluster: {{endpoints: ['{MASTER_IP}:6443'], token: '{token}', caPin: '{pin}'}}
-node: {{name: {name}}}
-disks: {{state: /dev/vdb}}
-time: {{servers: []}}
-network: {{links: [{{name: eth0, addresses: [192.0.2.{number}/24], routes: [{{via: {MASTER_IP}}}]}}]}}
-"
-    ))
 }
 
 impl Worker {

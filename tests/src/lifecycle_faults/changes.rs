@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use kontiki_json::{Value, json};
+use kontiki_machine::Architecture;
 use kontiki_machine::release::{PROGRAM_FILE, program_version};
 
 use super::cluster::{Cluster, Completion, retry, text};
@@ -73,7 +74,7 @@ pub(super) fn upgrade(cluster: &Cluster<'_>) -> Result<Completion> {
     std::fs::create_dir(&dir)?;
     let program = dir.join(PROGRAM_FILE);
     kontiki_vm::copy_with_version(cluster.lab.program(), &version, &program)?;
-    kontiki_vm::sign_release(&dir, &version, &[program])?;
+    kontiki_vm::sign_release(&dir, Architecture::CURRENT, &version, &[program])?;
     cluster.follow(
         &format!("upgrade apply {}", dir.display()),
         &UPGRADE_REFUSALS,

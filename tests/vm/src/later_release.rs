@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_image::{ZSTD_LEVEL_FAST, command};
+use kontiki_image::{ZSTD_LEVEL_FAST, command, recipe};
+use kontiki_machine::Architecture;
 use kontiki_machine::release::{ReleaseManifest, VERSION_TAG, program_version};
 
 use crate::node_vm;
@@ -19,7 +20,8 @@ pub fn copy_with_version(program: &Path, version: &str, to: &Path) -> Result<()>
         version.len() == program_version().len(),
         "{version} does not fit into the program"
     );
-    command::run(Command::new("strip").arg("-o").args([to, program]))?;
+    let strip = recipe::tool(node_vm::architecture_of(program)?, "strip");
+    command::run(Command::new(strip).arg("-o").args([to, program]))?;
     let (mut bytes, tag) = (
         std::fs::read(to)?,
         [VERSION_TAG, program_version()].concat(),
@@ -38,9 +40,15 @@ pub fn copy_with_version(program: &Path, version: &str, to: &Path) -> Result<()>
 ///
 /// # Errors
 /// The version is none, or a file cannot be read.
-pub fn sign_release(dir: &Path, version: &str, files: &[impl AsRef<Path>]) -> Result<()> {
+pub fn sign_release(
+    dir: &Path,
+    architecture: Architecture,
+    version: &str,
+    files: &[impl AsRef<Path>],
+) -> Result<()> {
     let manifest = ReleaseManifest {
         version: version.parse()?,
+        architecture: architecture.to_string(),
         ..ReleaseManifest::current()
     };
     node_vm::release_key()?.sign_files_as(manifest, dir, files)
@@ -57,6 +65,11 @@ pub fn build_later_test_image(program: &Path, version: &str) -> Result<PathBuf> 
     inputs.program = dir.path().join("kontiki");
     copy_with_version(program, version, &inputs.program)?;
     let image = kontiki_image::build_boot_files(&inputs, node_vm::print_step)?;
-    sign_release(&inputs.out, version, &[image.uki, image.root])?;
+    sign_release(
+        &inputs.out,
+        inputs.lock.architecture,
+        version,
+        &[image.uki, image.root],
+    )?;
     Ok(inputs.out)
 }

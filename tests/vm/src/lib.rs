@@ -14,6 +14,7 @@ mod binaries;
 // Generates the machine configs of a test cluster of node images.
 mod cluster_configs;
 mod debian_vm;
+mod host_master;
 mod initrd;
 mod later_release;
 pub mod node_vm;
@@ -32,6 +33,7 @@ pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
 pub use debian_vm::DebianVm;
 use kontiki_image::{FileTree, cpio, strip_debug_info};
+pub use host_master::{HostMaster, worker_config};
 pub use later_release::{build_later_test_image, copy_with_version, sign_release};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
 

@@ -12,8 +12,9 @@ use anyhow::{Context, Result, bail};
 use kontiki_base::testing::Wait;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_image::command;
-use kontiki_image::lock::{self, PackageLock};
+use kontiki_image::lock::PackageLock;
 use kontiki_image::{BuildInputs, NodeImageFiles, ReleaseKey, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
+use kontiki_machine::Architecture;
 
 use crate::accelerator;
 use crate::qemu::{Accelerator, QemuConfig, QemuProcess};
@@ -38,6 +39,8 @@ pub enum Firmware {
     SecureBoot,
     /// SeaBIOS.
     Bios,
+    /// AAVMF, on an emulated arm64 machine.
+    Arm64Uefi,
 }
 
 /// As [`build_test_image`], signed for [`Firmware::SecureBoot`].
@@ -86,8 +89,9 @@ pub fn build_release_image(program: &Path) -> Result<NodeImageFiles> {
 /// # Errors
 /// It cannot be built.
 pub fn write_test_release(program: &Path, out: &Path) -> Result<()> {
-    let (lock, key) = (PackageLock::read(Path::new(lock::FILE))?, release_key()?);
+    let (lock, key) = (PackageLock::read(Architecture::CURRENT)?, release_key()?);
     let inputs = kontiki_image::ReleaseInputs {
+        architecture: lock.architecture,
         program,
         runtime: &kontiki_image::container_runtime(&lock, &cache_dir()?.join("packages"))?,
         image: None,
@@ -106,17 +110,32 @@ pub fn release_key() -> Result<ReleaseKey> {
 
 pub(crate) fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInputs> {
     let target = program.parent().context("a program has a directory")?;
-    let cache = cache_dir()?;
+    let (cache, architecture) = (cache_dir()?, architecture_of(program)?);
     Ok(BuildInputs {
-        lock: PackageLock::read(Path::new(lock::FILE))?,
+        lock: PackageLock::read(architecture)?,
         program: program.into(),
         initramfs_init: target.join("kontiki-stage1"),
         trusted_keys: release_key()?.public_key().to_owned(),
         secure_boot_key: None,
         compression_level,
         cache: cache.join("packages"),
-        out: cache.join(out),
+        out: cache.join(format!("{out}-{architecture}")),
     })
+}
+
+pub(crate) fn architecture_of(program: &Path) -> Result<Architecture> {
+    let mut header = [0; 64];
+    let read = File::open(program).and_then(|mut file| file.read_exact(&mut header));
+    read.with_context(|| format!("cannot read {}", program.display()))?;
+    kontiki_image::architecture_of(&header)
+}
+
+/// The program that `make portable` has built for an architecture.
+///
+/// # Errors
+/// There is no cache directory.
+pub fn portable_program(architecture: Architecture) -> Result<PathBuf> {
+    Ok(cache_dir()?.join(format!("portable/{architecture}/kontiki")))
 }
 
 pub(crate) fn print_step(step: &str, ms: u128) {
@@ -497,13 +516,11 @@ impl NodeVm {
             .write(true)
             .open(&disk)?
             .set_len(DISK_BYTES)?;
-        let variant = if self.firmware == Firmware::SecureBoot {
-            ".snakeoil"
-        } else {
-            ""
-        };
-        let [code, variables] =
-            ["CODE", "VARS"].map(|part| format!("/usr/share/OVMF/OVMF_{part}_4M{variant}.fd"));
+        let [code, variables] = ["CODE", "VARS"].map(|part| match self.firmware {
+            Firmware::Uefi | Firmware::Bios => format!("/usr/share/OVMF/OVMF_{part}_4M.fd"),
+            Firmware::SecureBoot => format!("/usr/share/OVMF/OVMF_{part}_4M.snakeoil.fd"),
+            Firmware::Arm64Uefi => format!("/usr/share/AAVMF/AAVMF_{part}.fd"),
+        });
         if !settings.exists() {
             std::fs::copy(variables, &settings)
                 .context("there is no firmware; `tests/scripts/setup test` installs it")?;
@@ -520,20 +537,22 @@ impl NodeVm {
             arguments +=
                 " -machine q35,smm=on -global driver=cfi.pflash01,property=secure,value=on";
         }
-        Ok(
-            QemuConfig::with_firmware(detect_accelerator(&image.kernel)?)
-                .with_arguments(&arguments.split(' ').collect::<Vec<_>>())
-                .with_arguments(&["-device", "virtio-blk-pci,drive=disk,bootindex=1"])
-                .with_arguments(
-                    &self
-                        .devices()
-                        .iter()
-                        .map(String::as_str)
-                        .collect::<Vec<_>>(),
-                )
-                .with_memory_mib(MEMORY_MIB)
-                .with_network(self.network.as_deref()),
-        )
+        let accelerator = match self.firmware {
+            Firmware::Arm64Uefi => Accelerator::TcgArm64,
+            _ => detect_accelerator(&image.kernel)?,
+        };
+        Ok(QemuConfig::with_firmware(accelerator)
+            .with_arguments(&arguments.split(' ').collect::<Vec<_>>())
+            .with_arguments(&["-device", "virtio-blk-pci,drive=disk,bootindex=1"])
+            .with_arguments(
+                &self
+                    .devices()
+                    .iter()
+                    .map(String::as_str)
+                    .collect::<Vec<_>>(),
+            )
+            .with_memory_mib(MEMORY_MIB)
+            .with_network(self.network.as_deref()))
     }
 
     /// The volume with the machine config, the network card, and what was added.

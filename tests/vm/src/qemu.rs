@@ -23,16 +23,21 @@ pub enum Accelerator {
     Kvm,
     /// Translation by QEMU, which is 15 to 25 times slower.
     Tcg,
+    /// Translation of the processor of a Raspberry Pi 4, which has the oldest arm64 instruction set.
+    TcgArm64,
 }
 
 impl Accelerator {
-    /// The QEMU arguments that select the accelerator and the CPU model. With the CPU flags `erms`
-    /// or `fsrm`, Linux copies and clears memory with `rep movsb` and `rep stosb`, which TCG
-    /// executes byte by byte.
-    fn arguments(self) -> [&'static str; 4] {
+    /// The QEMU command with the accelerator and the CPU model. With the CPU flags `erms` or `fsrm`,
+    /// Linux copies and clears memory with `rep movsb` and `rep stosb`, which TCG executes byte by
+    /// byte.
+    fn command(self) -> &'static str {
         match self {
-            Accelerator::Kvm => ["-accel", "kvm", "-cpu", "max"],
-            Accelerator::Tcg => ["-accel", "tcg,thread=multi", "-cpu", "max,-erms,-fsrm"],
+            Accelerator::Kvm => "qemu-system-x86_64 -accel kvm -cpu max",
+            Accelerator::Tcg => "qemu-system-x86_64 -accel tcg,thread=multi -cpu max,-erms,-fsrm",
+            Accelerator::TcgArm64 => {
+                "qemu-system-aarch64 -accel tcg,thread=multi -cpu cortex-a72 -machine virt"
+            }
         }
     }
 }
@@ -122,8 +127,7 @@ impl QemuConfig {
         }
         command
             .args(["setpriv", "--pdeathsig", "KILL"])
-            .arg("qemu-system-x86_64")
-            .args(self.accelerator.arguments())
+            .args(self.accelerator.command().split(' '))
             .args(["-m", &format!("{}M", self.memory_mib), "-smp", "1"])
             .args(["-nodefaults", "-no-user-config", "-display", "none"])
             .args(["-nic", "none", "-serial", "stdio"])

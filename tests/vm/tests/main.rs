@@ -1,5 +1,6 @@
 //! Tests that boot virtual machines, and those of the terraform modules.
 
+mod arm64;
 mod image;
 mod kernel;
 mod machine;

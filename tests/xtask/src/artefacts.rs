@@ -20,4 +20,4 @@ pub use debian_disk::{SHELL_PORT, debian_disk};
 pub use prometheus::prometheus;
 pub use storage_tools::storage_tools;
 pub use vm_kernel::vm_kernel;
-pub use web_image::web_image;
+pub use web_image::{web_image, web_image_for};

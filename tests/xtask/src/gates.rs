@@ -11,12 +11,13 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 7] = [
+const PARTS: [&str; 8] = [
     "doc",
     "host",
     "kernel",
     "lifecycle",
     "image",
+    "arm64",
     "package",
     "terraform",
 ];
@@ -122,6 +123,12 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
     }
     let binary = match part {
         "host" | "kernel" => None,
+        "arm64" => {
+            let emulator = "qemu-system-aarch64:qemu-system-arm aavmf:qemu-efi-aarch64";
+            command("tests/scripts/setup", "").arg(emulator).run()?;
+            command("make", "--no-print-directory portable ARCH=arm64").run()?;
+            None
+        }
         _ => Some(build_release()?),
     };
     nextest::run_each(tests, binary, |test, has_passed| {

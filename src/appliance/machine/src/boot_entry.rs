@@ -9,7 +9,7 @@
 //! On machines with a BIOS, GRUB boots the same kernel files. Each entry has a copy for it, as an
 //! environment block, which is the only kind of file that GRUB can write.
 
-use crate::launch::KERNEL_ARGUMENTS;
+use crate::Architecture;
 use crate::pe::PeHeaders;
 
 /// The directory of entries on the EFI system partition (ESP).
@@ -97,7 +97,7 @@ impl BootEntry {
     /// An entry with the default kernel arguments and those of the machine config.
     pub fn new(slot: Slot, arguments: &[String]) -> BootEntry {
         let configured = arguments.iter().map(String::as_str);
-        let arguments: Vec<&str> = std::iter::once(KERNEL_ARGUMENTS)
+        let arguments: Vec<&str> = std::iter::once(Architecture::CURRENT.kernel_arguments())
             .chain(configured)
             .collect();
         BootEntry {

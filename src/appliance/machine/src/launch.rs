@@ -11,9 +11,6 @@ use kontiki_config::RegistryConfig;
 use kontiki_config::SecretString;
 use kontiki_config::machine::{InitConfig, MachineConfig, MachineRole, ProxyConfig};
 
-/// The kernel arguments of every machine: messages go to the screen and to the first serial port, a
-/// panic reboots, and `no_timer_check` keeps the timer of a virtual machine working on a busy host.
-pub const KERNEL_ARGUMENTS: &str = "console=tty0 console=ttyS0 quiet panic=10 no_timer_check";
 /// The variable that the node image sets for the programs that it runs.
 pub const NODE_IMAGE_VARIABLE: &str = "KONTIKI_SERVES_MACHINE_API";
 /// The directory of the program's settings and keys.

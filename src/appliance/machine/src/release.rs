@@ -5,11 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 use minisign_verify::{PublicKey, Signature};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+
+use crate::Architecture;
 
 /// The manifest in the directory of a release.
 pub const MANIFEST_FILE: &str = "release.json";
@@ -38,6 +41,17 @@ pub fn program_version() -> &'static str {
     // The compiler must keep the whole text, and must not fold it into its users.
     let tagged = std::hint::black_box(concat!("@(#)kontiki ", env!("CARGO_PKG_VERSION")));
     &tagged[VERSION_TAG.len()..]
+}
+
+/// The directories with a [`MANIFEST_FILE`] that a user means by `dir`: a published release has one
+/// subdirectory for each architecture. Without any, it is `dir` itself.
+pub fn directories(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::from(Architecture::ALL.map(|a| dir.join(a.name())));
+    found.retain(|dir| dir.join(MANIFEST_FILE).exists());
+    if found.is_empty() {
+        found.push(dir.to_owned());
+    }
+    found
 }
 
 /// The contents of [`MANIFEST_FILE`]. Unknown fields are ignored, as later versions may add some.
@@ -127,14 +141,9 @@ pub enum ReleaseError {
 impl ReleaseManifest {
     /// The manifest of this version, without files.
     pub fn current() -> ReleaseManifest {
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
         ReleaseManifest {
             version: Version::parse(program_version()).expect("cargo has checked it"),
-            architecture: architecture.to_owned(),
+            architecture: Architecture::CURRENT.to_string(),
             upgrades_from: UPGRADES_FROM,
             removed_apis: REMOVED_APIS.map(String::from).into(),
             files: BTreeMap::new(),

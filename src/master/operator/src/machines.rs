@@ -11,6 +11,7 @@ use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember, Standing};
 use kontiki_cluster::untrusted::clean_text;
 use kontiki_cluster::{Machine, RETRY_ANNOTATION, RaftStatus, SKIP_ANNOTATION, machines};
 use kontiki_json::{Value, json};
+use kontiki_machine::Architecture;
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
@@ -24,8 +25,6 @@ pub(crate) const FINALIZER: &str = "kontiki.dev/remove-machine";
 const CORDON_ANNOTATION: &str = "kontiki.dev/was-cordoned";
 /// A master with more entries to apply does not count as available.
 const LAG_MAX: u64 = 1000;
-/// Those for which a release can exist.
-const ARCHITECTURES: [&str; 3] = ["amd64", "arm64", std::env::consts::ARCH];
 
 /// The status and the message of the condition `Ready`.
 pub(crate) fn readiness(node: &Node) -> (&str, &str) {
@@ -152,7 +151,7 @@ impl KnownMachine {
             .and_then(|m| m.metadata.annotations.get(SKIP_ANNOTATION));
         let is_unknown = self
             .observed()
-            .is_some_and(|o| !ARCHITECTURES.contains(&&*o.architecture));
+            .is_some_and(|o| o.architecture.parse::<Architecture>().is_err());
         self.member.is_none() && (is_unknown || intent.is_some_and(|value| value == "true"))
     }
 

@@ -77,11 +77,19 @@ impl Operator {
         let url = release_url.ok_or_else(|| {
             format!("the masters have no release {version} for {architecture}{missing}: push it with `kontiki upgrade push DIR`, or set spec.releaseURL")
         })?;
-        let url = url
+        let mut url = url
             .trim_end_matches('/')
             .replace("{version}", version)
             .replace("{architecture}", architecture);
-        let manifest = download_document(&url, MANIFEST_FILE).await?;
+        // The top of a published release has a directory for each architecture.
+        let manifest = match download_document(&url, MANIFEST_FILE).await {
+            Ok(manifest) => manifest,
+            Err(e) => {
+                url = format!("{url}/{architecture}");
+                let manifest = download_document(&url, MANIFEST_FILE).await;
+                manifest.map_err(|second| format!("{e}; {second}"))?
+            }
+        };
         let signature = download_document(&url, SIGNATURE_FILE).await?;
         let signed = SignedManifest {
             manifest,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_image::{NodeImageFiles, ReleaseKey};
+use kontiki_machine::Architecture;
 use kontiki_vm::node_vm::{self, Lan, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 
@@ -56,23 +57,27 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     let refusal = || upgrade(&node, &broken).expect_err("refused").to_string();
     assert!(refusal().contains("release.json"), "it has no manifest");
     let foreign = ReleaseKey::open_or_generate(&node.configs.dir().join("foreign.key"))?;
-    foreign.sign_files(&broken, &files)?;
+    foreign.sign_files(Architecture::CURRENT, &broken, &files)?;
     assert!(refusal().contains("signed with an unknown key"));
     let key = node_vm::release_key()?;
-    key.sign_files(&broken, &files)?;
+    key.sign_files(Architecture::CURRENT, &broken, &files)?;
     std::fs::write(&files[1], vec![8; 1 << 20])?;
     assert!(refusal().contains("root.squashfs does not match"));
     let signature = std::fs::read(broken.join("release.json.minisig"))?;
-    key.sign_files(&broken, &files)?;
+    key.sign_files(Architecture::CURRENT, &broken, &files)?;
     std::fs::write(broken.join("release.json.minisig"), signature)?;
     assert!(refusal().contains("the signature does not match"));
 
-    key.sign_files(&broken, &files)?;
+    key.sign_files(Architecture::CURRENT, &broken, &files)?;
     let failed = upgrade(&node, &broken).expect_err("the image has no root file system");
     assert!(failed.to_string().contains("has rolled back"), "{failed}");
     node.wait_for_reboot_and_ready()?;
     let image_dir = node.image.uki.parent().unwrap_or(&node.image.uki);
-    key.sign_files(image_dir, &[&node.image.uki, &node.image.root])?;
+    key.sign_files(
+        Architecture::CURRENT,
+        image_dir,
+        &[&node.image.uki, &node.image.root],
+    )?;
     let output = upgrade(&node, image_dir)?;
     assert!(output.contains("ready with"), "{output}");
     assert!(

@@ -40,17 +40,31 @@ pub(super) fn cached(
     Ok(archive.display().to_string())
 }
 
+/// The architecture of this machine, as Debian and OCI name it.
+pub(super) fn own_architecture() -> &'static str {
+    match ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
 /// Writes `root` of the directory as an image that `kontiki image import` takes.
 pub(super) fn write_image(work: &Path, tag: &str, config: &Value) -> Result<()> {
+    write_image_for(own_architecture(), work, tag, config)
+}
+
+/// As [`write_image`], for an architecture.
+pub(super) fn write_image_for(
+    architecture: &str,
+    work: &Path,
+    tag: &str,
+    config: &Value,
+) -> Result<()> {
     let in_work = |program, arguments: &str| command(program, arguments).current_dir(work).read();
     let reproducible = "--sort=name --owner=0 --group=0 --numeric-owner --mtime=@0";
     in_work("tar", &format!("{reproducible} -C root -cf layer.tar ."))?;
     let digest = in_work("sha256sum", "layer.tar")?.replace("  layer.tar", "");
-    let architecture = match ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
     let config = json!({
         "architecture": architecture,
         "os": "linux",

@@ -66,7 +66,34 @@ pub(super) fn unpack(packages: &[impl AsRef<OsStr>], to: &Path) -> Result<()> {
         let mut download = command("apt-get", "download");
         download.args(packages).current_dir(&debs).read()
     })?;
-    for deb in find(debs.path(), "-name *.deb")? {
+    extract(debs.path(), to)
+}
+
+/// As [`unpack`], for another architecture than the machine's, with package lists of its own.
+pub(super) fn unpack_foreign(architecture: &str, packages: &[&str], to: &Path) -> Result<()> {
+    let dir = TempDir::new()?;
+    std::fs::create_dir(dir.path().join("partial"))?;
+    let mut options = vec![
+        format!("-oAPT::Architecture={architecture}"),
+        format!("-oAPT::Architectures={architecture}"),
+        "-oAPT::Sandbox::User=root".to_owned(),
+        "-oDir::State::status=/dev/null".to_owned(),
+    ];
+    options.extend(
+        ["State::lists", "Cache"].map(|name| format!("-oDir::{name}={}", dir.path().display())),
+    );
+    command("apt-get", "update -qq").args(&options).read()?;
+    let mut download = command("apt-get", "download");
+    download
+        .args(options)
+        .args(packages)
+        .current_dir(&dir)
+        .read()?;
+    extract(dir.path(), to)
+}
+
+fn extract(debs: &Path, to: &Path) -> Result<()> {
+    for deb in find(debs, "-name *.deb")? {
         command("dpkg-deb", "-x").arg(deb).arg(to).run()?;
     }
     Ok(())

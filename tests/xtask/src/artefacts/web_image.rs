@@ -1,6 +1,5 @@
 //! The image of the sample.
 
-use std::env::consts::ARCH;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -8,8 +7,8 @@ use std::path::Path;
 use anyhow::Result;
 use serde_json::json;
 
-use super::archive::{cached, write_image};
-use super::debian::{find, find_one, unpack};
+use super::archive::{cached, own_architecture, write_image_for};
+use super::debian::{find, find_one, unpack, unpack_foreign};
 use crate::process::{Run, command};
 
 const PACKAGES: &str =
@@ -45,12 +44,25 @@ const INDEX: &str = "\
 /// The archive of the image `docker.io/library/nginx:stable`: the real nginx with its libraries,
 /// and busybox for a shell, wget and nslookup.
 pub fn web_image() -> Result<String> {
-    cached("nginx-stable", include_str!("web_image.rs"), build)
+    web_image_for(own_architecture())
 }
 
-fn build(work: &Path) -> Result<()> {
+/// As [`web_image`], for `amd64` or `arm64`.
+pub fn web_image_for(architecture: &str) -> Result<String> {
+    let name = format!("nginx-stable-{architecture}");
+    cached(&name, include_str!("web_image.rs"), |work| {
+        build(architecture, work)
+    })
+}
+
+fn build(architecture: &str, work: &Path) -> Result<()> {
     let (all, root) = (work.join("all"), work.join("root"));
-    unpack(&Vec::from_iter(PACKAGES.split_whitespace()), &all)?;
+    let packages = Vec::from_iter(PACKAGES.split_whitespace());
+    if architecture == own_architecture() {
+        unpack(&packages, &all)?;
+    } else {
+        unpack_foreign(architecture, &packages, &all)?;
+    }
     for dir in DIRECTORIES.split_whitespace() {
         fs::create_dir_all(root.join(dir))?;
     }
@@ -65,7 +77,7 @@ fn build(work: &Path) -> Result<()> {
     )?;
     let mut copy = command("cp", "-P -t lib");
     copy.args(libraries).current_dir(&root).run()?;
-    if ARCH == "x86_64" {
+    if architecture == "amd64" {
         let loader = "ld-linux-x86-64.so.2";
         symlink(format!("/lib/{loader}"), root.join("lib64").join(loader))?;
     }
@@ -85,5 +97,10 @@ fn build(work: &Path) -> Result<()> {
         "ExposedPorts": {"80/tcp": {}},
         "StopSignal": "SIGQUIT",
     });
-    write_image(work, "docker.io/library/nginx:stable", &config)
+    write_image_for(
+        architecture,
+        work,
+        "docker.io/library/nginx:stable",
+        &config,
+    )
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kontiki_config::SecretString;
 use kontiki_config::machine::InitConfig;
+use kontiki_machine::Architecture;
 use kontiki_machine::boot_entry;
 use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME, SetupCode};
@@ -281,6 +282,16 @@ impl MachineClient {
         Ok(self.0.recover(request).await?.into_inner().output)
     }
 
+    /// The directory of a release that has the files for the machine's architecture.
+    async fn release_dir(&mut self, release: &Path) -> Result<PathBuf, ClientError> {
+        if release::directories(release) == [release] {
+            return Ok(release.to_owned());
+        }
+        // Earlier versions name none, and exist only for amd64.
+        let architecture = self.status().await?.architecture.parse();
+        Ok(release.join(architecture.unwrap_or(Architecture::Amd64).name()))
+    }
+
     /// Upgrades the machine to the version in an image directory. The machine reboots, and returns
     /// to its previous version if the node does not become ready.
     ///
@@ -291,6 +302,7 @@ impl MachineClient {
         image: &Path,
         allow_downgrade: bool,
     ) -> Result<(), ClientError> {
+        let image = &self.release_dir(image).await?;
         let dir = image.to_owned();
         let release = tokio::task::spawn_blocking(move || read_release(&dir, allow_downgrade));
         let first = UpgradeRequest {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_image::NodeImageFiles;
+use kontiki_machine::Architecture;
 use kontiki_vm::node_vm::{self, Firmware, Lan, NodeVm, Server};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 
@@ -73,7 +74,11 @@ impl Site {
         let files = NodeImageFiles::in_dir(dir.path());
         std::fs::copy(&image.uki, &files.uki)?;
         std::fs::copy(root, &files.root)?;
-        node_vm::release_key()?.sign_files(dir.path(), &[files.uki, files.root])?;
+        node_vm::release_key()?.sign_files(
+            Architecture::CURRENT,
+            dir.path(),
+            &[files.uki, files.root],
+        )?;
         self.run(&format!("machine upgrade --image {}", dir.path().display()))
     }
 }

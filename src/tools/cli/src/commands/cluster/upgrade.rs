@@ -38,7 +38,7 @@ pub(crate) enum UpgradeCommand {
     Push {
         #[command(flatten)]
         access: ClusterAccess,
-        /// The directory with release.json
+        /// The directory of the release, or its subdirectory for one architecture
         dir: PathBuf,
     },
     /// Runs the checks of an upgrade, and lists its steps
@@ -230,19 +230,36 @@ async fn patch(access: &ClusterAccess, patch: &Value) -> Result<ClusterConfig> {
     Ok(ClusterConfig::deserialize(&patched)?)
 }
 
+/// Pushes the release for each architecture that it has. Returns the version.
 async fn push(access: &ClusterAccess, dir: &Path, out: &mut dyn Write) -> Result<String> {
-    let release = ReleaseFiles::read(dir)
-        .with_context(|| format!("{} is not a whole release", dir.display()))?;
-    let version = release.manifest.version.to_string();
-    let architecture = release.manifest.architecture.clone();
-    let progress = output::progress("sending the release");
-    ImageClient(access.connect()?)
-        .push_release(release)
-        .await
-        .context("cannot push the release")?;
-    drop(progress);
-    writeln!(out, "pushed {version} for {architecture}")?;
+    let (version, releases) = read_releases(dir)?;
+    for release in releases {
+        let architecture = release.manifest.architecture.clone();
+        let progress = output::progress("sending the release");
+        ImageClient(access.connect()?)
+            .push_release(release)
+            .await
+            .context("cannot push the release")?;
+        drop(progress);
+        writeln!(out, "pushed {version} for {architecture}")?;
+    }
     Ok(version)
+}
+
+fn read_releases(dir: &Path) -> Result<(String, Vec<ReleaseFiles>)> {
+    let mut releases: Vec<ReleaseFiles> = Vec::new();
+    for part in kontiki_machine::release::directories(dir) {
+        let release = ReleaseFiles::read(&part)
+            .with_context(|| format!("{} is not a whole release", part.display()))?;
+        releases.push(release);
+    }
+    let version = releases[0].manifest.version.clone();
+    ensure!(
+        releases.iter().all(|r| r.manifest.version == version),
+        "the architectures in {} have different versions; name the subdirectory of one",
+        dir.display()
+    );
+    Ok((version.to_string(), releases))
 }
 
 /// Returns the version.

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_base::files::if_exists;
 use kontiki_machine::release::{
     FileDigest, KEYS_FILE, MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE,
-    check_signature_format,
+    check_signature_format, directories,
 };
 
 use crate::commands::host::image;
@@ -39,8 +39,8 @@ impl Command for BundleCommand {
 /// Options of `bundle create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
-    /// The directory with release.json, its signature, and those files of the release that the site
-    /// needs
+    /// The directory of the release, or its subdirectory for one architecture. Files that the site
+    /// does not need may be missing
     #[arg(long, value_name = "DIR")]
     release: PathBuf,
     /// The file to write
@@ -55,9 +55,9 @@ fn run(BundleCommand::Create(args): &BundleCommand) -> Result<()> {
     Ok(output::stdout().write_all(create(args)?.as_bytes())?)
 }
 
-/// Returns the text for the user. A mistake would show only at the site, so everything is read.
-fn create(args: &CreateArgs) -> Result<String> {
-    let manifest = args.release.join(MANIFEST_FILE);
+/// Checks the files of one architecture and describes them in `lines`. Returns their paths.
+fn release_files(dir: &Path, lines: &mut Vec<String>) -> Result<Vec<PathBuf>> {
+    let manifest = dir.join(MANIFEST_FILE);
     let manifest = fs::read(&manifest).with_context(|| unreadable(&manifest))?;
     let (mut names, mut left_out) = (vec![MANIFEST_FILE, SIGNATURE_FILE], Vec::new());
     let release = ReleaseManifest::parse_unverified(&manifest)?;
@@ -66,7 +66,7 @@ fn create(args: &CreateArgs) -> Result<String> {
             !name.contains('/'),
             "{MANIFEST_FILE} lists {name}, which is outside of the release"
         );
-        let path = args.release.join(name);
+        let path = dir.join(name);
         if !path.exists() {
             left_out.push(name.as_str());
             continue;
@@ -81,18 +81,30 @@ fn create(args: &CreateArgs) -> Result<String> {
     ensure!(
         left_out.len() < release.files.len(),
         "{} has no file of the release",
-        args.release.display()
+        dir.display()
     );
-    check_signature(&args.release, &manifest)?;
-    let mut files: Vec<_> = names
-        .iter()
-        .map(|name| (args.release.join(name), PathBuf::from(name)))
-        .collect();
-    let mut lines = vec![format!(
+    check_signature(dir, &manifest)?;
+    lines.push(format!(
         "Kontiki {} for {}",
         release.version, release.architecture
-    )];
+    ));
     lines.extend((!left_out.is_empty()).then(|| format!("  without {}", left_out.join(", "))));
+    Ok(names.iter().map(|name| dir.join(name)).collect())
+}
+
+/// Returns the text for the user. A mistake would show only at the site, so everything is read.
+fn create(args: &CreateArgs) -> Result<String> {
+    let (mut files, mut lines) = (Vec::new(), Vec::new());
+    for dir in directories(&args.release) {
+        for path in release_files(&dir, &mut lines)? {
+            let name = path.strip_prefix(&args.release)?.to_owned();
+            files.push((path, name));
+        }
+    }
+    let script = files.iter().find(|(_, name)| name.ends_with("install.sh"));
+    let install =
+        script.map(|(_, name)| format!("  sudo sh {} .    # on each host\n", name.display()));
+    let install = install.unwrap_or_default();
     let mut seen = BTreeSet::new();
     for path in &args.images {
         let (_, images) = image::read(path, None).with_context(|| unreadable(path))?;
@@ -117,11 +129,6 @@ fn create(args: &CreateArgs) -> Result<String> {
     }
     archive.into_inner()?.flush().with_context(unwritable)?;
     file.persist(&output).with_context(unwritable)?;
-    let install = if names.contains(&"install.sh") {
-        "  sudo sh install.sh .    # on each host\n"
-    } else {
-        ""
-    };
     Ok(format!(
         "{}\n\nAt the site:\n  tar -xf {} && cd {TOP_DIR}\n{install}  for f in images/*; do kontiki image push \"$f\"; done    # once the cluster runs\n",
         lines.join("\n"),
@@ -182,6 +189,17 @@ Fkhj5qHliVPef9Hr62E3mmx50V94nVBGidQJPMTByT5C4oE1PFnLwj5jbabVhSGQBFSSu0H8yKY9yWy2
         assert!(!names_script());
         write("install.sh", "whole");
         assert!(names_script());
+
+        // The top of a published release.
+        let top = tempfile::tempdir().expect("a directory");
+        fs::rename(&dir, top.path().join("amd64")).expect("moved");
+        let args = CreateArgs {
+            release: top.path().into(),
+            output: top.path().join("bundle.tar"),
+            images: Vec::new(),
+        };
+        let text = create(&args).expect("packed");
+        assert!(text.contains("sh amd64/install.sh ."), "{text}");
     }
 
     #[test]

@@ -1,0 +1,141 @@
+//! Writes the packages for hosts, with `dpkg-deb` and `rpmbuild`. Both run the same scripts.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+use kontiki_machine::Architecture;
+use kontiki_machine::release::{ReleaseManifest, TRUSTED_KEYS_PATH};
+
+use crate::command::run;
+use crate::{FileEntry, FileTree, libraries};
+
+/// The name of the Debian package in a release.
+pub const DEBIAN_PACKAGE_FILE: &str = "kontiki.deb";
+/// The name of the rpm in a release.
+pub const RPM_FILE: &str = "kontiki.rpm";
+const LICENSE: &str = include_str!("../../LICENSE");
+const PROGRAM_PATH: &str = "/usr/bin/kontiki";
+const SUMMARY: &str = "Kubernetes in one program";
+const DESCRIPTION: &str = "A master with its own replicated store, a worker, or both.";
+const POSTINST: &str = include_str!("dist/postinst");
+const PRERM: &str = include_str!("dist/prerm");
+const POSTRM: &str = include_str!("dist/postrm");
+/// The programs of a node that runs pods. Docker's package `containerd.io` provides the first two.
+const DEBIAN_DEPENDENCIES: &str =
+    "containerd, runc, containernetworking-plugins, nftables, conntrack, iproute2, ca-certificates";
+/// Red Hat's distributions have no containerd, so the rpm brings the container runtime.
+const RPM_DEPENDENCIES: &str =
+    "nftables, conntrack-tools, (iproute or iproute2), kmod, ca-certificates";
+
+/// What both packages have.
+pub(crate) struct HostPackage<'a> {
+    pub(crate) architecture: Architecture,
+    pub(crate) program: &'a [u8],
+    /// The public keys that may sign upgrades, one per line.
+    pub(crate) trusted_keys: &'a str,
+}
+
+impl HostPackage<'_> {
+    fn files(&self) -> FileTree {
+        let mut tree = FileTree::default();
+        tree.add_file(PROGRAM_PATH, self.program, 0o755);
+        tree.add_file(TRUSTED_KEYS_PATH, self.trusted_keys, 0o644);
+        tree.add_file("/usr/share/doc/kontiki/copyright", LICENSE, 0o644);
+        tree
+    }
+
+    pub(crate) fn write_deb(&self, to: &Path) -> Result<()> {
+        let needs = libraries::host_needs(self.program)?;
+        let control = format!(
+            "Package: kontiki\nVersion: {}\nArchitecture: {}\nMaintainer: The Kontiki project\n\
+             Section: admin\nPriority: optional\nInstalled-Size: {}\n\
+             Depends: libc6 (>= 2.{}), libgcc-s1 | libgcc1, {}{DEBIAN_DEPENDENCIES}\n\
+             Description: {SUMMARY}\n {DESCRIPTION}\n",
+            package_version(),
+            self.architecture,
+            self.program.len().div_ceil(1024),
+            needs.glibc_minor,
+            if needs.has_cxx() { "libstdc++6, " } else { "" },
+        );
+        let mut tree = self.files();
+        tree.add_file("/DEBIAN/control", control, 0o644);
+        for (name, script) in [("postinst", POSTINST), ("prerm", PRERM), ("postrm", POSTRM)] {
+            tree.add_file(format!("/DEBIAN/{name}"), script, 0o755);
+        }
+        let dir = tempfile::tempdir()?;
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
+        tree.write_to_dir(dir.path())?;
+        run(Command::new("dpkg-deb")
+            .env("SOURCE_DATE_EPOCH", "1")
+            .args(["--root-owner-group", "-Zzstd", "-z6", "--build"])
+            .args([dir.path(), to]))
+        .map(drop)
+    }
+
+    /// `runtime` has its files relative to `/usr`.
+    pub(crate) fn write_rpm(&self, runtime: &FileTree, to: &Path) -> Result<()> {
+        let mut tree = self.files();
+        for (path, entry) in runtime.entries() {
+            tree.insert(
+                Path::new("/usr").join(path.strip_prefix("/")?),
+                entry.clone(),
+            );
+        }
+        // rpm gives its scripts the number of versions that are installed afterwards.
+        let mut spec = format!(
+            "Name: kontiki\nVersion: {}\nRelease: 1\nSummary: {SUMMARY}\nLicense: Apache-2.0\nAutoReqProv: no\n\
+             Requires: glibc >= 2.{}, {RPM_DEPENDENCIES}\n\
+             %description\n{DESCRIPTION}\n\
+             %install\ncp -a %{{_topdir}}/root/. %{{buildroot}}\n\
+             %post\nif [ \"$1\" = 1 ]; then set -- configure; else set -- configure earlier; fi\n{}\n\
+             %preun\n[ \"$1\" != 0 ] || set -- remove\n{}\n\
+             %files\n%defattr(-,root,root,755)\n",
+            package_version(),
+            libraries::host_needs(self.program)?.glibc_minor,
+            POSTINST.replace('%', "%%"),
+            PRERM.replace('%', "%%"),
+        );
+        for (path, entry) in tree.entries() {
+            match entry {
+                FileEntry::Directory if !path.iter().any(|part| part == "kontiki") => {}
+                FileEntry::Directory => writeln!(spec, "%dir {}", path.display())?,
+                _ => writeln!(spec, "{}", path.display())?,
+            }
+        }
+        let work = tempfile::tempdir()?;
+        let (root, spec_file) = (work.path().join("root"), work.path().join("kontiki.spec"));
+        fs::create_dir(&root)?;
+        tree.write_to_dir(&root)?;
+        fs::write(&spec_file, spec)?;
+        let definitions = [
+            &format!("_topdir {}", work.path().display()),
+            &format!("_dbpath {}/db", work.path().display()),
+            &format!("_rpmfilename {RPM_FILE}"),
+            "_binary_payload w6.zstdio",
+            "_binary_filedigest_algorithm 8",
+            "_build_id_links none",
+            "_buildhost kontiki",
+            "clamp_mtime_to_source_date_epoch 1",
+            "use_source_date_epoch_as_buildtime 1",
+            // The files stay as they are.
+            "__os_install_post %{nil}",
+        ];
+        run(Command::new("rpmbuild")
+            .env("SOURCE_DATE_EPOCH", "1")
+            .args(["-bb", "--quiet", "--target", self.architecture.machine()])
+            .args(definitions.iter().flat_map(|text| ["--define", text]))
+            .arg(spec_file))?;
+        fs::copy(work.path().join("RPMS").join(RPM_FILE), to)?;
+        Ok(())
+    }
+}
+
+/// In the order of versions of both formats, `~` marks a pre-release.
+fn package_version() -> String {
+    let version = ReleaseManifest::current().version;
+    version.to_string().replacen('-', "~", 1)
+}
