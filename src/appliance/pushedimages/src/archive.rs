@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use crate::{Blob, Digest, Image, invalid};
 
 /// The limit of registries for a manifest.
-const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 /// Real indexes are nested twice at most.
 const INDEX_DEPTH_MAX: u32 = 8;
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -40,11 +40,11 @@ pub struct ImageArchive {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Descriptor {
+pub(crate) struct Descriptor {
     #[serde(default)]
     media_type: String,
     #[serde(flatten)]
-    blob: Blob,
+    pub(crate) blob: Blob,
     #[serde(default)]
     annotations: BTreeMap<String, String>,
     #[serde(default)]
@@ -53,10 +53,10 @@ struct Descriptor {
 
 /// An index, or a manifest.
 #[derive(Deserialize)]
-struct Manifest {
-    manifests: Option<Vec<Descriptor>>,
-    config: Option<Descriptor>,
-    layers: Option<Vec<Descriptor>>,
+pub(crate) struct Manifest {
+    pub(crate) manifests: Option<Vec<Descriptor>>,
+    pub(crate) config: Option<Descriptor>,
+    pub(crate) layers: Option<Vec<Descriptor>>,
 }
 
 /// An entry of Docker's `manifest.json`.

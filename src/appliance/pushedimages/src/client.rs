@@ -9,6 +9,7 @@ use http::Method;
 use kontiki_client::{RestClient, percent_encode};
 use kontiki_containerd::ContainerdConfig;
 use kontiki_json::json;
+use kontiki_machine::Architecture;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::Handle;
@@ -17,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::io::StreamReader;
 
 use crate::archive::NAME_ANNOTATION;
-use crate::{Blob, BlobDir, CHUNK_BYTES, Image, ImageArchive, ImageStatus};
+use crate::{Blob, BlobDir, CHUNK_BYTES, Image, ImageArchive, ImageStatus, platform};
 
 const PATH: &str = "/kontiki/v1/images";
 const TAR_BLOCK_BYTES: usize = 512;
@@ -84,8 +85,18 @@ impl ImageClient {
         Ok(())
     }
 
-    /// Loads an image into containerd, under its name and its digest.
+    /// Loads this machine's platform of an image into containerd, under its name and its digest.
     pub async fn import(&self, image: &Image, to: &ContainerdConfig) -> io::Result<()> {
+        let read = |blob: Blob| async move {
+            let (mut source, mut content) =
+                (self.open_blob(&blob).await?.take(blob.size), Vec::new());
+            source.read_to_end(&mut content).await?;
+            Ok(content)
+        };
+        let image = &Image {
+            blobs: platform::blobs_for(image, Architecture::CURRENT, read).await?,
+            ..image.clone()
+        };
         let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
         let write = move |out: &mut io::PipeWriter| {
             std::iter::from_fn(|| receiver.blocking_recv()).try_for_each(|b| out.write_all(&b))

@@ -12,6 +12,7 @@
 mod archive;
 mod blob_dir;
 mod client;
+mod platform;
 pub mod release;
 
 use std::collections::BTreeSet;
