@@ -4,6 +4,8 @@
 mod hosts;
 mod masters;
 mod refusals;
+mod runtimes;
+mod sites;
 mod workers;
 
 use anyhow::{Result, ensure};

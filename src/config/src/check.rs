@@ -27,6 +27,7 @@ pub(crate) fn check(config: &Config, given: &Settings) -> Result<(), FieldErrors
     check_network(config, given, &mut errors);
     check_kubelet(&config.kubelet, &mut errors);
     check_labels(given, &mut errors);
+    check_runtime(&config.runtime, given, &mut errors);
     for (name, registry) in &config.registries {
         registry.check(name, &mut errors);
     }
@@ -39,6 +40,23 @@ pub(crate) fn check_labels(given: &Settings, errors: &mut FieldErrors) {
             .and_then(|_| forms::upstream(&value, names::label_value_errors));
         if let Err(why) = checked {
             errors.add(field_path(&NodeSettings::labels.to_string(), &key), why);
+        }
+    }
+}
+
+fn check_runtime(runtime: &RuntimeSettings, given: &Settings, errors: &mut FieldErrors) {
+    let key = RuntimeSettings::handlers;
+    for name in runtime.handlers.keys() {
+        if let Err(why) = forms::upstream(name, names::dns1123_label_errors) {
+            errors.add(field_path(&key.to_string(), name), why);
+        }
+    }
+    let managed: [&Setting; 2] = [&key, &RuntimeSettings::default_handler];
+    for setting in managed.into_iter().filter(|s| given.value(s).is_some()) {
+        if runtime.endpoint.is_some() {
+            let endpoint = RuntimeSettings::endpoint;
+            let why = format!("does not apply to the containerd of {endpoint}; configure that one");
+            errors.add(setting, why);
         }
     }
 }

@@ -239,6 +239,7 @@ pub fn apiserver_names(config: &KontikiConfig) -> SubjectAltNames {
         config.node.ip.primary(),
     ];
     addresses.extend(config.node.ip.secondary());
+    addresses.extend(config.node.external_ip.into_iter().flatten());
     if !config.node.bind_address.is_unspecified() {
         addresses.push(config.node.bind_address);
     }

@@ -15,6 +15,7 @@ use kontiki_config::{
 };
 use kontiki_machine::launch;
 use kontiki_membership::{ClusterSettings, MembershipRecord, NodeDirs};
+use kontiki_reconcile::sites::Location;
 use kontiki_snapshot::SnapshotConfig;
 use kontiki_updater::{Applied, UpdaterDirs};
 
@@ -186,6 +187,16 @@ impl KontikiConfig {
     /// Gives a node the name of its cloud instance.
     pub fn set_node_name(&mut self, name: String) {
         Arc::make_mut(&mut self.resolved).config.node.name = name;
+    }
+
+    /// Where this node is.
+    pub fn location(&self) -> Location {
+        let (node, address) = (&self.node, self.node.ip.primary());
+        Location {
+            address,
+            external_address: node.external_ip.and_then(|ips| ips.get(address.family())),
+            site: node.site.clone(),
+        }
     }
 
     /// The directories of this node.

@@ -1,6 +1,6 @@
 //! The configuration of a worker's containerd and pod network, for their start and their removal.
 
-use kontiki_containerd::ContainerdConfig;
+use kontiki_containerd::{ContainerdConfig, handlers};
 use kontiki_network::{NetworkConfig, NodeIpAndCidrs};
 
 use crate::config::KontikiConfig;
@@ -24,6 +24,12 @@ pub fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
     if let Some(socket) = &config.runtime.endpoint {
         runtime.socket.clone_from(socket);
         runtime.is_externally_managed = true;
+    } else {
+        runtime.handlers = handlers::find(&runtime.search_path());
+        runtime.handlers.extend(config.runtime.handlers.clone());
+        runtime
+            .default_handler
+            .clone_from(&config.runtime.default_handler);
     }
     runtime
 }
@@ -49,6 +55,7 @@ pub fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
         ipam_dir: config.data_dir.join("cni/networks"),
         wireguard_key_file: wireguard_key::path(&config.dirs()),
         bridge: config.network.bridge.clone(),
+        location: config.location(),
         mode: config.network.mode,
         mtu_bytes: config.network.mtu,
         ..defaults

@@ -125,9 +125,12 @@ async fn start(
         checks = Some(worker.checks);
         // Other masters may not have a route to this node and its pods, so the node opens reverse
         // tunnels to them. The destinations are the addresses that masters may reach through one.
-        certificates
-            .node_client
-            .maintain_tunnels(&master.api, worker.tunnel_destinations, tasks);
+        certificates.node_client.maintain_tunnels(
+            &master.api,
+            node.config.location(),
+            worker.tunnel_destinations,
+            tasks,
+        );
     }
     let parts = NodeParts {
         api: master.api.clone(),

@@ -321,6 +321,7 @@ async fn start_components(
         anonymous_access: documents.anonymous_access,
         authentication_config: documents.authentication,
         instance_authenticator: instances.clone().map(|instances| instances as _),
+        has_node_authorizer: true,
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
             ca_pem: cluster_keys.derived_cas_pem(Ca::kubelet_serving_ca)?,
@@ -368,7 +369,7 @@ async fn start_components(
     };
     monitor.start(metrics, tasks);
     let peers = certificates.all_masters_client.clone();
-    peers.watch_masters(&api, tasks, drop);
+    peers.watch_masters(&api, config.location(), tasks, drop);
     images.start_sync(ImageClient(peers), tasks)?;
     let control_plane = ControlPlane {
         cluster_id: store.cluster_id().to_owned(),
@@ -412,6 +413,8 @@ async fn start_components(
         name: config.node.name.clone(),
         member_id: Some(store.node_id()),
         address: SocketAddr::new(config.api.advertise_address, port),
+        external_address: config.location().external_address,
+        site: config.node.site.clone(),
     };
     // Registers this master as an endpoint of the Service `kubernetes`.
     let registration = MasterRegistration::start(&this_master, &api, Arc::new(SystemClock), tasks);

@@ -37,6 +37,7 @@ use kontiki_pki::RevocationList;
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{BgpConfig, Proxy, ProxyConfig, ProxyFamily};
 use kontiki_pushedimages::ImageClient;
+use kontiki_reconcile::views::RUNTIME_LABEL_PREFIX;
 use kontiki_reconcile::{Api, Client, NodeComponents, SharedInformerFactory};
 use kontiki_tunnel::AddressFilter;
 
@@ -115,6 +116,7 @@ impl NetworkContext {
             allows_metadata_access: config.network.metadata_access == MetadataAccess::Allow,
             mode: config.proxy.mode,
             bgp: BgpConfig::of(&config.bgp),
+            location: config.location(),
             healthz_address: Some(config.proxy.healthz_bind_address),
             metrics_address: Some(config.proxy.metrics_bind_address),
             ..ProxyConfig::new(&config.node.name, families)
@@ -283,6 +285,10 @@ pub(crate) async fn start(
         &tls.client_ca_pem,
         &["h2", "http/1.1"],
     )?;
+    let runtime_labels = runtime
+        .handlers
+        .keys()
+        .map(|name| (format!("{RUNTIME_LABEL_PREFIX}{name}"), "true".to_owned()));
     let ids_per_pod = config.kubelet.ids_per_pod;
     let (root_dir, root_dir_source) = match kubelet_dir::publish(config) {
         Some(mount) => (mount.target, Some(mount.source)),
@@ -301,6 +307,7 @@ pub(crate) async fn start(
         })),
         cri_socket: runtime.socket,
         secondary_node_ip: config.node.ip.secondary(),
+        external_ips: config.node.external_ip.into_iter().flatten().collect(),
         cluster_dns: vec![config.network.dns_address],
         cluster_domain: config.network.domain.clone(),
         user_namespace_id_pool: IdPool::detect(
@@ -310,7 +317,7 @@ pub(crate) async fn start(
         )
         .context("the IDs for user namespaces of pods are not valid")?,
         pinned_images: vec![runtime.sandbox_image],
-        node_labels: config.node.labels.clone().into_iter().collect(),
+        node_labels: runtime_labels.chain(config.node.labels.clone()).collect(),
         node_taints: kontiki_json::from_value(kontiki_json::json!(config.node.taints))?,
         registries_dir: config.registries_dir(),
         registry_credentials: vec![

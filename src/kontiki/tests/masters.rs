@@ -51,6 +51,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
         instance_authenticator: None,
+        has_node_authorizer: true,
         authentication_config: None,
         retired_cas_pem: Vec::new(),
         revocations: kontiki_pki::RevocationList::default(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
+use kontiki_reconcile::sites::{Location, masters_seen_from};
 use kontiki_reconcile::views::{EndpointSliceView, EndpointView};
 use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
 use parking_lot::Mutex;
@@ -104,17 +105,18 @@ pub(crate) fn parse_address(text: &str) -> Result<http::Uri, SetupError> {
     Ok(uri)
 }
 
-/// Calls `on_change` with the masters that the cluster lists, now and with each change, until the
-/// task group ends.
+/// Calls `on_change` with the masters that the cluster lists for a machine at `location`, now and
+/// with each change, until the task group ends.
 pub(crate) fn watch_masters(
     api: &Arc<dyn Api>,
+    location: Location,
     tasks: &Tasks,
     on_change: impl Fn(Vec<http::Uri>) + Send + Sync + 'static,
 ) {
     let informer: Informer<EndpointSliceView> = Informer::default();
     informer.add_event_handler(move |e| {
         if !matches!(e, InformerEvent::Deleted(_)) {
-            on_change(listed_masters(e.object()));
+            on_change(listed_masters(&masters_seen_from(e.object(), &location)));
         }
     });
     let selection = Selection {

@@ -360,11 +360,12 @@ impl RestClient {
     pub fn watch_masters(
         &self,
         api: &Arc<dyn Api>,
+        location: kontiki_reconcile::sites::Location,
         tasks: &Tasks,
         on_change: impl Fn(Vec<String>) + Send + Sync + 'static,
     ) {
         let client = self.clone();
-        crate::masters::watch_masters(api, tasks, move |listed| {
+        crate::masters::watch_masters(api, location, tasks, move |listed| {
             if !listed.is_empty() {
                 on_change(listed.iter().map(display_address).collect());
             }

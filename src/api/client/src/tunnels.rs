@@ -14,6 +14,7 @@ use kontiki_api::CLUSTER_HEADER;
 use kontiki_base::{Backoff, CancellationToken, Tasks, error_chain};
 use kontiki_http::{ConnectError, Connector};
 use kontiki_reconcile::Api;
+use kontiki_reconcile::sites::Location;
 use kontiki_tunnel::{AddressFilter, PATH, PROTOCOL};
 use tokio::sync::watch;
 
@@ -40,10 +41,16 @@ enum TunnelError {
 impl RestClient {
     /// Keeps a tunnel open to each configured master and to each master that `api` lists, until the
     /// task group stops. Masters can connect to the addresses that `filter` allows.
-    pub fn maintain_tunnels(&self, api: &Arc<dyn Api>, filter: AddressFilter, tasks: &Tasks) {
+    pub fn maintain_tunnels(
+        &self,
+        api: &Arc<dyn Api>,
+        location: Location,
+        filter: AddressFilter,
+        tasks: &Tasks,
+    ) {
         let configured = self.configured_masters();
         let (sender, mut masters) = watch::channel(configured.clone());
-        masters::watch_masters(api, tasks, move |listed| {
+        masters::watch_masters(api, location, tasks, move |listed| {
             let mut wanted = configured.clone();
             wanted.extend(listed.into_iter().filter(|m| !configured.contains(m)));
             sender.send_if_modified(|old| {

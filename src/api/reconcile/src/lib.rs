@@ -28,6 +28,7 @@ mod node_events;
 mod node_patcher;
 pub mod pod;
 pub mod shared_informer_factory;
+pub mod sites;
 pub mod views;
 pub mod volumes;
 pub mod work_queue;

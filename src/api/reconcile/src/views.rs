@@ -404,6 +404,18 @@ impl NodeImages {
 }
 
 impl NodeView {
+    /// Its first address of this type and family.
+    pub fn address(&self, kind: NodeAddressType, family: IpFamily) -> Option<IpAddr> {
+        let mut all = self.status.addresses.iter().filter(|a| a.kind == kind);
+        all.find_map(|a| family.parse_in_family(&a.address))
+    }
+
+    /// Its address for clients outside of the cluster: the external one, else the internal one.
+    pub fn client_address(&self, family: IpFamily) -> Option<IpAddr> {
+        let external = self.address(NodeAddressType::ExternalIP, family);
+        external.or_else(|| self.address(NodeAddressType::InternalIP, family))
+    }
+
     pub fn condition(&self, kind: impl AsRef<str>) -> Option<&Condition> {
         conditions::find(&self.status.conditions, kind)
     }
@@ -440,6 +452,7 @@ pub struct PeerNodeSpec {
     pub pod_cidr: String,
     #[serde(rename = "podCIDRs")]
     pub pod_cidrs: Vec<String>,
+    pub taints: Vec<Taint>,
 }
 
 #[view(of = core_v1::NodeStatus, PartialEq)]
@@ -463,7 +476,14 @@ impl PeerNodeView {
 
     /// Whether it has the same pod ranges and addresses as `other`.
     pub fn is_equivalent(&self, other: &PeerNodeView) -> bool {
-        (&self.spec, &self.status) == (&other.spec, &other.status)
+        (&self.spec.pod_cidr, &self.spec.pod_cidrs, &self.status)
+            == (&other.spec.pod_cidr, &other.spec.pod_cidrs, &other.status)
+    }
+
+    /// Whether its kubelet has stopped reporting.
+    pub fn is_unreachable(&self) -> bool {
+        let mut taints = self.spec.taints.iter();
+        taints.any(|taint| taint.key == kontiki_api::taints::UNREACHABLE)
     }
 }
 
@@ -550,3 +570,6 @@ mod tests {
         assert_eq!([ports[0].node_port, ports[1].node_port], [0, 30000]);
     }
 }
+
+/// The prefix of the labels of a Node with the names of its runtime handlers.
+pub const RUNTIME_LABEL_PREFIX: &str = "runtime.kontiki.dev/";

@@ -42,6 +42,20 @@ pub(super) fn check(config: &Config, errors: &mut FieldErrors) {
             errors.add(NodeSettings::ip, format!("{ip} {why}"));
         }
     }
+    for ip in config.node.external_ip.into_iter().flatten() {
+        let family = ip.family();
+        let is_local = ip.is_unspecified() || ip.is_loopback() || family.link_local().contains(&ip);
+        let why = if is_local || ip.is_multicast() || ip.to_canonical() != ip {
+            unreachable.to_owned()
+        } else if services.into_iter().chain(pods).any(|r| r.contains(&ip)) {
+            "is in the Service or pod range; give the public address of this node".to_owned()
+        } else if !config.node.ip.has_family(family) {
+            format!("is an {family} address, and the node has none that it could lead to")
+        } else {
+            continue;
+        };
+        errors.add(NodeSettings::external_ip, format!("{ip} {why}"));
+    }
     let peer = config.store.peer_address;
     if peer.is_unspecified() {
         errors.add(StoreSettings::peer_address, format!("{peer} {unreachable}"));

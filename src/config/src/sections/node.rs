@@ -27,6 +27,14 @@ crate::settings! {
         #[setting(OneMachine, Restart,
             computed("the address of the default route, else the first non-loopback address"))]
         pub ip: DualStack<IpAddr>,
+        /// Public address that leads to this node, as with the 1:1 NAT of clouds, or one of each
+        /// family
+        #[setting(OneMachine, Restart)]
+        pub external_ip: Option<DualStack<IpAddr>>,
+        /// Name of this node's private network, if it is not that of the other nodes. Nodes of
+        /// different sites do not use each other's private addresses
+        #[setting(Local, Restart, form(forms::dns_name), shown_as("NAME"))]
+        pub site: Option<String>,
         /// Address that the API server and the kubelet listen on
         #[setting(Machine, Restart, computed("0.0.0.0, with IPv6 ::"), set_by_image)]
         pub bind_address: IpAddr,
@@ -123,6 +131,13 @@ crate::settings! {
         #[setting(Local, Restart, set_by_image, shown_as("DIR"),
             computed("/opt/cni/bin, with copies of /usr/lib/cni"))]
         pub cni_bin_dir: PathBuf = "/opt/cni/bin",
+        /// Further runtimes, by the name of their RuntimeClass: the path of a binary with the
+        /// command line of runc, or of a containerd shim. Common ones are found without this
+        #[setting(Local, Restart, range(0, 16), shown_as("NAME=PATH,..."))]
+        pub handlers: BTreeMap<String, PathBuf>,
+        /// Runtime of pods without a RuntimeClass
+        #[setting(Local, Restart, shown_as("NAME"))]
+        pub default_handler: String = "runc",
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) async fn start(
     }
     let (own_config, client) = (config.clone(), remote.clone());
     let api: Arc<dyn Api> = Arc::new(remote.clone());
-    remote.watch_masters(&api, tasks, move |masters| {
+    remote.watch_masters(&api, config.location(), tasks, move |masters| {
         if let Err(e) = save_masters(&own_config, masters, client.cluster_id()) {
             tracing::warn!(
                 error = format!("{e:#}"),
@@ -111,7 +111,7 @@ pub(crate) async fn start(
         // Opens the reverse tunnels through which the masters reach the addresses of this node and
         // its pods.
         let api: Arc<dyn Api> = claim;
-        client.maintain_tunnels(&api, destinations, &group);
+        client.maintain_tunnels(&api, own_node.config.location(), destinations, &group);
     });
     let parts = NodeParts {
         api,

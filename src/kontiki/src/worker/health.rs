@@ -21,6 +21,7 @@ use kontiki_json::{Value, json};
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_kubelet::runtime::cri::Runtime;
 use kontiki_kubelet::runtime::cri::v1::VersionRequest;
+use kontiki_network::PARTITIONED_CONDITION;
 use kontiki_reconcile::pod::resources::Resources;
 use kontiki_reconcile::views::{NodeView, PeerNodeView};
 use kontiki_reconcile::{COMPONENT_FAILED, Client, Informer, OwnershipView};
@@ -198,6 +199,9 @@ impl NodeChecks {
         }));
         let remedy = match self.config.proxy.mode {
             ProxyMode::None => "with proxy.mode none, another service proxy has to run",
+            _ if self.config.node.site.is_none() => {
+                "`kontiki doctor` checks the machine. If it is outside of the masters' private network, set its node.site"
+            }
             _ => "`kontiki doctor` checks the machine",
         };
         let connected = select_ok(attempts).await.map(drop);
@@ -249,7 +253,9 @@ fn failures_in_status(node: &NodeView, has_network: bool) -> Vec<CheckFailure> {
     for c in &node.status.conditions {
         let check = match (&*c.kind, c.status.as_str()) {
             ("Ready", "False") if has_network => HealthCheck::Capacity,
-            ("FirewallBlocksPods", "True") if has_network => HealthCheck::PodNetwork,
+            ("FirewallBlocksPods" | PARTITIONED_CONDITION, "True") if has_network => {
+                HealthCheck::PodNetwork
+            }
             (kind, "True") if PRESSURES.contains(&kind) => HealthCheck::Capacity,
             (_, "True") if c.reason == COMPONENT_FAILED => HealthCheck::Components,
             _ => continue,

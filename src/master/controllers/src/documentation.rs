@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
-const WRITES: [(&str, &str); 48] = [
+const WRITES: [(&str, &str); 49] = [
     ("device-taint-eviction-controller", "pods, pods/status"),
     (
         "resourceclaim-controller",
@@ -99,6 +99,7 @@ const WRITES: [(&str, &str); 48] = [
     ),
     ("resourcequota-controller", "resourcequotas/status"),
     ("root-ca-certificate-publisher-controller", "configmaps"),
+    ("runtimeclass-controller", "runtimeclasses"),
     ("service-lb-controller", "services, services/status"),
     ("serviceaccount-controller", "serviceaccounts"),
     (

@@ -58,15 +58,13 @@ pub(crate) fn addresses_with_served_ports(node: &NodeView) -> Vec<NodeGatewayAdd
         return Vec::new();
     }
     let address = |family: IpFamily| {
-        let [external, internal] =
-            [NodeAddressType::ExternalIP, NodeAddressType::InternalIP].map(|kind| {
-                let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
-                all.find_map(|a| family.parse_in_family(&a.address))
-            });
+        let ip = node.client_address(family)?;
         Some(NodeGatewayAddress {
-            ip: external.or(internal)?,
+            ip,
             ports: ports.clone(),
-            internal_ip: internal.or(external)?,
+            internal_ip: node
+                .address(NodeAddressType::InternalIP, family)
+                .unwrap_or(ip),
             node: node.metadata.name.clone(),
         })
     };

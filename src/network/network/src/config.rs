@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 
 use kontiki_config::NetworkMode;
+use kontiki_reconcile::sites::Location;
 
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub struct NetworkConfig {
     /// The address families of the cluster. Tunnel packets between the nodes use the primary
     /// family.
     pub families: DualStack<NodeIpAndCidrs>,
+    /// Where the node is, in the primary family.
+    pub location: Location,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
     /// The directory of the CNI plugins.
@@ -69,6 +72,7 @@ impl NetworkConfig {
         NetworkConfig {
             node_name: node_name.into(),
             families,
+            location: Location::at(families.primary().node_ip),
             cni_conf_dir: "/etc/cni/net.d".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             ipam_dir: "/var/lib/cni/networks".into(),

@@ -105,6 +105,9 @@ async fn reconcile(config: &NetworkConfig) -> Result<(), String> {
 /// The tables cannot be listed.
 pub async fn blocking_problem(pods: IpNet, bridge: &str) -> Result<Option<String>, NftError> {
     Ok(blocking_table(pods, bridge).await?.map(|(table, hook)| match hook {
+        _ if table == "inet firewalld" => format!(
+            "firewalld drops the packets of pods: run `firewall-cmd --permanent --zone=trusted --add-source={pods} && firewall-cmd --permanent --add-port={TUNNEL_PORT}/udp && firewall-cmd --reload`"
+        ),
         "forward" => format!(
             "the nftables table `{table}` drops forwarded packets, and has no rule for pods: accept forwarded packets from and to {pods} there"
         ),

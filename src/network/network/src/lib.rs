@@ -4,7 +4,7 @@
 //! Entry point: [`PodNetwork::start`]. It watches the cluster's nodes. When the local Node has a
 //! `spec.podCIDR`, it sets up forwarding and masquerading, routes to all other nodes, directly or
 //! through VXLAN or WireGuard (`network.mode`), and finally the CNI configuration, which the
-//! container runtime waits for. `plan.rs` decides, `routing_state.rs` changes the kernel. Each
+//! container runtime waits for. `paths.rs` and `plan.rs` decide, `routing_state.rs` changes the kernel. Each
 //! address family has its own plan; they share the bridge and the tunnel link.
 //!
 //! Invariants: controllers allocate the pod range; until then the network is not ready, with a
@@ -23,6 +23,7 @@ mod links;
 mod masquerade;
 mod mode;
 pub mod node_view;
+mod paths;
 mod plan;
 pub mod pod_network;
 // Checks that the configuration fits the machine.
@@ -38,7 +39,7 @@ mod wireguard_key;
 pub use cni::CniError;
 pub use config::{NetworkConfig, NodeIpAndCidrs};
 pub use error::NetworkError;
-pub use pod_network::{NetworkStatus, PodNetwork, cleanup};
+pub use pod_network::{NetworkStatus, PARTITIONED_CONDITION, PodNetwork, cleanup};
 pub use preflight::pod_mtu_bytes;
 pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
 pub use source_filter::{SourceFilter, UnknownPort};

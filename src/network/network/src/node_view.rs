@@ -9,6 +9,7 @@ use kontiki_api::core_v1::NodeAddressType;
 use kontiki_base::IpFamily;
 use kontiki_host::WireGuardPublicKey;
 use kontiki_json::{Value, json};
+use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::views::PeerNodeView;
 
 use crate::underlay::mtu_bytes_min;
@@ -32,8 +33,10 @@ pub(crate) struct NetworkNode {
     pub(crate) pod_cidr: IpNet,
     /// The node's internal address; `None` until its kubelet has reported it.
     pub(crate) address: Option<IpAddr>,
-    /// The node's internal address in the family of tunnel packets.
-    pub(crate) tunnel_address: Option<IpAddr>,
+    /// Where the node is, in the family of tunnel packets.
+    pub(crate) location: Option<Location>,
+    /// Whether its kubelet has stopped reporting.
+    pub(crate) is_unreachable: bool,
     /// The node's mode; `None` until that node has written the annotation.
     pub(crate) mode: Option<NetworkMode>,
     /// The MTU of the node's pods; `None` until that node has written the annotation.
@@ -49,9 +52,16 @@ pub(crate) fn has_same_network_fields(node: &PeerNodeView, other: &PeerNodeView)
         (&node.metadata.annotations, &other.metadata.annotations);
     node.is_equivalent(other)
         && node.metadata.creation_timestamp == other.metadata.creation_timestamp
-        && [MODE_ANNOTATION, MTU_ANNOTATION, WIREGUARD_KEY_ANNOTATION]
-            .iter()
-            .all(|a| annotations.get(*a) == other_annotations.get(*a))
+        && node.is_unreachable() == other.is_unreachable()
+        && [
+            MODE_ANNOTATION,
+            MTU_ANNOTATION,
+            WIREGUARD_KEY_ANNOTATION,
+            SITE_ANNOTATION,
+            EXTERNAL_ADDRESS_ANNOTATION,
+        ]
+        .iter()
+        .all(|a| annotations.get(*a) == other_annotations.get(*a))
 }
 
 fn address(node: &PeerNodeView, family: IpFamily) -> Option<IpAddr> {
@@ -76,7 +86,9 @@ pub(crate) fn network_node(
         creation_timestamp: node.metadata.creation_timestamp.clone().unwrap_or_default(),
         pod_cidr: node.pod_range(family)?,
         address: address(node, family),
-        tunnel_address: address(node, tunnel_family),
+        location: address(node, tunnel_family)
+            .map(|ip| Location::annotated(ip, &node.metadata.annotations)),
+        is_unreachable: node.is_unreachable(),
         mode: annotation(MODE_ANNOTATION).and_then(|m| NetworkMode::from_name(m)),
         mtu_bytes: annotation(MTU_ANNOTATION)
             .and_then(|m| m.parse().ok())
@@ -89,6 +101,7 @@ pub(crate) fn network_node(
 /// The patch for the annotations of this node; `None` if they are up to date.
 pub(crate) fn annotation_patch(
     node: &PeerNodeView,
+    location: &Location,
     mode: NetworkMode,
     mtu_bytes: u32,
     key: Option<WireGuardPublicKey>,
@@ -103,6 +116,7 @@ pub(crate) fn annotation_patch(
     ];
     let changes: BTreeMap<&str, Option<String>> = desired
         .into_iter()
+        .chain(location.annotations())
         .filter(|(name, value)| node.metadata.annotations.get(*name) != value.as_ref())
         .collect();
     (!changes.is_empty()).then(|| json!({"metadata": {"annotations": changes}}))
@@ -138,10 +152,14 @@ mod tests {
             (m.mode, m.mtu_bytes),
             (Some(NetworkMode::HostGw), Some(1500))
         );
-        assert_eq!(annotation_patch(&n, NetworkMode::HostGw, 1500, None), None);
+        let location = m.location.expect("it has an address");
+        assert_eq!(
+            annotation_patch(&n, &location, NetworkMode::HostGw, 1500, None),
+            None
+        );
         let patch = json!({"metadata": {"annotations": {MTU_ANNOTATION: "1450"}}});
         assert_eq!(
-            annotation_patch(&n, NetworkMode::HostGw, 1450, None),
+            annotation_patch(&n, &location, NetworkMode::HostGw, 1450, None),
             Some(patch)
         );
     }

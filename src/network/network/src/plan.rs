@@ -9,9 +9,11 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::{KernelRoute, Mac, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey};
+use kontiki_reconcile::sites::{self, Location};
 
 use crate::mode::NodeTransport;
 use crate::node_view::NetworkNode;
+use crate::paths::{Path, Paths};
 use crate::routing_state::{
     KONTIKI_ROUTE_PROTOCOL, POD_TO_NODE_ROUTE_TABLE, RULE_PRIORITY, RoutingState, TUNNEL_PORT,
     VXLAN_LINK, WIREGUARD_LINK,
@@ -21,6 +23,8 @@ use kontiki_config::NetworkMode;
 
 /// The VXLAN network identifier.
 const VNI: u32 = 10_244;
+/// Routers forget an idle UDP flow after 30 seconds, some sooner.
+const KEEPALIVE_SECONDS: u16 = 15;
 
 /// The properties of this node that the plan depends on.
 #[derive(Clone, Debug)]
@@ -32,13 +36,39 @@ pub(crate) struct LocalNode<'a> {
     /// The pod range of the cluster.
     pub(crate) cluster_cidr: IpNet,
     pub(crate) underlay: &'a Underlay,
-    /// The source address of the node's tunnel packets, which can be of the other family.
-    pub(crate) tunnel_address: IpAddr,
-    /// The addresses of the masters (control plane nodes).
-    pub(crate) master_addresses: &'a BTreeSet<IpAddr>,
+    /// Where the node is, in the family of tunnel packets, which can be the other one.
+    pub(crate) location: &'a Location,
+    /// Whether the external address is on a link of the node, and not translated.
+    pub(crate) holds_external_address: bool,
+    /// The masters (control plane nodes).
+    pub(crate) masters: &'a [Location],
     pub(crate) mode: NetworkMode,
     /// The MTU of the node's pods.
     pub(crate) mtu_bytes: u32,
+}
+
+impl LocalNode<'_> {
+    /// Whether this node reaches a master at this address. Packets to it never use the pod network,
+    /// because a master that runs no pods is not part of it.
+    fn reaches_master_at(&self, address: IpAddr) -> bool {
+        let mut masters = self.masters.iter();
+        masters.any(|master| master.address_from(self.location) == Some(address))
+    }
+
+    /// Whether the host's own packets to the node at `other` go through the tunnel, as nothing else
+    /// leads to its `address`. That covers Services whose endpoints are in the host network.
+    fn tunnels_host_packets(&self, address: IpAddr, other: &Location, path: Path) -> bool {
+        let is_spread = |location: &Location| *location != Location::at(location.address);
+        let is_master =
+            |location: &Location| self.masters.iter().any(|m| m.address == location.address);
+        // A node's own annotations must not be enough to redirect the packets of other hosts.
+        (is_spread(self.location) || self.masters.iter().any(is_spread))
+            && path.to != Some(other.address)
+            && sites::is_private(address)
+            && !self.underlay.is_on_link(address)
+            // Raft and the connections to the API must not depend on the pod network.
+            && !(is_master(other) && (is_master(self.location) || path.to.is_none()))
+    }
 }
 
 /// The state that connects this node to the pods of all others.
@@ -71,12 +101,28 @@ pub(crate) enum ExclusionReason {
     NoWireGuardKey,
     /// The node has the WireGuard key of an older node at another address.
     DuplicateKey { other: String },
+    /// VXLAN does not pass a NAT without a fixed translation. The field says whether this node is
+    /// behind one.
+    BehindNat { is_local: bool },
+    /// Neither node has a public address, nor has a third.
+    NoRelay,
     /// The two nodes have no common transport.
     NoTransport {
         address: IpAddr,
         mode: NetworkMode,
         local: NetworkMode,
     },
+}
+
+impl ExclusionReason {
+    /// Whether the cause lasts until an administrator changes where this node is, or how it is
+    /// connected.
+    pub(crate) fn is_caused_by_location(&self) -> bool {
+        matches!(
+            self,
+            ExclusionReason::BehindNat { is_local: true } | ExclusionReason::NoRelay
+        )
+    }
 }
 
 impl fmt::Display for ExclusionReason {
@@ -98,7 +144,15 @@ impl fmt::Display for ExclusionReason {
             ),
             ExclusionReason::SameAddressAsLocalNode(ip) => write!(
                 f,
-                "it has this node's address {ip}; if it is an earlier name of this machine, delete the Node"
+                "it has this node's address {ip}; if it is an earlier name of this machine, delete the Node, and otherwise give one of the two another address"
+            ),
+            ExclusionReason::BehindNat { is_local } => write!(
+                f,
+                "it is in another site, and {} has no public address; set network.mode to wireguard in the ClusterConfig, or node.externalIP if an address leads there",
+                if *is_local { "this node" } else { "it" }
+            ),
+            ExclusionReason::NoRelay => f.write_str(
+                "it is in another site, and no node has a public address; set node.externalIP on a node that both can reach at UDP port 8473",
             ),
             ExclusionReason::NoTransport {
                 address,
@@ -175,7 +229,8 @@ fn exclude_conflicts<'a>(
         let owner = node
             .wireguard_key
             .map(|key| *key_owners.entry(key).or_insert(node));
-        if let Some(owner) = owner.filter(|owner| owner.tunnel_address != node.tunnel_address) {
+        let address = |node: &NetworkNode| node.location.as_ref().map(|l| l.address);
+        if let Some(owner) = owner.filter(|owner| address(owner) != address(node)) {
             let other = owner.name.clone();
             exclude(ExclusionReason::DuplicateKey { other });
             continue;
@@ -209,13 +264,21 @@ pub(crate) fn plan(
     if let Some(reason) = excluded.remove(local.name) {
         return Err(reason);
     }
+    let (paths, tunnel_address) = (
+        Paths::new(local.location, &nodes, local.masters),
+        local.location.address,
+    );
     let mut network_plan = NetworkPlan {
         vxlan: local.mode.has_vxlan().then(|| Vxlan {
             name: VXLAN_LINK.to_owned(),
             vni: VNI,
             port: TUNNEL_PORT,
-            local: local.tunnel_address,
-            mac: vxlan_mac(local.tunnel_address),
+            // With two addresses, the route to each peer has to select the source.
+            local: match local.holds_external_address {
+                true => tunnel_address.family().unspecified(),
+                false => tunnel_address,
+            },
+            mac: vxlan_mac(tunnel_address),
             mtu_bytes: local.mtu_bytes,
         }),
         routing: RoutingState::default(),
@@ -227,9 +290,17 @@ pub(crate) fn plan(
         .routing
         .add_route(unreachable_route(local.cluster_cidr));
     if local.mode != NetworkMode::HostGw {
+        // A relay also forwards the packets of other nodes' pods to the addresses of nodes.
+        let mut locations = nodes.iter().filter_map(|node| node.location.as_ref());
+        let is_relay = paths.relay.is_some_and(|relay| relay.name == local.name)
+            && locations.any(|location| location.site != local.location.site);
         network_plan.routing.rules.push(RoutingRule {
             priority: RULE_PRIORITY,
-            source: local.pod_cidr,
+            source: if is_relay {
+                local.cluster_cidr
+            } else {
+                local.pod_cidr
+            },
             table: POD_TO_NODE_ROUTE_TABLE,
         });
     }
@@ -240,7 +311,7 @@ pub(crate) fn plan(
         .rev()
         .filter(|other| other.name != local.name)
     {
-        if let Err(reason) = network_plan.add_routes_to_node(local, other) {
+        if let Err(reason) = network_plan.add_routes_to_node(local, other, &paths) {
             network_plan
                 .excluded_nodes
                 .insert(other.name.clone(), reason);
@@ -269,92 +340,91 @@ impl NetworkPlan {
         &mut self,
         local: &LocalNode<'_>,
         other: &NetworkNode,
+        paths: &Paths<'_>,
     ) -> Result<(), ExclusionReason> {
         let address = other.address.ok_or(ExclusionReason::NoAddress)?;
-        let tunnel_address = other.tunnel_address.ok_or(ExclusionReason::NoAddress)?;
+        let location = other.location.as_ref().ok_or(ExclusionReason::NoAddress)?;
         if address == local.underlay.address.addr() {
             return Err(ExclusionReason::SameAddressAsLocalNode(address));
         }
-        let mode = other.mode.unwrap_or(local.mode);
-        let transport =
-            NodeTransport::between(local.mode, mode, local.underlay.is_on_link(address));
+        let (mode, path) = (other.mode.unwrap_or(local.mode), paths.to(location));
+        // Two private networks can have the same range.
+        let is_on_link = local.underlay.is_on_link(address) && !path.crosses_sites;
+        let transport = NodeTransport::between(local.mode, mode, is_on_link);
         let transport = transport.ok_or(ExclusionReason::NoTransport {
             address,
             mode,
             local: local.mode,
         })?;
-        // Packets to the address of a master never use the pod network, because a master that runs
-        // no pods is not part of it.
-        let is_master = local.master_addresses.contains(&tunnel_address);
-        let to_pods = KernelRoute {
+        let is_master = local.reaches_master_at(location.address);
+        let mut to_pods = KernelRoute {
             destination: other.pod_cidr,
             mtu_bytes: other.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
             protocol: KONTIKI_ROUTE_PROTOCOL,
             ..KernelRoute::default()
         };
-        match transport {
+        let is_address_tunnelled = match transport {
             NodeTransport::Direct => {
-                self.routing.add_route(KernelRoute {
-                    link: local.underlay.link.clone(),
-                    gateway: Some(address),
-                    ..to_pods
-                });
+                to_pods.link.clone_from(&local.underlay.link);
+                to_pods.gateway = Some(address);
                 if !is_master {
                     self.unencapsulated_node_ips.insert(address);
                 }
+                false
             }
             NodeTransport::Vxlan => {
-                self.add_vxlan_peer(&to_pods, address, tunnel_address, is_master);
+                let is_local = path.back.is_none();
+                let endpoint = path.to.filter(|_| !is_local);
+                let endpoint = endpoint.ok_or(ExclusionReason::BehindNat { is_local })?;
+                self.add_vxlan_peer(&mut to_pods, vxlan_mac(location.address), endpoint);
+                true
             }
             NodeTransport::WireGuard => {
-                let key = other.wireguard_key.ok_or(ExclusionReason::NoWireGuardKey)?;
-                let endpoint = SocketAddr::new(tunnel_address, TUNNEL_PORT);
+                let (key, peer_path) = wireguard_peer(other, path, paths)?;
                 // An allowed IP in the pod range would let the peer use the address of another
-                // node's pod.
-                let node = Some(address).filter(|ip| !local.cluster_cidr.contains(ip));
-                self.add_wireguard_peer(&to_pods, key, endpoint, node, is_master);
+                // node's pod. The kernel assigns an allowed IP to one peer only.
+                let is_allowed =
+                    !local.cluster_cidr.contains(&address) && self.encrypted_nodes.insert(address);
+                let peer = self.routing.peers.entry(key).or_default();
+                peer.endpoint = peer_path.to.map(|ip| SocketAddr::new(ip, TUNNEL_PORT));
+                peer.keepalive_seconds = if peer_path.crosses_sites {
+                    KEEPALIVE_SECONDS
+                } else {
+                    0
+                };
+                peer.allowed_ips.insert(other.pod_cidr);
+                peer.allowed_ips
+                    .extend(is_allowed.then(|| IpNet::from(address)));
+                WIREGUARD_LINK.clone_into(&mut to_pods.link);
+                is_allowed
             }
-        }
-        Ok(())
-    }
-
-    /// Adds a WireGuard peer with the routes to its pods and to its address `node`.
-    fn add_wireguard_peer(
-        &mut self,
-        to_pods: &KernelRoute,
-        key: WireGuardPublicKey,
-        endpoint: SocketAddr,
-        node: Option<IpAddr>,
-        is_master: bool,
-    ) {
-        let to_pods = KernelRoute {
-            link: WIREGUARD_LINK.to_owned(),
-            ..to_pods.clone()
         };
-        // The kernel assigns an allowed IP to one peer only.
-        let node = node
-            .filter(|ip| self.encrypted_nodes.insert(*ip))
-            .map(IpNet::from);
-        let peer = self.routing.peers.entry(key).or_default();
-        peer.endpoint = Some(endpoint);
-        peer.allowed_ips.insert(to_pods.destination);
-        peer.allowed_ips.extend(node);
-        if let Some(destination) = node.filter(|_| !is_master) {
-            self.routing.add_route(KernelRoute {
-                destination,
-                table: POD_TO_NODE_ROUTE_TABLE,
+        if is_address_tunnelled && !is_master {
+            // Packets from pods to the node itself are encapsulated too, because the network may
+            // drop packets from pod addresses.
+            let to_node = KernelRoute {
+                destination: address.into(),
                 ..to_pods.clone()
+            };
+            if local.tunnels_host_packets(address, location, path) {
+                self.routing.add_route(to_node.clone());
+            }
+            self.routing.add_route(KernelRoute {
+                table: POD_TO_NODE_ROUTE_TABLE,
+                ..to_node
             });
         }
         self.routing.add_route(to_pods);
+        Ok(())
     }
 
     /// Rejects packets from pods to the address of a worker without a tunnel, which would otherwise
     /// be sent unencrypted.
     fn reject_unencrypted(&mut self, local: &LocalNode<'_>, node: &NetworkNode) {
         let is_master = node
-            .tunnel_address
-            .is_some_and(|ip| local.master_addresses.contains(&ip));
+            .location
+            .as_ref()
+            .is_some_and(|l| local.reaches_master_at(l.address));
         let Some(address) = node
             .address
             .filter(|ip| !is_master && !local.cluster_cidr.contains(ip))
@@ -371,34 +441,30 @@ impl NetworkPlan {
             .or_insert(route);
     }
 
-    fn add_vxlan_peer(
-        &mut self,
-        to_pods: &KernelRoute,
-        node: IpAddr,
-        tunnel_address: IpAddr,
-        is_master: bool,
-    ) {
-        let mac = vxlan_mac(tunnel_address);
+    /// Adds the entries for a node, and makes the route to its pods use them.
+    fn add_vxlan_peer(&mut self, to_pods: &mut KernelRoute, mac: Mac, endpoint: IpAddr) {
         let gateway = next_hop(to_pods.destination, mac);
         self.routing.neighbours.insert(gateway, mac);
-        self.routing.fdb.insert(mac, tunnel_address);
-        let to_pods = KernelRoute {
-            link: VXLAN_LINK.to_owned(),
-            gateway: Some(gateway),
-            onlink: gateway.is_ipv4(),
-            ..to_pods.clone()
-        };
-        if !is_master {
-            // Packets from pods to the node itself are encapsulated too, because the network may
-            // drop packets from pod addresses.
-            self.routing.add_route(KernelRoute {
-                destination: node.into(),
-                table: POD_TO_NODE_ROUTE_TABLE,
-                ..to_pods.clone()
-            });
-        }
-        self.routing.add_route(to_pods);
+        self.routing.fdb.insert(mac, endpoint);
+        VXLAN_LINK.clone_into(&mut to_pods.link);
+        to_pods.gateway = Some(gateway);
+        to_pods.onlink = gateway.is_ipv4();
     }
+}
+
+/// The key of the peer that takes the packets for a node, and the path to that peer.
+fn wireguard_peer(
+    node: &NetworkNode,
+    path: Path,
+    paths: &Paths<'_>,
+) -> Result<(WireGuardPublicKey, Path), ExclusionReason> {
+    let key = node.wireguard_key.ok_or(ExclusionReason::NoWireGuardKey)?;
+    if !path.needs_relay() {
+        return Ok((key, path));
+    }
+    let relay =
+        |relay: &NetworkNode| Some((relay.wireguard_key?, paths.to(relay.location.as_ref()?)));
+    paths.relay.and_then(relay).ok_or(ExclusionReason::NoRelay)
 }
 
 #[cfg(test)]

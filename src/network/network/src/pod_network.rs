@@ -12,6 +12,7 @@ use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks
 use kontiki_host::{HostNetwork, WireGuard, WireGuardPrivateKey, WireGuardPublicKey, nft};
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::events::ObjectRef;
+use kontiki_reconcile::sites::{self, Location};
 use kontiki_reconcile::views::{EndpointSliceView, PeerNodeView};
 use kontiki_reconcile::{
     Api, Client, EventRecorder, Informer, InformerEvent, NodeField, NodePatcher, PatchKind,
@@ -39,6 +40,12 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const NOT_READY: NodeField = NodeField::Condition {
     kind: "PodNetworkNotReady",
     reason: kontiki_reconcile::COMPONENT_FAILED,
+};
+/// The condition of a Node whose site keeps it from other nodes or from masters.
+pub const PARTITIONED_CONDITION: &str = "PodNetworkPartitioned";
+const PARTITIONED: NodeField = NodeField::Condition {
+    kind: PARTITIONED_CONDITION,
+    reason: "NoPath",
 };
 
 /// Whether the pod network is ready.
@@ -103,6 +110,7 @@ impl PodNetwork {
         let clock = Arc::new(SystemClock);
         let name = config.node_name.clone();
         let recorder = EventRecorder::start(tasks, client.clone(), "kontiki-network", name, clock);
+        let partitioned = NodePatcher::start(PARTITIONED, api, &config.node_name, tasks);
         let initial = NetworkStatus::NotReady("the node has no pod range yet".into());
         let (status, receiver) = watch::channel(initial);
         let (status, token, host) = (Arc::new(status), tasks.token().clone(), host.clone());
@@ -117,6 +125,7 @@ impl PodNetwork {
                 masters: masters.clone(),
                 changed: changed.clone(),
                 status: status.clone(),
+                partitioned: partitioned.clone(),
                 nft_commands: BTreeMap::new(),
                 watched_links: None,
                 bridge_index: None,
@@ -175,6 +184,7 @@ struct PodNetworkReconciler {
     masters: Informer<EndpointSliceView>,
     changed: Arc<Notify>,
     status: Arc<watch::Sender<NetworkStatus>>,
+    partitioned: NodePatcher,
     /// The commands of the last update of each nftables table.
     nft_commands: BTreeMap<IpFamily, (String, nft::WrittenTable)>,
     /// The indexes of the bridge, the tunnel and the underlays; `None` while the network is not
@@ -340,9 +350,17 @@ impl PodNetworkReconciler {
             // WireGuard authenticates its peers, which may be behind NAT.
             let peers = matches!(tunnel, Some(TunnelLink::Vxlan(_))).then(|| {
                 let nodes = self.nodes.list();
+                // With a cloud controller, the status may lack the external address.
+                let external = |node: &PeerNodeView| {
+                    let text = node
+                        .metadata
+                        .annotations
+                        .get(sites::EXTERNAL_ADDRESS_ANNOTATION)?;
+                    family.family().parse_in_family(text)
+                };
                 nodes
                     .iter()
-                    .flat_map(|node| node.addresses(family.family()))
+                    .flat_map(|node| node.addresses(family.family()).chain(external(node)))
                     .collect()
             });
             let commands = masquerade::commands(
@@ -368,6 +386,7 @@ impl PodNetworkReconciler {
         cni::write(&config.cni_conf_dir, &network)?;
         self.watched_links = Some(watched);
         self.set_status(NetworkStatus::Ready(pod_cidr));
+        self.partitioned.set(self.partition(&excluded));
         self.log_excluded(excluded);
         if let Err(e) = &connected {
             tracing::warn!(error = error_chain(e), "not all nodes can be reached");
@@ -387,28 +406,55 @@ impl PodNetworkReconciler {
         let config = &self.config;
         let routes = self.host.links.routes(family.family()).await?;
         check_no_foreign_routes(family.cluster_cidr, &config.bridge, &routes)?;
-        let tunnel_address = config.families.primary().node_ip;
-        let (nodes, masters) = (self.nodes.list(), self.masters.list());
+        let (nodes, tunnel_family) = (self.nodes.list(), config.families.primary().family());
+        let holds_external_address = match config.location.external_address {
+            Some(ip) => self
+                .host
+                .links
+                .addresses()
+                .await?
+                .iter()
+                .any(|(_, net)| net.addr() == ip),
+            None => false,
+        };
         let nodes = nodes
             .iter()
-            .filter_map(|n| node_view::network_node(n, family.family(), tunnel_address.family()));
+            .filter_map(|n| node_view::network_node(n, family.family(), tunnel_family));
         let nodes: Vec<NetworkNode> = nodes.collect();
         let local = LocalNode {
             name: &config.node_name,
             pod_cidr,
             cluster_cidr: family.cluster_cidr,
             underlay,
-            tunnel_address,
-            master_addresses: &masters
-                .iter()
-                .flat_map(|m| &m.endpoints)
-                .flat_map(|e| &e.addresses)
-                .filter_map(|a| a.parse().ok())
-                .collect(),
+            location: &config.location,
+            holds_external_address,
+            masters: &self.master_locations(),
             mode: config.mode,
             mtu_bytes,
         };
         plan::plan(&local, &nodes).map_err(|e| NetworkError::Refused(e.to_string()))
+    }
+
+    fn master_locations(&self) -> Vec<Location> {
+        let slices = self.masters.list();
+        let masters = slices.iter().flat_map(|slice| sites::masters(slice));
+        masters.map(|(_, location)| location).collect()
+    }
+
+    /// What this node cannot reach from its site, with the remedy.
+    fn partition(&self, excluded: &ExcludedNodes) -> Option<String> {
+        let mut nodes = excluded
+            .iter()
+            .filter(|(_, reason)| reason.is_caused_by_location());
+        if let Some(((node, _), reason)) = nodes.next() {
+            return Some(format!("the pods of {node} cannot be reached: {reason}"));
+        }
+        let mut masters = self.master_locations().into_iter();
+        let master = masters.find(|m| m.address_from(&self.config.location).is_none())?;
+        Some(format!(
+            "the master at {} is in another site and has no public address, so it cannot serve logs, exec or webhooks of this node's pods; set its node.externalIP",
+            master.address
+        ))
     }
 
     async fn ensure_masquerade_table(
@@ -441,15 +487,20 @@ impl PodNetworkReconciler {
         self.excluded_nodes = excluded;
     }
 
-    /// Publishes mode, MTU and public key of this node as annotations. Returns false on failure.
+    /// Publishes location, mode, MTU and public key of this node. Returns false on failure.
     async fn annotate_node(
         &self,
         node: &PeerNodeView,
         mtu_bytes: u32,
         key: Option<WireGuardPublicKey>,
     ) -> bool {
-        let Some(patch) = node_view::annotation_patch(node, self.config.mode, mtu_bytes, key)
-        else {
+        let Some(patch) = node_view::annotation_patch(
+            node,
+            &self.config.location,
+            self.config.mode,
+            mtu_bytes,
+            key,
+        ) else {
             return true;
         };
         let name = ("", &*self.config.node_name);

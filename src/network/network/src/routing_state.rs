@@ -89,6 +89,7 @@ impl RoutingState {
         for (key, peer) in other.peers {
             let merged = self.peers.entry(key).or_default();
             merged.endpoint = peer.endpoint;
+            merged.keepalive_seconds = peer.keepalive_seconds;
             merged.allowed_ips.extend(peer.allowed_ips);
         }
     }
@@ -128,7 +129,14 @@ impl RoutingState {
         changes.extend(forward.map(|(mac, to)| RoutingChange::SetFdbEntry(mac, to)));
         let neighbours = missing_or_changed(&desired.neighbours, &self.neighbours);
         changes.extend(neighbours.map(|(ip, mac)| RoutingChange::AddNeighbour(ip, mac)));
-        let peers = missing_or_changed(&desired.peers, &self.peers);
+        let mut current_peers = self.peers.clone();
+        for (key, peer) in &mut current_peers {
+            // The kernel learns the endpoint of a peer behind a NAT from its packets.
+            if desired.peers.get(key).is_some_and(|p| p.endpoint.is_none()) {
+                peer.endpoint = None;
+            }
+        }
+        let peers = missing_or_changed(&desired.peers, &current_peers);
         changes.extend(peers.map(|(key, peer)| RoutingChange::SetPeer(key, peer)));
         let routes = missing_or_changed(&desired.routes, &self.routes);
         changes.extend(routes.map(|(_, r)| RoutingChange::SetRoute(r)));
@@ -233,7 +241,7 @@ mod tests {
             first_node_routing(&{
                 let mut moved = cluster_nodes(4);
                 moved[2].address = Some([203, 0, 113, 77].into());
-                moved[2].tunnel_address = moved[2].address;
+                moved[2].location = moved[2].address.map(kontiki_reconcile::sites::Location::at);
                 moved
             }),
         ];

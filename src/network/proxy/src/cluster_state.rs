@@ -116,7 +116,7 @@ fn on_slice_event(recorder: &ChangeRecorder, event: &InformerEvent<EndpointSlice
 
 /// The choice of endpoints depends on the node's zone, and whether the node announces the addresses
 /// of LoadBalancer Services to the network depends on its exclusion from load balancers. A change
-/// of either affects all Services.
+/// of either, or of the node's addresses, affects all Services.
 fn on_node_event(
     recorder: &ChangeRecorder,
     services: &Informer<ServiceView>,
@@ -137,6 +137,7 @@ fn on_node_event(
         (
             n.metadata.labels.get(ZONE_LABEL).cloned(),
             n.is_excluded_from_load_balancers(),
+            n.status.addresses.clone(),
         )
     };
     if event.changes(topology) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 use kontiki_config::ProxyMode;
+use kontiki_reconcile::sites::Location;
 
 use crate::bgp::BgpConfig;
 use crate::service_interface::LocalVip;
@@ -46,6 +47,8 @@ pub struct ProxyConfig {
     pub node_name: String,
     /// The families of the cluster.
     pub families: DualStack<ProxyFamily>,
+    /// Where the node is, which selects the addresses of the masters.
+    pub location: Location,
     /// Service addresses that the node itself listens on, such as the cluster DNS address.
     pub local_vips: Vec<LocalVip>,
     /// TCP ports of the node's own components, such as the kubelet. Services cannot use them on
@@ -72,6 +75,7 @@ impl ProxyConfig {
         ProxyConfig {
             node_name: node_name.into(),
             families,
+            location: Location::at(families.primary().node_ip),
             local_vips: Vec::new(),
             node_component_ports: Vec::new(),
             allows_metadata_access: false,

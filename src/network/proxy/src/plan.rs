@@ -41,6 +41,8 @@ pub struct NodeTopology {
     pub is_excluded_from_load_balancers: bool,
     /// The addresses of the masters, on which no Service gets the ports of their components.
     pub master_ips: Vec<IpAddr>,
+    /// The node's external address, and the address that a NAT translates it to.
+    pub translated_address: Option<(IpAddr, IpAddr)>,
 }
 
 /// Whether an address stands for the node itself or for a whole network, or is an IPv4 address in

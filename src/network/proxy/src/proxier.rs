@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::NodeAddressType;
 use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_base::budget::NamespaceBudgets;
 use kontiki_base::{Backoff, error_chain};
 use kontiki_host::{HostNetwork, nft};
+use kontiki_reconcile::sites;
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -36,6 +38,8 @@ use crate::service_name::ServiceName;
 use crate::stale_flows;
 use crate::views::ServiceView;
 
+/// The Service whose endpoints are the masters.
+const API_SERVICE: &str = "default/kubernetes";
 /// How often to check that no other program has removed links, or single virtual services.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often to check whether connections to removed endpoints have closed.
@@ -137,18 +141,25 @@ impl Proxier {
         let is_excluded = node
             .as_ref()
             .is_some_and(|n| n.is_excluded_from_load_balancers());
-        let zone = node.and_then(|n| n.metadata.labels.get(ZONE_LABEL).cloned());
-        let masters = self.state.slices.of_service("default/kubernetes");
-        let masters = masters
-            .iter()
-            .flat_map(|slice| &slice.endpoints)
-            .flat_map(|e| &e.addresses);
-        let master_ips: Vec<IpAddr> = masters.filter_map(|ip| ip.parse().ok()).collect();
+        let zone = node
+            .as_ref()
+            .and_then(|n| n.metadata.labels.get(ZONE_LABEL).cloned());
+        let masters = self.state.slices.of_service(API_SERVICE);
+        let masters = masters.iter().flat_map(|slice| sites::masters(slice));
+        let master_ips =
+            masters.flat_map(|(_, master)| [Some(master.address), master.external_address]);
+        let master_ips: Vec<IpAddr> = master_ips.flatten().collect();
+        let translated_address = |family| {
+            let node = node.as_ref()?;
+            let external = node.address(NodeAddressType::ExternalIP, family);
+            external.zip(node.address(NodeAddressType::InternalIP, family))
+        };
         let topology = |family_state: &FamilyState| NodeTopology {
             node_name: self.config.node_name.clone(),
             zone: zone.clone(),
             is_excluded_from_load_balancers: is_excluded,
             master_ips: master_ips.clone(),
+            translated_address: translated_address(family_state.family()),
             uses_bgp: self.config.uses_bgp(family_state.family()),
             service_cidr: family_state.service_range.cidr,
         };
@@ -203,7 +214,13 @@ impl Proxier {
     ) -> BTreeMap<Arc<ServiceName>, Option<(Arc<ServiceView>, SizedService)>> {
         let read = |name: &Arc<ServiceName>| {
             let service = self.state.services.get(&name.namespace, &name.name);
-            let slices = self.state.slices.of_service(&name.to_string());
+            let key = name.to_string();
+            let mut slices = self.state.slices.of_service(&key);
+            if key == API_SERVICE {
+                for slice in &mut slices {
+                    *slice = Arc::new(sites::masters_seen_from(slice, &self.config.location));
+                }
+            }
             let sized = service.map(|s| (s.clone(), SizedService::new(&s, slices)));
             (name.clone(), sized)
         };

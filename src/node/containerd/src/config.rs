@@ -5,6 +5,8 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use crate::handlers::{self, Handlers, RUNC};
+
 /// Paths and options of the containerd that this node runs.
 #[derive(Clone, Debug)]
 pub struct ContainerdConfig {
@@ -29,6 +31,10 @@ pub struct ContainerdConfig {
     pub registries_dir: PathBuf,
     /// The containerd binary.
     pub binary: PathBuf,
+    /// The runtimes other than the runc in the `PATH`.
+    pub handlers: Handlers,
+    /// The runtime of pods without a RuntimeClass.
+    pub default_handler: String,
     /// The parent of containerd's own cgroup; empty to stay in the cgroup of the calling process.
     pub cgroup_parent: String,
     /// Whether the network namespaces of pods are in `/var/run/netns`, where add-ons such as Multus
@@ -53,6 +59,8 @@ impl ContainerdConfig {
             registries_dir: PathBuf::from("/etc/kontiki/registries"),
             binary: find_program("containerd", &std::env::var_os("PATH").unwrap_or_default())
                 .unwrap_or_else(|| PathBuf::from("/usr/bin/containerd")),
+            handlers: Handlers::new(),
+            default_handler: RUNC.to_owned(),
             cgroup_parent: String::new(),
             uses_host_netns_dir: false,
             is_externally_managed: false,
@@ -67,6 +75,36 @@ impl ContainerdConfig {
     /// The directory that has a file for each imported name, with the image's name and digest.
     pub fn imports_dir(&self) -> PathBuf {
         self.root_dir.with_file_name("imported-images")
+    }
+
+    /// Checks that the runtimes exist.
+    ///
+    /// # Errors
+    /// The message names the setting to change.
+    pub fn check_handlers(&self) -> Result<(), String> {
+        if let Some((name, file)) = self
+            .handlers
+            .iter()
+            .find(|(_, f)| !handlers::is_executable(f))
+        {
+            return Err(format!(
+                "the runtime {name} is missing, as {} is not an executable file; install it, or remove it from runtime.handlers",
+                file.display()
+            ));
+        }
+        let name = &self.default_handler;
+        if name == RUNC || self.handlers.contains_key(name) {
+            return Ok(());
+        }
+        let known = Vec::from_iter(
+            [RUNC]
+                .into_iter()
+                .chain(self.handlers.keys().map(String::as_str)),
+        );
+        Err(format!(
+            "runtime.defaultHandler is {name}, and this machine has only {}; install it, or name its binary in runtime.handlers",
+            known.join(", ")
+        ))
     }
 
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the
@@ -214,9 +252,16 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
         "snapshotter = {}",
         toml_string(Path::new(snapshotter))
     ));
-    line("default_runtime_name = \"runc\"".into());
-    line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc]\nruntime_type = \"io.containerd.runc.v2\"".into());
-    line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc.options]\nSystemdCgroup = false".into());
+    line(format!(
+        "default_runtime_name = {}",
+        toml_string(Path::new(&config.default_handler))
+    ));
+    if !config.handlers.contains_key(RUNC) {
+        line(handlers::toml(RUNC, None));
+    }
+    for (name, binary) in &config.handlers {
+        line(handlers::toml(name, Some(binary)));
+    }
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".cni]".into());
     line(format!(
         "bin_dir = {}\nconf_dir = {}",

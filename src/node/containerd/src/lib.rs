@@ -8,6 +8,7 @@
 //! on pods or on the Kubernetes API.
 
 pub mod config;
+pub mod handlers;
 pub mod images;
 pub mod pause;
 pub mod supervisor;

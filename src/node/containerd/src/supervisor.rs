@@ -42,6 +42,9 @@ pub enum Error {
         /// The Debian package that contains it.
         package: &'static str,
     },
+    /// A runtime of the settings is not installed.
+    #[error("{0}")]
+    HandlerMissing(String),
     /// A file or directory could not be created or written.
     #[error("cannot write {}", path.display())]
     Write {
@@ -195,7 +198,7 @@ fn check_binaries(config: &ContainerdConfig) -> Result<(), Error> {
             package: "runc",
         });
     }
-    Ok(())
+    config.check_handlers().map_err(Error::HandlerMissing)
 }
 
 fn create_dir(dir: &Path) -> Result<(), Error> {

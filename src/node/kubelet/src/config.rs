@@ -28,6 +28,8 @@ pub struct KubeletConfig {
     pub node_ip: IpAddr,
     /// The node's address in the other IP family, on a dual-stack node.
     pub secondary_node_ip: Option<IpAddr>,
+    /// The public addresses that lead to the node.
+    pub external_ips: Vec<IpAddr>,
     /// Labels of the node, in addition to those that every node has.
     pub node_labels: Vec<(String, String)>,
     /// Annotations with which the node is registered.
@@ -113,6 +115,7 @@ impl KubeletConfig {
             node_name: node_name.into(),
             node_ip,
             secondary_node_ip: None,
+            external_ips: Vec::new(),
             node_labels: Vec::new(),
             node_annotations: Vec::new(),
             node_taints: Vec::new(),

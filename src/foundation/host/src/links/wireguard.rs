@@ -62,6 +62,8 @@ pub struct WireGuardPeer {
     /// Packets to these addresses are sent to the peer, and only packets from them are accepted
     /// from it. A range belongs to one peer.
     pub allowed_ips: BTreeSet<IpNet>,
+    /// The longest silence towards the peer, which keeps a NAT or firewall open; 0 for no limit.
+    pub keepalive_seconds: u16,
 }
 
 /// The WireGuard links of the host. All `ensure` and `remove` methods are idempotent.
@@ -80,7 +82,7 @@ pub trait WireGuards: Send + Sync + 'static {
         link: &str,
     ) -> Result<BTreeMap<WireGuardPublicKey, WireGuardPeer>, LinkError>;
 
-    /// Adds a peer, or replaces its endpoint and allowed IPs.
+    /// Adds a peer, or replaces its settings. Without an endpoint, it keeps the one that it has.
     async fn ensure_peer(
         &self,
         link: &str,

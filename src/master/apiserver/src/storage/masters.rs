@@ -24,6 +24,7 @@ use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::discovery_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
+use kontiki_reconcile::sites::{LOCATIONS_ANNOTATION, Location};
 use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, Informer, PatchKind, Selection, SharedInformerFactory,
 };
@@ -190,19 +191,29 @@ async fn reconcile(
     // A slice has one family of addresses, and one list of ports for all of them.
     let fits_slice = |a: &&SocketAddr| a.is_ipv4() == first.is_ipv4() && a.port() == first.port();
     let addresses: Vec<SocketAddr> = plan.reachable.iter().filter(fits_slice).copied().collect();
-    if addresses.iter().copied().collect::<BTreeSet<_>>() != published {
+    let published_locations = slice
+        .as_ref()
+        .and_then(|s| s.metadata.annotations.get(LOCATIONS_ANNOTATION));
+    // The addresses of an earlier list stay while no master has a Lease.
+    let locations = match registered.is_empty() {
+        true => published_locations.cloned(),
+        false => locations_annotation(&leases),
+    };
+    if addresses.iter().copied().collect::<BTreeSet<_>>() != published
+        || locations.as_ref() != published_locations
+    {
         // Done before the slice is written, because the old slice shows which addresses were
         // masters.
         let removed = published.iter().filter(|a| !addresses.contains(a));
         update_cluster_info(client, removed, first).await?;
         let existing = slice.as_deref().map(|s| &s.metadata);
-        let response = create_or_update(
-            client,
-            known::endpointslices(),
-            existing,
-            kubernetes_endpoint_slice(&addresses),
-        )
-        .await?;
+        let mut body = kubernetes_endpoint_slice(&addresses);
+        if let Some(text) = locations {
+            metadata_mut(&mut body)
+                .annotations()
+                .insert(LOCATIONS_ANNOTATION, text);
+        }
+        let response = create_or_update(client, known::endpointslices(), existing, body).await?;
         cached.slices.cache_write_response(&response);
         let address_texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tracing::info!(
@@ -268,6 +279,18 @@ fn master_from_lease(lease: &IdentityLease) -> Option<RegisteredMaster> {
             .and_then(|id| u64::from_str_radix(id, 16).ok()),
         address: annotations.get(ADDRESS_ANNOTATION)?.parse().ok()?,
     })
+}
+
+/// The locations of the masters that have a site or an external address; `None` if there is none.
+fn locations_annotation(leases: &[Arc<IdentityLease>]) -> Option<String> {
+    let location = |lease: &Arc<IdentityLease>| {
+        let address = master_from_lease(lease)?.address.ip();
+        let location = Location::annotated(address, &lease.metadata.annotations);
+        (location != Location::at(address)).then_some(location)
+    };
+    let mut locations = Vec::from_iter(leases.iter().filter_map(location));
+    locations.sort_by_key(|location| location.address);
+    (!locations.is_empty()).then(|| json!(locations).to_string())
 }
 
 /// The addresses in an EndpointSlice.

@@ -87,6 +87,8 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         name: format!("master-{n}"),
         member_id: Some(n),
         address: format!("10.0.0.{n}:6443").parse().expect("an address"),
+        external_address: None,
+        site: None,
     };
     let c = in_process_client(&a);
     let contacts = Arc::new(FakeMembers(Mutex::new(

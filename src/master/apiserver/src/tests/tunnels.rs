@@ -74,7 +74,8 @@ impl TestApiServer {
         });
         let remote = RestClient::new(&config).expect("a configuration");
         let api: Arc<dyn Api> = Arc::new(remote.clone());
-        remote.maintain_tunnels(&api, is_allowed_address, tasks);
+        let location = kontiki_reconcile::sites::Location::at(POD_IP);
+        remote.maintain_tunnels(&api, location, is_allowed_address, tasks);
         let closed_port_path = "/api/v1/namespaces/default/pods/web:1/proxy/";
         let opened = async {
             // Without a tunnel the server refuses local addresses.

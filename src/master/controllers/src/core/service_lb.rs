@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
-use kontiki_api::core_v1::{NodeAddressType, ServiceType};
+use kontiki_api::core_v1::ServiceType;
 use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
 use kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION;
 use kontiki_base::{DualStack, IpFamily};
@@ -170,14 +170,7 @@ fn ingress_node(node: &NodeView) -> Option<IngressNode> {
     if !node.is_ready() || node.is_excluded_from_load_balancers() || node.metadata.is_deleting() {
         return None;
     }
-    let address = |family: IpFamily| {
-        [NodeAddressType::ExternalIP, NodeAddressType::InternalIP]
-            .into_iter()
-            .find_map(|kind| {
-                let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
-                all.find_map(|a| family.parse_in_family(&a.address))
-            })
-    };
+    let address = |family| node.client_address(family);
     Some(IngressNode {
         name: node.metadata.name.clone(),
         addresses: DualStack::first_of_each_family(IpFamily::ALL.into_iter().filter_map(address))?,
@@ -212,7 +205,18 @@ impl Reconciler<ControllerKey> for ServiceLbController {
                 node_ports: self.config.node_ports,
                 used_ports: nodes.iter().flat_map(|n| used_ports(n)).collect(),
             };
-            plan::plan(&service, &self.nodes_with_endpoints(key), &cluster)
+            let mut plan = plan::plan(&service, &self.nodes_with_endpoints(key), &cluster);
+            if self.config.pool.is_none() {
+                let is_listed = |node: &&NodeView| {
+                    ingress_node(node).is_some_and(|n| {
+                        n.addresses.into_iter().any(|ip| plan.ingress.contains(&ip))
+                    })
+                };
+                let listed = Vec::from_iter(nodes.iter().map(|node| &**node).filter(is_listed));
+                let is_published = kontiki_reconcile::sites::is_published(listed.into_iter());
+                plan.ingress.retain(|ip| is_published(*ip));
+            }
+            plan
         } else if service.spec.kind == ServiceType::LoadBalancer {
             // The `loadBalancerClass` belongs to another controller.
             return Ok(Action::AwaitChange);

@@ -70,9 +70,17 @@ impl GatewayAddresses {
             .flat_map(|s| granted(s))
             .collect();
         let nodes = self.nodes.list();
-        let nodes = nodes.iter().filter(|node| serves(node, class));
+        let nodes = nodes
+            .iter()
+            .map(|node| &**node)
+            .filter(|node| serves(node, class));
+        let serving = nodes
+            .clone()
+            .filter(|node| !addresses_with_served_ports(node).is_empty());
+        let is_published = kontiki_reconcile::sites::is_published(serving);
         let mut all: Vec<_> = nodes
-            .flat_map(|node| addresses_with_served_ports(node))
+            .flat_map(addresses_with_served_ports)
+            .filter(|address| is_published(address.ip))
             .collect();
         for NodeGatewayAddress { ip, ports, .. } in &mut all {
             ports.retain(|port| !taken.contains(&(*ip, port.number)));

@@ -17,7 +17,8 @@ pub(crate) fn cluster_nodes(count: u8) -> Vec<NetworkNode> {
         creation_timestamp: format!("2026-01-01T00:00:{n:02}Z"),
         pod_cidr: IpNet::new_assert([10, 244, n, 0].into(), 24),
         address: Some(address(n)),
-        tunnel_address: Some(address(n)),
+        location: Some(Location::at(address(n))),
+        is_unreachable: false,
         mode: None,
         mtu_bytes: None,
         wireguard_key: None,
@@ -44,8 +45,9 @@ fn plan_with_masters(
         pod_cidr: nodes[0].pod_cidr,
         cluster_cidr: "10.244.0.0/16".parse().expect("valid"),
         underlay: &underlay,
-        tunnel_address: underlay.address.addr(),
-        master_addresses: &masters.iter().copied().collect(),
+        location: &Location::at(underlay.address.addr()),
+        holds_external_address: false,
+        masters: &Vec::from_iter(masters.iter().copied().map(Location::at)),
         mode,
         mtu_bytes: 1450,
     };
@@ -189,7 +191,7 @@ fn a_replaced_machine_is_reached_and_a_duplicate_address_is_not() {
     let before = first_node_routing(&cluster_nodes(2));
     let mut nodes = cluster_nodes(2);
     nodes[1].address = Some([198, 51, 100, 99].into());
-    nodes[1].tunnel_address = nodes[1].address;
+    nodes[1].location = nodes[1].address.map(Location::at);
     let after = first_node_routing(&nodes);
     assert_ne!(before.fdb, after.fdb);
     nodes[1].address = None;
@@ -301,7 +303,7 @@ fn keys_and_addresses_belong_to_one_peer() {
     // n3 is a copy of the machine n2, n5 has replaced the machine n4, and n6 claims the address of
     // a pod.
     nodes[2].wireguard_key = nodes[1].wireguard_key;
-    (nodes[4].address, nodes[4].tunnel_address) = (nodes[3].address, nodes[3].tunnel_address);
+    (nodes[4].address, nodes[4].location) = (nodes[3].address, nodes[3].location.clone());
     nodes[5].address = Some([10, 244, 2, 7].into());
     let plan = plan_in_mode(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
     assert_eq!(

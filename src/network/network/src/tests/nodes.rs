@@ -4,6 +4,7 @@
 // Tests that pods cannot send encapsulated packets to a node's tunnel.
 mod in_vm;
 mod injection;
+mod sites;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -61,26 +62,29 @@ const NODES: [([u8; 4], &str); 3] = [
     ([198, 51, 100, 3], "10.244.3.0/24"),
 ];
 
+/// A router with a bridge of each of these names and addresses.
+fn new_router(links: &[(&str, impl std::fmt::Display)]) -> NetworkNamespace {
+    let router = NetworkNamespace::new("router");
+    for (link, address) in links {
+        router.ip(&format!("link add {link} type bridge"));
+        router.ip(&format!("addr add {address} dev {link}"));
+        router.ip(&format!("link set {link} up"));
+    }
+    router.run_inside(|| {
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a setting");
+        // The router's rules must not apply to packets that it only bridges.
+        std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "0").expect("a setting");
+    });
+    router
+}
+
 impl TestCluster {
     fn new(mode: NetworkMode, count: usize) -> TestCluster {
         let dir = tempfile::tempdir().expect("a directory");
-        let (api, router) = (FakeApi::default(), NetworkNamespace::new("router"));
-        router.run_inside(|| {
-            // The router's rules must not apply to packets that it only bridges.
-            for (name, value) in [
-                ("ipv4/ip_forward", "1"),
-                ("bridge/bridge-nf-call-iptables", "0"),
-            ] {
-                std::fs::write(format!("/proc/sys/net/{name}"), value).expect("a setting");
-            }
-        });
+        let links = [("near", "192.0.2.254/24"), ("far", "198.51.100.254/24")];
+        let (api, router) = (FakeApi::default(), new_router(&links));
         for rule in ROUTER_RULES {
             router.nft(rule);
-        }
-        for (link, address) in [("near", "192.0.2.254/24"), ("far", "198.51.100.254/24")] {
-            router.ip(&format!("link add {link} type bridge"));
-            router.ip(&format!("addr add {address} dev {link}"));
-            router.ip(&format!("link set {link} up"));
         }
         let mut nodes = Vec::new();
         for (i, (address, range)) in NODES.iter().take(count).enumerate() {

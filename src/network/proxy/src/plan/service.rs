@@ -88,7 +88,7 @@ pub fn plan_service(
             port,
             protocol,
             endpoints: &endpoints,
-            master_ips: &node.master_ips,
+            node,
         };
         // Only the first Service range is local on all nodes, as IPVS requires. Cluster IPs of
         // other ServiceCIDRs are treated like external IPs.
@@ -136,7 +136,7 @@ struct PortRoutes<'a> {
     port: &'a ServicePort,
     protocol: Protocol,
     endpoints: &'a CategorizedEndpoints,
-    master_ips: &'a [IpAddr],
+    node: &'a NodeTopology,
 }
 
 impl PortRoutes<'_> {
@@ -220,9 +220,17 @@ impl PortRoutes<'_> {
             route.source_ranges =
                 parse_source_ranges(self.family, &spec.load_balancer_source_ranges);
             let route = Arc::new(route);
-            let ips = load_balancer_ips(self.family, self.service);
+            let mut ips = load_balancer_ips(self.family, self.service);
+            // Packets to the node's external address arrive with its own.
+            if let Some((external, own)) = self.node.translated_address
+                && ips.contains(&external)
+                && !ips.contains(&own)
+            {
+                ips.push(own);
+            }
             let is_taken = |ip| {
-                external.binary_search(ip).is_ok() || is_reserved && self.master_ips.contains(ip)
+                external.binary_search(ip).is_ok()
+                    || is_reserved && self.node.master_ips.contains(ip)
             };
             let frontends = ips.iter().filter(|ip| !is_taken(ip));
             let frontends = frontends.map(|ip| self.frontend(Some(*ip), self.port.port));

@@ -21,6 +21,7 @@ fn node() -> NodeTopology {
         uses_bgp: false,
         is_excluded_from_load_balancers: false,
         master_ips: Vec::new(),
+        translated_address: None,
         service_cidr: "10.96.0.0/12".parse().expect("valid"),
     }
 }
@@ -73,6 +74,26 @@ fn no_service_takes_a_port_of_a_master() {
     let plan = plan_service(&service, &[], &node);
     let frontends: Vec<String> = plan.routes.iter().map(|(f, _)| f.to_string()).collect();
     assert_eq!(frontends, ["10.96.0.20/tcp/6443", "198.51.100.1/tcp/6443"]);
+}
+
+#[test]
+fn a_load_balancer_at_the_external_address_of_the_node_is_served_behind_the_nat() {
+    let frontends = |ingress: &str| {
+        let mut service = service_with_spec(json!({"type": "LoadBalancer"}));
+        service.status.load_balancer.ingress =
+            kontiki_json::from_value(json!([{"ip": ingress}])).expect("addresses");
+        let node = NodeTopology {
+            translated_address: Some(([203, 0, 113, 1].into(), [172, 31, 0, 1].into())),
+            ..node()
+        };
+        let routes = plan_service(&service, &[], &node).routes;
+        Vec::from_iter(routes.iter().skip(1).map(|(f, _)| f.to_string()))
+    };
+    assert_eq!(
+        frontends("203.0.113.1"),
+        ["203.0.113.1/tcp/80", "172.31.0.1/tcp/80"]
+    );
+    assert_eq!(frontends("203.0.113.2"), ["203.0.113.2/tcp/80"]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, ConditionStatus, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::ObjectRef;
+use kontiki_reconcile::views::RUNTIME_LABEL_PREFIX;
 use kontiki_reconcile::{CallError, PatchKind};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -416,12 +417,7 @@ async fn report(
         }
         Err(e) => return Err(e),
     };
-    let missing: BTreeMap<String, String> = context
-        .machine
-        .node_labels(config)
-        .into_iter()
-        .filter(|(k, v)| node.metadata.labels.get(k) != Some(v))
-        .collect();
+    let missing = label_changes(&node.metadata.labels, &context.machine.node_labels(config));
     let mut resource_version = node.metadata.resource_version.clone();
     // A provider ID cannot be changed.
     let lacks_provider_id =
@@ -476,10 +472,32 @@ fn allocate_extended_resources(patch: &mut Value, current: &NodeStatusView) {
     }
 }
 
+/// The merge patch that sets the `desired` labels, and removes those of runtimes that the node no
+/// longer has. With an external containerd, an administrator may set these through `node.labels`.
+fn label_changes(
+    current: &BTreeMap<String, String>,
+    desired: &BTreeMap<String, String>,
+) -> BTreeMap<String, Option<String>> {
+    let is_stale =
+        |key: &&String| key.starts_with(RUNTIME_LABEL_PREFIX) && !desired.contains_key(*key);
+    let removed = current
+        .keys()
+        .filter(is_stale)
+        .map(|key| (key.clone(), None));
+    let changed = desired
+        .iter()
+        .filter(|(key, value)| current.get(*key) != Some(value));
+    removed
+        .chain(changed.map(|(key, value)| (key.clone(), Some(value.clone()))))
+        .collect()
+}
+
 fn addresses(config: &KubeletConfig) -> Vec<Value> {
     let internal = config.node_ips().into_iter();
     let internal = internal.map(|ip| json!({"type": "InternalIP", "address": ip}));
+    let external = config.external_ips.iter();
     internal
+        .chain(external.map(|ip| json!({"type": "ExternalIP", "address": ip})))
         .chain([json!({"type": "Hostname", "address": config.node_name})])
         .collect()
 }

@@ -39,10 +39,14 @@ fn immutable_attributes_match(message: &LinkMessage, vxlan: &Vxlan) -> bool {
     let desired = [
         InfoVxlan::Id(vxlan.vni),
         InfoVxlan::Port(vxlan.port),
-        local_attribute(vxlan),
         InfoVxlan::Learning(false),
     ];
-    data.is_some_and(|data| desired.iter().all(|w| data.contains(w)))
+    // The kernel does not report an unspecified source address.
+    let local = (!vxlan.local.is_unspecified()).then(|| local_attribute(vxlan));
+    let is_local = |a: &&InfoVxlan| matches!(a, InfoVxlan::Local(_) | InfoVxlan::Local6(_));
+    data.is_some_and(|data| {
+        desired.iter().all(|w| data.contains(w)) && data.iter().find(is_local) == local.as_ref()
+    })
 }
 
 pub(super) fn mac_of(message: &LinkMessage) -> Option<Mac> {

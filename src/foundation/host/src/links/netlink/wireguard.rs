@@ -27,6 +27,7 @@ const WGDEVICE_A_PEERS: u16 = 8;
 const WGPEER_A_PUBLIC_KEY: u16 = 1;
 const WGPEER_A_FLAGS: u16 = 3;
 const WGPEER_A_ENDPOINT: u16 = 4;
+const WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL: u16 = 5;
 const WGPEER_A_ALLOWEDIPS: u16 = 9;
 const WGPEER_F_REMOVE_ME: u32 = 1;
 const WGPEER_F_REPLACE_ALLOWEDIPS: u32 = 2;
@@ -93,6 +94,10 @@ fn encode_peer(key: WireGuardPublicKey, flags: u32, peer: &WireGuardPeer) -> Vec
     let mut fields = vec![
         attribute(WGPEER_A_PUBLIC_KEY, &key.0),
         attribute(WGPEER_A_FLAGS, &flags.to_ne_bytes()),
+        attribute(
+            WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL,
+            &peer.keepalive_seconds.to_ne_bytes(),
+        ),
         nested(WGPEER_A_ALLOWEDIPS, &allowed_ips),
     ];
     let endpoint = peer.endpoint.map(encode_endpoint);
@@ -115,6 +120,10 @@ fn parse_peers(replies: &[Vec<u8>]) -> BTreeMap<WireGuardPublicKey, WireGuardPee
         let peer = peers.entry(key).or_default();
         let endpoint = find(fields, WGPEER_A_ENDPOINT).and_then(parse_endpoint);
         peer.endpoint = peer.endpoint.or(endpoint);
+        let keepalive = find(fields, WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL);
+        if let Some(bytes) = keepalive.and_then(<[u8]>::first_chunk) {
+            peer.keepalive_seconds = u16::from_ne_bytes(*bytes);
+        }
         let allowed_ips = attributes(find(fields, WGPEER_A_ALLOWEDIPS).unwrap_or_default());
         peer.allowed_ips
             .extend(allowed_ips.filter_map(|(_, range)| parse_allowed_ip(range)));
@@ -219,6 +228,7 @@ mod tests {
         let peer = |endpoint: Option<&str>, ranges: &[&str]| WireGuardPeer {
             endpoint: endpoint.map(|e| e.parse().expect("valid")),
             allowed_ips: ranges.iter().map(|r| r.parse().expect("valid")).collect(),
+            keepalive_seconds: 15,
         };
         for endpoint in ["192.0.2.1:8473", "[2001:db8::1]:8473"] {
             let replies = [

@@ -1,7 +1,7 @@
 //! Creates, renews and deletes this master's identity Lease in `kube-system`, which holds the
 //! address of its API server.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_json::{Value, json};
+use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -36,6 +37,10 @@ pub struct Master {
     pub member_id: Option<u64>,
     /// The address for clients in the cluster.
     pub address: SocketAddr,
+    /// The address for clients in other sites.
+    pub external_address: Option<IpAddr>,
+    /// Its site.
+    pub site: Option<String>,
 }
 
 /// Renews the Lease of a master until it is deregistered.
@@ -168,6 +173,16 @@ fn build_lease(name: &str, holder: &str, master: &Master, now: &str) -> Value {
     if !master.address.ip().is_loopback() && !master.address.ip().is_unspecified() {
         annotations[ADDRESS_ANNOTATION] = master.address.to_string().into();
     }
+    let location = Location {
+        address: master.address.ip(),
+        external_address: master.external_address,
+        site: master.site.clone(),
+    };
+    for (key, value) in location.annotations() {
+        if let Some(value) = value {
+            annotations[key] = value.into();
+        }
+    }
     if let Some(id) = master.member_id {
         annotations[MEMBER_ID_ANNOTATION] = format!("{id:016x}").into();
     }
@@ -184,9 +199,16 @@ fn build_lease(name: &str, holder: &str, master: &Master, now: &str) -> Value {
 
 /// Creates or updates the Lease. No other component writes it.
 async fn write(client: &Client, name: &str, lease: &Value) -> Result<Value, CallError> {
-    let r = known::leases();
+    let (r, mut patch) = (known::leases(), lease.clone());
+    // A merge patch removes only what it names. An earlier run may have had these settings.
+    let annotations = &mut patch["metadata"]["annotations"];
+    for key in [SITE_ANNOTATION, EXTERNAL_ADDRESS_ANNOTATION] {
+        if annotations.get(key).is_none() {
+            annotations[key] = Value::Null;
+        }
+    }
     match client
-        .patch(r, (LEASE_NAMESPACE, name), "", PatchKind::Merge, lease)
+        .patch(r, (LEASE_NAMESPACE, name), "", PatchKind::Merge, &patch)
         .await
     {
         Err(e) if e.is_not_found() => client.create(r, LEASE_NAMESPACE, lease).await,
@@ -214,6 +236,8 @@ mod tests {
                 name: "m".into(),
                 member_id: Some(0xab),
                 address: SocketAddr::from((ip, 6443)),
+                external_address: None,
+                site: None,
             };
             build_lease("n", "h", &master, "now")["metadata"]["annotations"].clone()
         };

@@ -12,7 +12,7 @@ use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_reconcile::fake::FakeApi;
 
-use super::{TestCluster, check_connectivity};
+use super::{TestCluster, check_connectivity, sites};
 use crate::tests::ipv6;
 use crate::tests::support::{
     TIMEOUT, node_config, run_pod_network_until_ready_and, source_address_seen_by_server,
@@ -99,4 +99,48 @@ fn with_wireguard_a_vxlan_network_changes_to_one_ipv6_tunnel_for_both_families()
         ("IPv6,IPv4", NetworkMode::Vxlan),
         ("IPv6,IPv4", NetworkMode::WireGuard),
     ]);
+}
+
+#[test]
+fn with_wireguard_nodes_behind_routers_reach_all_others_and_follow_a_new_address() {
+    let cluster = sites::start(NetworkMode::WireGuard, &[0, 1, 2, 3, 4]);
+    let check_all = || {
+        // Within sites, to a public node, from it, and through it.
+        for (from, to) in [(0, 1), (3, 4), (3, 0), (0, 4), (2, 3), (1, 3), (4, 1)] {
+            sites::check_path(&cluster, from, to);
+        }
+    };
+    check_all();
+    sites::check_host_path(&cluster, 1, 3);
+    // A new zone makes the router forget its connections.
+    cluster.router.nft("add rule ip isp private ct zone set 2");
+    cluster
+        .router
+        .nft("insert rule ip isp out iifname home snat to 198.51.100.3 random");
+    // The home nodes send nothing but keepalives, and a restart keeps what the kernel has learned.
+    sites::check_path(&cluster, 0, 3);
+    sites::run_until(&cluster, &cluster.nodes[0], |_| true);
+    check_all();
+    assert_eq!(cluster.router.packet_count("ip isp private"), 0);
+    assert_eq!(cluster.router.packet_count("ip isp hairpin"), 0);
+
+    // The other public node takes over from a relay that has failed.
+    cluster.nodes[0].ns.ip("link set eth0 down");
+    let mut failed = cluster
+        .api
+        .object(known::nodes(), "", "cloud1")
+        .expect("exists");
+    failed["spec"]["taints"] =
+        kontiki_json::json!([{"key": kontiki_api::taints::UNREACHABLE, "effect": "NoSchedule"}]);
+    cluster.api.put(known::nodes(), failed);
+    for node in &cluster.nodes[1..] {
+        sites::run_until(&cluster, node, |_| true);
+    }
+    sites::check_path(&cluster, 1, 3);
+}
+
+#[test]
+fn with_wireguard_sites_without_any_public_address_are_reported() {
+    let cluster = sites::start(NetworkMode::WireGuard, &[1, 3]);
+    sites::wait_for_partition(&cluster, 1, "no node has a public address");
 }

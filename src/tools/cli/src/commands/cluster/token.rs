@@ -1,20 +1,23 @@
 //! `kontiki token`: creates, lists and deletes bootstrap tokens.
 
 use std::io::Write;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
+use kontiki_api::{Reason, names};
 use kontiki_client::{Kubeconfig, RestClient};
 use kontiki_config::parse_duration;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::Secret;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
+use kontiki_reconcile::sites::{self, Location};
+use kontiki_reconcile::views::EndpointSliceView;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, if_exists};
 
 use crate::cluster_access::{ClusterAccess, ReportArgs};
@@ -64,11 +67,15 @@ pub(crate) struct TokenCreateArgs {
     /// Prints the whole `kontiki join` command
     #[arg(long)]
     print_join_command: bool,
+    /// Prints the command for a machine in another network than the masters, which gets this name
+    #[arg(long, value_name = "NAME", requires = "print_join_command")]
+    site: Option<String>,
 }
 
 impl Command for TokenCommand {
     const EXAMPLES: &str = "
         kontiki token create --print-join-command  # The command for a new worker
+        kontiki token create --print-join-command --site home  # For one in another network
         kontiki token list -o json  # For a script
         kontiki token delete abcdef  # By its id";
 
@@ -95,9 +102,26 @@ async fn run(command: &TokenCommand) -> Result<()> {
                 return create_and_print(&client, &spec, out).await;
             }
             let kubeconfig = Kubeconfig::read(&create.access.kubeconfig_path())?;
-            let is_also_worker = create.role == "server,worker";
-            let ca = &kubeconfig.ca_pem;
-            create_and_print_join_command(&client, ca, &spec, is_also_worker, out).await
+            let pin = kontiki_pki::ca::public_key_pin(&kubeconfig.ca_pem)
+                .context("the kubeconfig's CA is not usable")?;
+            let (mut public, mut options) = (None, String::new());
+            if create.role == "server,worker" {
+                options += " --worker";
+            }
+            if let Some(site) = &create.site {
+                if let Some(why) = names::dns1123_subdomain_errors(site).first() {
+                    bail!("--site {site:?} is not a name such as home: {why}");
+                }
+                public = Some(master_for_site(&client, site).await?);
+                options = format!("{options} --node-site {site}");
+            }
+            let token = create_token(&client, &spec).await?;
+            let master = public.map_or_else(|| client.current_master(), |a| a.to_string());
+            Ok(writeln!(
+                out,
+                "{}{options}",
+                join_command(&master, spec.role, &token, &pin)
+            )?)
         }
         TokenCommand::List(l) => list(&l.access.connect()?, l.format, out).await,
         TokenCommand::Delete { access, tokens } => delete(&access.connect()?, tokens, out).await,
@@ -159,26 +183,28 @@ pub(crate) async fn create_and_print(
     Ok(())
 }
 
-/// Creates a token and prints the command with which a machine joins. It includes the pin of the
-/// CA: the hash of its public key.
+/// The address at which machines of a site reach a master.
 ///
 /// # Errors
-/// The server refuses.
-pub(crate) async fn create_and_print_join_command(
-    rest_client: &RestClient,
-    ca_pem: &str,
-    spec: &TokenSpec,
-    is_also_worker: bool,
-    out: &mut dyn Write,
-) -> Result<()> {
-    let pin =
-        kontiki_pki::ca::public_key_pin(ca_pem).context("the kubeconfig's CA is not usable")?;
-    let token = create_token(rest_client, spec).await?;
-    let command = join_command(&rest_client.current_master(), spec.role, &token, &pin);
-    let worker = if is_also_worker { " --worker" } else { "" };
-    Ok(writeln!(out, "{command}{worker}")?)
+/// They reach none.
+async fn master_for_site(rest_client: &RestClient, site: &str) -> Result<SocketAddr> {
+    let client = api_client(rest_client);
+    let slice = client.get::<EndpointSliceView>(known::endpointslices(), "default", "kubernetes");
+    let slice = slice.await.context("the masters cannot be listed")?;
+    let address = sites::masters(&slice).into_iter().find_map(|(_, master)| {
+        let machine = Location {
+            site: Some(site.to_owned()),
+            ..Location::at(master.address)
+        };
+        master.address_from(&machine)
+    });
+    let found = address.zip(slice.ports.iter().find_map(|p| p.port));
+    found.map(SocketAddr::from).context(
+        "no master has a public address; set node.externalIP of the masters (`kontiki up --node-external-ip IP`)",
+    )
 }
 
+/// The command with which a machine joins. `pin` is the hash of the CA's public key.
 fn join_command(master: &str, role: JoinRole, token: &BootstrapToken, pin: &str) -> String {
     let host = master.trim_start_matches("https://").trim_end_matches('/');
     let role = match role {

@@ -1,0 +1,92 @@
+//! Decides whether packets between two nodes go directly or through a relay, and to which address.
+//! Both nodes compute the same result from the same Nodes. No I/O.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use kontiki_config::NetworkMode;
+use kontiki_reconcile::sites::Location;
+
+use crate::node_view::NetworkNode;
+
+/// The addresses of the tunnel packets between this node and another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Path {
+    /// Where this node reaches the other; `None` if that one has to send first.
+    pub(crate) to: Option<IpAddr>,
+    /// Where the other node reaches this one.
+    pub(crate) back: Option<IpAddr>,
+    pub(crate) crosses_sites: bool,
+}
+
+impl Path {
+    /// Whether neither node can send first.
+    pub(crate) fn needs_relay(self) -> bool {
+        self.to.is_none() && self.back.is_none()
+    }
+}
+
+/// The paths from this node to all others.
+pub(crate) struct Paths<'a> {
+    /// The address that each external address leads to.
+    external_addresses: BTreeMap<IpAddr, IpAddr>,
+    local: &'a Location,
+    /// The node that forwards between nodes without a direct path.
+    pub(crate) relay: Option<&'a NetworkNode>,
+}
+
+impl<'a> Paths<'a> {
+    /// `nodes` has the oldest first.
+    pub(crate) fn new(
+        local: &'a Location,
+        nodes: &[&'a NetworkNode],
+        masters: &[Location],
+    ) -> Paths<'a> {
+        let mut paths = Paths {
+            external_addresses: BTreeMap::new(),
+            local,
+            relay: None,
+        };
+        // A router forwards the port to only one of the nodes that name its address.
+        for location in nodes.iter().rev().filter_map(|node| node.location.as_ref()) {
+            let translation = location.external_address.map(|ip| (ip, location.address));
+            paths.external_addresses.extend(translation);
+        }
+        let candidates = nodes.iter().filter_map(|node| {
+            let location = paths.effective(node.location.as_ref()?);
+            let is_encrypted =
+                node.mode == Some(NetworkMode::WireGuard) && node.wireguard_key.is_some();
+            let is_worker = !masters.iter().any(|m| m.address == location.address);
+            // A relay can read what it forwards, so masters come first.
+            (is_encrypted && location.public_address().is_some())
+                .then_some(((node.is_unreachable, is_worker), *node))
+        });
+        paths.relay = candidates
+            .min_by_key(|(rank, _)| *rank)
+            .map(|(_, node)| node);
+        paths
+    }
+
+    /// The location without an external address that belongs to an older node.
+    fn effective(&self, location: &Location) -> Location {
+        let is_own = |ip: &IpAddr| {
+            self.external_addresses
+                .get(ip)
+                .is_none_or(|to| *to == location.address)
+        };
+        Location {
+            external_address: location.external_address.filter(is_own),
+            ..location.clone()
+        }
+    }
+
+    /// The path to the node at this location.
+    pub(crate) fn to(&self, other: &Location) -> Path {
+        let (local, other) = (self.effective(self.local), self.effective(other));
+        Path {
+            to: other.address_from(&local),
+            back: local.address_from(&other),
+            crosses_sites: local.site != other.site,
+        }
+    }
+}

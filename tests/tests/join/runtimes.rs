@@ -1,0 +1,96 @@
+//! Cluster tests of runtimes other than runc.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kontiki_json::json;
+use kontiki_tests::host::TestHost;
+use kontiki_tests::master::TestMaster;
+use kontiki_tests::worker::TestWorker;
+use kontiki_tests::{process, wait};
+
+use super::{as_strs, join_args, start_master};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Creates a pod of a class, once the class exists.
+fn create_pod(master: &TestMaster, name: &str, class: &str) -> Result<()> {
+    let image = format!("--image={}", kontiki_containerd::pause::IMAGE);
+    let spec = json!({"spec": {"runtimeClassName": class, "terminationGracePeriodSeconds": 1}});
+    let run = [
+        "run",
+        name,
+        &image,
+        "--image-pull-policy=Never",
+        "--overrides",
+        &spec.to_string(),
+    ];
+    wait::until("the pod is accepted", DEADLINE, || master.kubectl(&run)).map(drop)
+}
+
+/// The binary that containerd has started a pod's container with, once it runs.
+fn runtime_of(master: &TestMaster, worker: &TestWorker, pod: &str) -> Result<String> {
+    let id = wait::until("the pod runs", DEADLINE, || {
+        let status = "jsonpath={.status.phase} {.status.containerStatuses[0].containerID}";
+        let status = master.kubectl(&["get", "pod", pod, "-o", status])?;
+        let id = status
+            .strip_prefix("Running containerd://")
+            .map(str::to_owned);
+        id.ok_or_else(|| {
+            anyhow::anyhow!("{}", master.kubectl(&["get", "events"]).unwrap_or_default())
+        })
+    })?;
+    let task = worker.path("run/containerd/io.containerd.runtime.v2.task/k8s.io");
+    Ok(std::fs::read_to_string(task.join(id).join("runtime"))?)
+}
+
+#[test]
+fn installed_and_declared_runtimes_get_classes_whose_pods_stay_on_their_nodes() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let master = start_master(1, &[])?;
+    let own = json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "own"}, "handler": "runc"});
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, own.to_string())?;
+    master.kubectl(&["create", "-f", &file.path().to_string_lossy()])?;
+    let read_own = || master.kubectl(&["get", "runtimeclass", "own", "-o", "json"]);
+    let own = read_own()?;
+
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    let declared = worker.path("declared");
+    std::os::unix::fs::symlink("/usr/bin/crun", &declared)?;
+    let mut line = join_args(&master, "worker")?;
+    line.push(format!(
+        "--runtime-handlers=declared={0},own={0}",
+        declared.display()
+    ));
+    worker.start(&as_strs(&line), &master)?;
+    for class in ["crun", "declared"] {
+        create_pod(&master, class, class)?;
+        let runtime = runtime_of(&master, &worker, class)?;
+        ensure!(runtime.ends_with(&format!("/{class}")), "{runtime}");
+    }
+    ensure!(read_own()? == own);
+
+    worker.stop()?;
+    worker.start(&["agent"], &master)?;
+    wait::until("the label is removed", DEADLINE, || {
+        let labels = master.kubectl(&["get", "node", "w1", "--show-labels"])?;
+        ensure!(
+            labels.contains("/crun=true") && !labels.contains("declared"),
+            "{labels}"
+        );
+        Ok(())
+    })?;
+    create_pod(&master, "late", "declared")?;
+    wait::until("the scheduler finds no node", DEADLINE, || {
+        let pod = master.kubectl(&["get", "pod", "late", "-o", "json"])?;
+        ensure!(
+            pod.contains("didn't match Pod's node affinity/selector"),
+            "{pod}"
+        );
+        Ok(())
+    })?;
+    worker.run(&["leave", "--yes", "--force"])?;
+    worker.wait_for_exit()?;
+    Ok(())
+}
