@@ -21,18 +21,25 @@ variable "admins" {
 }
 
 module "cluster" {
-  source          = "../../modules/aws"
-  secrets         = var.secrets
-  release         = var.release
-  api_clients     = var.admins
-  zones           = ["eu-central-1a", "eu-central-1b", "eu-central-1c"]
-  masters         = 3
-  workers         = 3
-  service_clients = ["0.0.0.0/0"]
+  source      = "../../modules/aws"
+  secrets     = var.secrets
+  release     = var.release
+  api_clients = var.admins
+  zones       = ["eu-central-1a", "eu-central-1b", "eu-central-1c"]
+  masters     = 3
+  workers     = 3
 }
 
 output "kubeconfig" {
   value = module.cluster.kubeconfig
+}
+
+output "ingress_address" {
+  value = module.cluster.ingress_address
+}
+
+output "addons" {
+  value = module.cluster.addons
 }
 
 output "master_addresses" {

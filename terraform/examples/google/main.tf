@@ -40,6 +40,14 @@ output "kubeconfig" {
   value = module.cluster.kubeconfig
 }
 
+output "ingress_address" {
+  value = module.cluster.ingress_address
+}
+
+output "addons" {
+  value = module.cluster.addons
+}
+
 output "master_addresses" {
   value = module.cluster.master_addresses
 }

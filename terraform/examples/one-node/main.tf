@@ -18,21 +18,29 @@ variable "secrets" {
   sensitive   = true
 }
 
-variable "image" {
-  description = "The qcow2 file of the node image"
+variable "release" {
+  description = "The directory of a release"
   type        = string
 }
 
 module "cluster" {
   source  = "../../modules/libvirt"
   secrets = var.secrets
-  image   = var.image
+  release = var.release
   masters = 1
   workers = 0
 }
 
 output "kubeconfig" {
   value = module.cluster.kubeconfig
+}
+
+output "ingress_address" {
+  value = module.cluster.ingress_address
+}
+
+output "addons" {
+  value = module.cluster.addons
 }
 
 output "master_addresses" {

@@ -1,4 +1,4 @@
-# The roles of the machines. That of the workers has no permissions: it is their identity.
+# The roles of the machines. That of the workers is their identity.
 
 locals {
   partition = split(":", aws_iam_role.machines["masters"].arn)[1]
@@ -35,6 +35,13 @@ resource "aws_iam_role_policy" "masters" {
       [for statement in local.backup_statements : statement if var.backup_bucket != ""],
     )
   })
+}
+
+# The driver's controller runs on any node, in the network of its host.
+resource "aws_iam_role_policy_attachment" "volumes" {
+  count      = var.block_volumes ? 1 : 0
+  role       = aws_iam_role.machines[var.workers == 0 ? "masters" : "workers"].name
+  policy_arn = "arn:${local.partition}:iam::aws:policy/service-role/AmazonEBSCSIDriverPolicy"
 }
 
 output "roles" {

@@ -1,9 +1,16 @@
 # Uploads the node image of `release` to a bucket, and imports it as an AMI.
 
+module "release" {
+  source       = "../release"
+  release      = var.release
+  image        = var.image
+  architecture = var.architecture
+  file         = "kontiki.vmdk"
+}
+
 locals {
-  uploads  = var.release == null ? 0 : 1
-  image    = var.release == null ? var.image : one(aws_ami.release[*].id)
-  image_id = var.release == null ? "" : substr(filesha256("${var.release}/release.json"), 0, 12)
+  uploads = var.release == null ? 0 : 1
+  image   = var.release == null ? module.release.path : one(aws_ami.release[*].id)
 }
 
 resource "aws_s3_bucket" "release" {
@@ -12,11 +19,22 @@ resource "aws_s3_bucket" "release" {
   force_destroy = true
 }
 
+resource "terraform_data" "release" {
+  count = local.uploads
+  input = module.release.id
+}
+
 resource "aws_s3_object" "release" {
   count  = local.uploads
   bucket = aws_s3_bucket.release[0].id
-  key    = "kontiki-${local.image_id}.vmdk"
-  source = "${var.release}/kontiki.vmdk"
+  key    = "kontiki-${module.release.id}.vmdk"
+  source = module.release.path
+
+  # The key follows the contents, and not the path.
+  lifecycle {
+    ignore_changes       = [source]
+    replace_triggered_by = [terraform_data.release[count.index].input]
+  }
 }
 
 resource "aws_iam_role" "import" {
@@ -67,9 +85,10 @@ resource "aws_ebs_snapshot_import" "release" {
 
 resource "aws_ami" "release" {
   count               = local.uploads
-  name                = "${var.name}-${local.image_id}-${aws_ebs_snapshot_import.release[0].id}"
+  name                = "${var.name}-${module.release.id}-${aws_ebs_snapshot_import.release[0].id}"
   virtualization_type = "hvm"
-  boot_mode           = "uefi-preferred"
+  boot_mode           = var.architecture == "arm64" ? "uefi" : "uefi-preferred"
+  architecture        = local.architecture
   ena_support         = true
   root_device_name    = "/dev/xvda"
 

@@ -64,26 +64,9 @@ variable "backup_bucket" {
 }
 
 variable "network" {
-  description = "The address range of the machines"
+  description = "The address range of a new network"
   type        = string
   default     = "10.0.0.0/16"
-}
-
-variable "zones" {
-  description = "Availability zones; masters and workers are spread over them"
-  type        = list(string)
-}
-
-variable "master_type" {
-  description = "The type of masters"
-  type        = string
-  default     = "t3.medium"
-}
-
-variable "worker_type" {
-  description = "The type of workers"
-  type        = string
-  default     = "t3.medium"
 }
 
 variable "disk_gib" {
@@ -108,8 +91,85 @@ variable "admin_clients" {
   default     = null
 }
 
-variable "service_clients" {
-  description = "Address ranges with access to Ingresses and to the node ports of Services"
+variable "master_type" {
+  description = "The type of masters; by default t3.medium, and t4g.medium for arm64"
+  type        = string
+  default     = null
+}
+
+variable "worker_type" {
+  description = "The type of workers; by default t3.medium, and t4g.medium for arm64"
+  type        = string
+  default     = null
+}
+
+variable "architecture" {
+  description = "The architecture of all machines: amd64 or arm64"
+  type        = string
+  default     = "amd64"
+
+  validation {
+    condition     = contains(["amd64", "arm64"], var.architecture)
+    error_message = "The architecture is amd64 or arm64."
+  }
+}
+
+variable "ingress_clients" {
+  description = "Address ranges with access to the load balancer for ports 80 and 443; without any, there is none"
+  type        = list(string)
+  default     = ["0.0.0.0/0"]
+}
+
+variable "node_port_clients" {
+  description = "Address ranges with access to the node ports of Services, at the addresses of the machines"
   type        = list(string)
   default     = []
+}
+
+variable "zones" {
+  description = "Availability zones of a new network; masters and workers are spread over them"
+  type        = list(string)
+  default     = []
+}
+
+variable "existing_network" {
+  description = "In place of `zones`, subnets of one VPC, each list with one for each zone. Those of the `machines` need a route to the internet. Load balancers without `public` subnets are internal"
+  type        = object({ machines = list(string), public = optional(list(string), []) })
+  default     = null
+}
+
+variable "master_addresses" {
+  description = "The private addresses of the masters, in the order of the subnets; by default the 10th of the first subnet, the 11th of the next, and so on"
+  type        = list(string)
+  default     = null
+}
+
+variable "public_addresses" {
+  description = "Gives each machine of a new network a public address, which saves the NAT gateway of each zone"
+  type        = bool
+  default     = false
+}
+
+variable "kms_key" {
+  description = "The ARN of the key that encrypts all disks; by default that of the account. Its policy has to admit the role of Auto Scaling and the role of the nodes"
+  type        = string
+  default     = null
+}
+
+variable "block_volumes" {
+  description = "Installs the driver of EBS, for the default StorageClass `block`"
+  type        = bool
+  default     = true
+}
+
+variable "nfs" {
+  description = "An export of NFS 4.1 for the StorageClass `nfs`, whose volumes outlive the workers"
+  type        = object({ server = string, path = string })
+  default     = null
+}
+
+variable "tags" {
+  description = "Tags of the machines and their disks; the provider's `default_tags` do not reach those of the group"
+  type        = map(string)
+  default     = {}
 }

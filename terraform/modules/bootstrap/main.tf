@@ -10,6 +10,12 @@ variable "endpoint" {
   type        = string
 }
 
+variable "first_master" {
+  description = "If `endpoint` leads to no master until the cluster exists, the address of one"
+  type        = string
+  default     = null
+}
+
 variable "masters" {
   description = "The number of masters"
   type        = number
@@ -44,7 +50,18 @@ resource "terraform_data" "cluster" {
 
   provisioner "local-exec" {
     working_dir = var.settings.directory
-    command     = "${var.settings.program} machine bootstrap --kubeconfig admin.kubeconfig --server ${var.endpoint} --wait-for-masters ${var.masters} --wait-for-nodes ${local.nodes}"
+    command     = "${var.settings.program} machine bootstrap --kubeconfig admin.kubeconfig --server ${var.endpoint}${var.first_master == null ? "" : " --node ${var.first_master}"} --wait-for-masters ${var.masters} --wait-for-nodes ${local.nodes}"
+  }
+}
+
+# A later apply that adds machines ends when they have joined, and fails if they cannot.
+resource "terraform_data" "machines" {
+  triggers_replace = [var.masters, local.nodes]
+  depends_on       = [terraform_data.cluster]
+
+  provisioner "local-exec" {
+    working_dir = var.settings.directory
+    command     = "${var.settings.program} machine wait --kubeconfig admin.kubeconfig --masters ${var.masters} --nodes ${local.nodes}"
   }
 }
 

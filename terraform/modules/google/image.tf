@@ -1,14 +1,21 @@
 # Uploads the node image of `release` to a bucket, and imports it.
 
+module "release" {
+  source       = "../release"
+  release      = var.release
+  image        = var.image
+  architecture = var.architecture
+  file         = "kontiki-google.tar.gz"
+}
+
 locals {
-  uploads  = var.release == null ? 0 : 1
-  image    = var.release == null ? var.image : one(google_compute_image.release[*].self_link)
-  image_id = var.release == null ? "" : substr(filesha256("${var.release}/release.json"), 0, 12)
+  uploads = var.release == null ? 0 : 1
+  image   = var.release == null ? module.release.path : one(google_compute_image.release[*].self_link)
 }
 
 resource "google_storage_bucket" "release" {
   count                       = local.uploads
-  name                        = "${google_compute_network.cluster.project}-${var.name}-image"
+  name                        = "${google_service_account.machines["masters"].project}-${var.name}-image"
   location                    = var.region
   uniform_bucket_level_access = true
   force_destroy               = true
@@ -17,8 +24,8 @@ resource "google_storage_bucket" "release" {
 resource "google_storage_bucket_object" "release" {
   count  = local.uploads
   bucket = google_storage_bucket.release[0].name
-  name   = "kontiki-${local.image_id}.tar.gz"
-  source = "${var.release}/kontiki-google.tar.gz"
+  name   = "kontiki-${module.release.id}.tar.gz"
+  source = module.release.path
 
   timeouts {
     create = "60m"
@@ -32,7 +39,7 @@ resource "google_storage_bucket_object" "release" {
 
 resource "google_compute_image" "release" {
   count = local.uploads
-  name  = "${var.name}-${local.image_id}"
+  name  = "${var.name}-${module.release.id}"
 
   raw_disk {
     source = "https://storage.googleapis.com/${google_storage_bucket_object.release[0].bucket}/${google_storage_bucket_object.release[0].name}"

@@ -52,7 +52,7 @@ variable "config" {
 }
 
 variable "network" {
-  description = "The address range of the machines"
+  description = "The address range of a new network"
   type        = string
   default     = "10.0.0.0/20"
 }
@@ -65,18 +65,6 @@ variable "region" {
 variable "zones" {
   description = "Zones of the region; masters and workers are spread over them"
   type        = list(string)
-}
-
-variable "master_type" {
-  description = "The type of masters"
-  type        = string
-  default     = "e2-medium"
-}
-
-variable "worker_type" {
-  description = "The type of workers"
-  type        = string
-  default     = "e2-medium"
 }
 
 variable "disk_gib" {
@@ -101,8 +89,73 @@ variable "admin_clients" {
   default     = null
 }
 
-variable "service_clients" {
-  description = "Address ranges with access to Ingresses and to the node ports of Services"
+variable "master_type" {
+  description = "The type of masters; by default e2-medium, and c4a-standard-2 for arm64"
+  type        = string
+  default     = null
+}
+
+variable "worker_type" {
+  description = "The type of workers; by default e2-medium, and c4a-standard-2 for arm64"
+  type        = string
+  default     = null
+}
+
+variable "architecture" {
+  description = "The architecture of all machines: amd64 or arm64"
+  type        = string
+  default     = "amd64"
+
+  validation {
+    condition     = contains(["amd64", "arm64"], var.architecture)
+    error_message = "The architecture is amd64 or arm64."
+  }
+}
+
+variable "ingress_clients" {
+  description = "Address ranges with access to the load balancer for ports 80 and 443; without any, there is none"
+  type        = list(string)
+  default     = ["0.0.0.0/0"]
+}
+
+variable "node_port_clients" {
+  description = "Address ranges with access to the node ports of Services, at the addresses of the machines"
   type        = list(string)
   default     = []
+}
+
+variable "existing_subnetwork" {
+  description = "The self link of a subnetwork of the region, in place of a new network. It needs Cloud NAT, unless the machines have `public_addresses`"
+  type        = string
+  default     = null
+}
+
+variable "public_addresses" {
+  description = "Gives each machine a public address, in place of Cloud NAT"
+  type        = bool
+  default     = false
+}
+
+variable "kms_key" {
+  description = "The key of Cloud KMS that encrypts the disks, in place of Google's own. Compute Engine's service agent needs access to it"
+  type        = string
+  default     = null
+}
+
+variable "disk_type" {
+  description = "The type of the disks; by default pd-balanced, and hyperdisk-balanced for arm64"
+  type        = string
+  default     = null
+}
+
+variable "filestore_gib" {
+  description = "Creates a Filestore instance of this size, 1024 or more, in place of `nfs`"
+  type        = number
+  default     = 0
+}
+
+variable "nfs" {
+  description = "An export of NFS 4.1 for the StorageClass `nfs`, whose volumes outlive the workers"
+  type        = object({ server = string, path = string })
+  default     = null
 }

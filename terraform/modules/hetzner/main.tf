@@ -1,41 +1,61 @@
-# A cluster on Hetzner Cloud: a private network, a load balancer for the API, masters and workers across locations.
+# A cluster on Hetzner Cloud: masters and workers across locations.
 
 terraform {
   required_version = ">= 1.4"
   required_providers {
     hcloud = {
       source  = "hetznercloud/hcloud"
-      version = ">= 1.63"
+      version = "~> 1.63"
     }
   }
 }
 
 locals {
-  masters   = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
-  workers   = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
-  endpoints = concat([for address in local.masters : "${address}:6443"], ["${hcloud_load_balancer.api.ipv4}:6443"])
-  master    = var.workers == 0 ? "master-worker" : "master"
-}
-
-module "ports" {
-  source = "../ports"
-  clients = {
-    # The firewall is for public addresses. The load balancer uses the private network, which has none.
-    api      = []
-    admins   = var.admin_clients
-    services = var.service_clients
+  masters      = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
+  workers      = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
+  api          = hcloud_load_balancer.cluster["api"].ipv4
+  endpoints    = concat([for address in local.masters : "${address}:6443"], ["${local.api}:6443"])
+  master       = var.workers == 0 ? "master-worker" : "master"
+  default_type = { amd64 = "cx23", arm64 = "cax11" }[var.architecture]
+  types        = { master = coalesce(var.master_type, local.default_type), worker = coalesce(var.worker_type, local.default_type) }
+  network_settings = merge(
+    { gatewayTrustedProxies = ["${cidrhost(var.network, 4)}/32"], gatewayProxyProtocol = true },
+    { for name, value in local.private_link : name => value if !var.public_addresses },
+  )
+  encryption = {
+    "csi.storage.k8s.io/node-publish-secret-name"      = var.volume_encryption_secret
+    "csi.storage.k8s.io/node-publish-secret-namespace" = "kube-system"
   }
 }
 
+data "hcloud_server_type" "machines" {
+  for_each = local.types
+  name     = each.value
+
+  lifecycle {
+    postcondition {
+      condition     = self.architecture == { amd64 = "x86", arm64 = "arm" }[var.architecture]
+      error_message = "${each.value} is not for ${var.architecture}. Change `architecture` or `${each.key}_type`."
+    }
+  }
+}
+
+module "volumes" {
+  source     = "../volumes"
+  driver     = var.block_volumes ? "hetzner" : null
+  parameters = var.volume_encryption_secret == null ? {} : local.encryption
+  nfs        = var.nfs
+}
+
 module "master" {
-  source    = "../machine"
-  count     = var.masters
-  role      = local.master
-  endpoints = local.endpoints
-  secrets   = var.secrets
-  settings  = { cloud = { name = "hetzner" } }
-  node      = { ip = local.masters[count.index] }
-  config    = var.config
+  source          = "../machine"
+  count           = var.masters
+  role            = local.master
+  endpoints       = local.endpoints
+  secrets         = var.secrets
+  settings        = { cloud = { name = "hetzner" }, node = { ip = local.masters[count.index] }, network = local.network_settings }
+  master_settings = { addons = module.volumes.addons }
+  config          = var.config
 }
 
 module "worker" {
@@ -44,37 +64,8 @@ module "worker" {
   role      = "worker"
   endpoints = local.endpoints
   secrets   = var.secrets
-  settings  = { cloud = { name = "hetzner" } }
-  node      = { ip = local.workers[count.index] }
+  settings  = { cloud = { name = "hetzner" }, node = { ip = local.workers[count.index] }, network = local.network_settings }
   config    = var.config
-}
-
-resource "hcloud_network" "cluster" {
-  name     = var.name
-  ip_range = var.network
-}
-
-resource "hcloud_network_subnet" "cluster" {
-  network_id   = hcloud_network.cluster.id
-  type         = "cloud"
-  network_zone = var.network_zone
-  ip_range     = var.network
-}
-
-resource "hcloud_firewall" "cluster" {
-  name = var.name
-
-  dynamic "rule" {
-    for_each = module.ports.outside
-
-    content {
-      description = rule.key
-      direction   = "in"
-      protocol    = rule.value.protocol
-      port        = rule.value.ports
-      source_ips  = rule.value.ranges
-    }
-  }
 }
 
 # No two masters on the same host.
@@ -83,42 +74,23 @@ resource "hcloud_placement_group" "masters" {
   type = "spread"
 }
 
-resource "hcloud_load_balancer" "api" {
-  name               = "${var.name}-api"
-  load_balancer_type = "lb11"
-  network_zone       = var.network_zone
-}
-
-resource "hcloud_load_balancer_network" "api" {
-  load_balancer_id = hcloud_load_balancer.api.id
-  subnet_id        = hcloud_network_subnet.cluster.id
-}
-
-resource "hcloud_load_balancer_service" "api" {
-  load_balancer_id = hcloud_load_balancer.api.id
-  protocol         = "tcp"
-  listen_port      = 6443
-  destination_port = 6443
-}
-
-resource "hcloud_load_balancer_target" "api" {
-  count            = var.masters
-  load_balancer_id = hcloud_load_balancer.api.id
-  type             = "server"
-  server_id        = hcloud_server.master[count.index].id
-  use_private_ip   = true
-  depends_on       = [hcloud_load_balancer_network.api]
-}
-
 resource "hcloud_server" "master" {
-  count              = var.masters
-  name               = "${var.name}-master-${count.index + 1}"
-  image              = var.image
-  server_type        = var.master_type
-  location           = var.locations[count.index % length(var.locations)]
-  placement_group_id = hcloud_placement_group.masters.id
-  firewall_ids       = [hcloud_firewall.cluster.id]
-  user_data          = module.master[count.index].user_data
+  count                    = var.masters
+  name                     = "${var.name}-master-${count.index + 1}"
+  image                    = var.image
+  server_type              = data.hcloud_server_type.machines["master"].name
+  location                 = var.locations[count.index % length(var.locations)]
+  placement_group_id       = hcloud_placement_group.masters.id
+  firewall_ids             = hcloud_firewall.cluster[*].id
+  user_data                = module.master[count.index].user_data
+  labels                   = { "kontiki.dev/cluster" = var.name, "kontiki.dev/role" = "master" }
+  shutdown_before_deletion = true
+  depends_on               = [hcloud_network_route.internet]
+
+  public_net {
+    ipv4_enabled = var.public_addresses
+    ipv6_enabled = false
+  }
 
   network {
     subnet_id = hcloud_network_subnet.cluster.id
@@ -128,18 +100,26 @@ resource "hcloud_server" "master" {
 
   # Each of these would replace or stop all masters at once.
   lifecycle {
-    ignore_changes = [image, user_data, server_type, location]
+    ignore_changes = [image, user_data, server_type, location, public_net]
   }
 }
 
 resource "hcloud_server" "worker" {
-  count        = var.workers
-  name         = "${var.name}-worker-${count.index + 1}"
-  image        = var.image
-  server_type  = var.worker_type
-  location     = var.locations[count.index % length(var.locations)]
-  firewall_ids = [hcloud_firewall.cluster.id]
-  user_data    = module.worker[count.index].user_data
+  count                    = var.workers
+  name                     = "${var.name}-worker-${count.index + 1}"
+  image                    = var.image
+  server_type              = data.hcloud_server_type.machines["worker"].name
+  location                 = var.locations[count.index % length(var.locations)]
+  firewall_ids             = hcloud_firewall.cluster[*].id
+  user_data                = module.worker[count.index].user_data
+  labels                   = { "kontiki.dev/cluster" = var.name, "kontiki.dev/role" = "worker" }
+  shutdown_before_deletion = true
+  depends_on               = [hcloud_network_route.internet]
+
+  public_net {
+    ipv4_enabled = var.public_addresses
+    ipv6_enabled = false
+  }
 
   network {
     subnet_id = hcloud_network_subnet.cluster.id
@@ -147,27 +127,27 @@ resource "hcloud_server" "worker" {
     alias_ips = []
   }
 
-  # The token changes, and is only needed until the machine has joined.
+  # Each of these would replace or stop all workers at once.
   lifecycle {
-    ignore_changes = [image, user_data]
+    ignore_changes = [image, user_data, server_type, location, public_net]
   }
 }
 
 module "bootstrap" {
   source   = "../bootstrap"
-  endpoint = "${hcloud_load_balancer.api.ipv4}:6443"
+  endpoint = "${local.api}:6443"
   masters  = var.masters
   workers  = var.workers
   config   = var.config
   settings = var.bootstrap
   depends_on = [
-    hcloud_load_balancer_service.api, hcloud_load_balancer_target.api, hcloud_server.worker,
+    hcloud_load_balancer_service.cluster, hcloud_load_balancer_target.cluster, hcloud_server.master, hcloud_server.worker,
   ]
 }
 
 output "endpoint" {
   description = "The address of the API"
-  value       = "${hcloud_load_balancer.api.ipv4}:6443"
+  value       = "${local.api}:6443"
 }
 
 output "kubeconfig" {
@@ -177,10 +157,15 @@ output "kubeconfig" {
 
 output "master_addresses" {
   description = "The addresses of the masters, for `kontiki machine`"
-  value       = hcloud_server.master[*].ipv4_address
+  value       = var.public_addresses ? hcloud_server.master[*].ipv4_address : local.masters
 }
 
 output "worker_addresses" {
   description = "The addresses of the workers, for `kontiki machine`"
-  value       = hcloud_server.worker[*].ipv4_address
+  value       = var.public_addresses ? hcloud_server.worker[*].ipv4_address : local.workers
+}
+
+output "addons" {
+  description = "The module's Addons, for `kubectl apply` after a change"
+  value       = module.master[0].addons
 }

@@ -11,7 +11,7 @@ variable "secrets" {
 }
 
 variable "image" {
-  description = "The node image: the name or id of a snapshot"
+  description = "The node image: the id of a snapshot"
   type        = string
 }
 
@@ -63,24 +63,77 @@ variable "network_zone" {
 }
 
 variable "master_type" {
-  description = "The type of masters"
+  description = "The type of masters; by default cx23, and cax11 for arm64"
   type        = string
-  default     = "cx23"
+  default     = null
 }
 
 variable "worker_type" {
-  description = "The type of workers"
+  description = "The type of workers; by default cx23, and cax11 for arm64"
   type        = string
-  default     = "cx23"
+  default     = null
+}
+
+variable "architecture" {
+  description = "The architecture of all machines: amd64 or arm64"
+  type        = string
+  default     = "amd64"
+
+  validation {
+    condition     = contains(["amd64", "arm64"], var.architecture)
+    error_message = "The architecture is amd64 or arm64."
+  }
 }
 
 variable "admin_clients" {
-  description = "Address ranges with access to the machine API. The API is open to all: the load balancer has no firewall"
+  description = "Address ranges with access to the router's SSH, or with `public_addresses` to the machine API. The load balancers are open to all: they have no firewall"
   type        = list(string)
 }
 
-variable "service_clients" {
-  description = "Address ranges with access to Ingresses and to the node ports of Services"
+variable "ingress" {
+  description = "Creates a load balancer for ports 80 and 443"
+  type        = bool
+  default     = true
+}
+
+variable "node_port_clients" {
+  description = "Address ranges with access to the node ports of Services, with `public_addresses`"
   type        = list(string)
   default     = []
+}
+
+variable "existing_network" {
+  description = "The id of a network, to which `network` is added as a subnet. It needs a default route, unless the machines have `public_addresses`"
+  type        = number
+  default     = null
+}
+
+variable "public_addresses" {
+  description = "Gives each machine a public address. Without it a new network gets a router: a small server with Debian, through which the machines reach the internet"
+  type        = bool
+  default     = false
+}
+
+variable "router_ssh_keys" {
+  description = "The names of SSH keys for the router, through which administrators reach the machine API"
+  type        = list(string)
+  default     = []
+}
+
+variable "block_volumes" {
+  description = "Installs the driver of Hetzner's volumes, for the default StorageClass `block`. It needs the Secret `hcloud` in kube-system, with an API token as `token`"
+  type        = bool
+  default     = false
+}
+
+variable "volume_encryption_secret" {
+  description = "A Secret in kube-system with the `encryption-passphrase` of these volumes"
+  type        = string
+  default     = null
+}
+
+variable "nfs" {
+  description = "An export of NFS 4.1 for the StorageClass `nfs`, whose volumes outlive the workers"
+  type        = object({ server = string, path = string })
+  default     = null
 }

@@ -5,207 +5,186 @@ terraform {
   required_providers {
     libvirt = {
       source  = "dmacvicar/libvirt"
-      version = "~> 0.8.3"
+      version = "~> 0.9.7"
     }
   }
 }
 
 locals {
-  # Lower addresses belong to the host and to DHCP.
-  addresses = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
-  workers   = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
-  endpoints = [for address in local.addresses : "${address}:6443"]
-  master    = var.workers == 0 ? "master-worker" : "master"
+  machines = module.lan.machines
+  is_arm   = var.architecture == "arm64"
+  bridge   = try(var.existing_network.bridge, null)
+  network  = var.existing_network == null ? libvirt_network.cluster[0].name : var.existing_network.name
+  firmware = coalesce(var.firmware, {
+    amd64 = { code = "/usr/share/OVMF/OVMF_CODE_4M.fd", variables = "/usr/share/OVMF/OVMF_VARS_4M.fd" }
+    arm64 = { code = "/usr/share/AAVMF/AAVMF_CODE.fd", variables = "/usr/share/AAVMF/AAVMF_VARS.fd" }
+  }[var.architecture])
+  qcow2 = { type = "qcow2" }
 }
 
-module "master" {
-  source    = "../machine"
-  count     = var.masters
-  role      = local.master
-  endpoints = local.endpoints
-  secrets   = var.secrets
-  config    = var.config
+module "release" {
+  source       = "../release"
+  release      = var.release
+  image        = var.image
+  architecture = var.architecture
+  file         = "kontiki.qcow2"
 }
 
-module "worker" {
-  source    = "../machine"
-  role      = "worker"
-  endpoints = local.endpoints
-  secrets   = var.secrets
-  config    = var.config
+module "lan" {
+  source        = "../lan"
+  name          = var.name
+  network       = var.network
+  first_address = var.first_address
+  gateway       = var.gateway
+  nameservers   = var.nameservers
+  masters       = var.masters
+  workers       = var.workers
+  secrets       = var.secrets
+  config        = var.config
+  encrypt_disks = var.encrypt_disks
+  nfs           = var.nfs
+  pause_image   = var.pause_image
 }
 
 resource "libvirt_network" "cluster" {
+  count     = var.existing_network == null ? 1 : 0
   name      = var.name
-  mode      = "nat"
-  addresses = [var.network]
   autostart = true
-
-  dhcp {
-    enabled = true
-  }
+  forward   = { mode = "nat" }
+  ips       = [{ address = module.lan.addresses.gateway, prefix = tonumber(split("/", var.network)[1]) }]
 }
 
-# Each machine has its own base volume: replacing a shared one would destroy all disks.
-resource "libvirt_volume" "master_image" {
-  count  = var.masters
-  name   = "${var.name}-master-${count.index + 1}-image.qcow2"
-  pool   = var.pool
-  source = var.image
+# Each machine has its own base volume: replacing a shared one would destroy all disks. Replacing this one replaces its machine.
+resource "libvirt_volume" "image" {
+  for_each = local.machines
+  name     = "${each.value.name}-image.qcow2"
+  pool     = var.pool
+  target   = { format = local.qcow2 }
+  create   = { content = { url = module.release.path } }
 
   lifecycle {
-    ignore_changes = [source]
+    ignore_changes = [create]
   }
 }
 
-resource "libvirt_volume" "master" {
-  count          = var.masters
-  name           = "${var.name}-master-${count.index + 1}.qcow2"
-  pool           = var.pool
-  base_volume_id = libvirt_volume.master_image[count.index].id
-  size           = var.disk_gib * 1024 * 1024 * 1024
+resource "libvirt_volume" "disk" {
+  for_each      = local.machines
+  name          = "${each.value.name}.qcow2"
+  pool          = var.pool
+  capacity      = var.disk_gib * 1024 * 1024 * 1024
+  target        = { format = local.qcow2 }
+  backing_store = { path = libvirt_volume.image[each.key].path, format = local.qcow2 }
 
   # Another size would replace the disk.
   lifecycle {
-    ignore_changes = [size]
+    ignore_changes       = [capacity]
+    replace_triggered_by = [libvirt_volume.image[each.key].id]
   }
 }
 
-resource "libvirt_cloudinit_disk" "master" {
-  count     = var.masters
-  name      = "${var.name}-master-${count.index + 1}.iso"
-  pool      = var.pool
-  user_data = module.master[count.index].user_data
-  meta_data = yamlencode({ local-hostname = "${var.name}-master-${count.index + 1}" })
+# A temporary file on the machine that runs terraform. It always has the current token.
+resource "libvirt_cloudinit_disk" "config" {
+  for_each  = local.machines
+  name      = each.value.name
+  user_data = module.lan.user_data[each.key]
+  meta_data = yamlencode({ local-hostname = each.value.name })
+}
+
+resource "libvirt_volume" "config" {
+  for_each = local.machines
+  name     = "${each.value.name}-config.iso"
+  pool     = var.pool
+  create   = { content = { url = libvirt_cloudinit_disk.config[each.key].path } }
 
   # The token changes, and is only needed until the machine has joined.
   lifecycle {
-    ignore_changes       = [user_data]
-    replace_triggered_by = [libvirt_volume.master_image[count.index].id]
+    ignore_changes       = [create]
+    replace_triggered_by = [libvirt_volume.image[each.key].id]
   }
 }
 
-resource "libvirt_domain" "master" {
-  count     = var.masters
-  name      = "${var.name}-master-${count.index + 1}"
-  memory    = var.master_memory_mib
+resource "libvirt_domain" "machine" {
+  for_each  = local.machines
+  name      = each.value.name
+  type      = var.emulate ? "qemu" : "kvm"
+  memory    = 1024 * (each.value.is_master ? var.master_memory_mib : var.worker_memory_mib)
   vcpu      = var.vcpus
-  firmware  = var.firmware
-  cloudinit = libvirt_cloudinit_disk.master[count.index].id
+  running   = true
   autostart = true
+  features  = { acpi = true }
 
-  cpu {
-    mode = "host-passthrough"
+  cpu = {
+    mode = var.emulate ? "maximum" : "host-passthrough"
+    # With these, Linux copies memory with instructions that QEMU emulates byte by byte.
+    features = var.emulate && !local.is_arm ? [for name in ["erms", "fsrm"] : { name = name, policy = "disable" }] : null
   }
 
-  disk {
-    volume_id = libvirt_volume.master[count.index].id
+  # The provider fails if libvirt before 9.2 selects the firmware.
+  os = {
+    type            = "hvm"
+    type_arch       = local.is_arm ? "aarch64" : "x86_64"
+    type_machine    = local.is_arm ? "virt" : "q35"
+    loader          = local.firmware.code
+    loader_type     = "pflash"
+    loader_readonly = "yes"
+    nv_ram          = { nv_ram = "/var/lib/libvirt/qemu/nvram/${each.value.name}_VARS.fd", template = local.firmware.variables }
   }
 
-  network_interface {
-    network_id = libvirt_network.cluster.id
-    addresses  = [local.addresses[count.index]]
+  # Disks are named by their paths, for which libvirt writes AppArmor's rules.
+  devices = {
+    disks = [
+      {
+        source = { file = { file = libvirt_volume.disk[each.key].path } }
+        driver = { type = "qcow2", discard = "unmap" }
+        target = { dev = "vda", bus = "virtio" }
+      },
+      {
+        source    = { file = { file = libvirt_volume.config[each.key].path } }
+        driver    = { type = "raw" }
+        target    = { dev = "vdb", bus = "virtio" }
+        read_only = true
+      },
+    ]
+    interfaces = [{
+      model = { type = "virtio" }
+      source = {
+        bridge  = local.bridge == null ? null : { bridge = local.bridge }
+        network = local.bridge == null ? { network = local.network } : null
+      }
+    }]
+    serials  = [{ log = { file = "/var/log/libvirt/qemu/${each.value.name}-console.log" } }]
+    channels = [{ source = { unix = {} }, target = { virt_io = { name = "org.qemu.guest_agent.0" } } }]
+    rngs     = [{ model = "virtio", backend = { random = "/dev/urandom" } }]
+    tpms     = var.encrypt_disks ? [{ backend = { emulator = { version = "2.0" } } }] : null
   }
 
-  console {
-    type        = "pty"
-    target_port = "0"
-    target_type = "serial"
-  }
-
-  # The provider would leave the machine running on its deleted disk.
   lifecycle {
-    replace_triggered_by = [libvirt_volume.master[count.index].id]
-  }
-}
-
-resource "libvirt_volume" "worker_image" {
-  count  = var.workers
-  name   = "${var.name}-worker-${count.index + 1}-image.qcow2"
-  pool   = var.pool
-  source = var.image
-
-  lifecycle {
-    ignore_changes = [source]
-  }
-}
-
-resource "libvirt_volume" "worker" {
-  count          = var.workers
-  name           = "${var.name}-worker-${count.index + 1}.qcow2"
-  pool           = var.pool
-  base_volume_id = libvirt_volume.worker_image[count.index].id
-  size           = var.disk_gib * 1024 * 1024 * 1024
-
-  # Another size would replace the disk.
-  lifecycle {
-    ignore_changes = [size]
-  }
-}
-
-resource "libvirt_cloudinit_disk" "worker" {
-  count     = var.workers
-  name      = "${var.name}-worker-${count.index + 1}.iso"
-  pool      = var.pool
-  user_data = module.worker.user_data
-  meta_data = yamlencode({ local-hostname = "${var.name}-worker-${count.index + 1}" })
-
-  # The token changes, and is only needed until the machine has joined.
-  lifecycle {
-    ignore_changes       = [user_data]
-    replace_triggered_by = [libvirt_volume.worker_image[count.index].id]
-  }
-}
-
-resource "libvirt_domain" "worker" {
-  count     = var.workers
-  name      = "${var.name}-worker-${count.index + 1}"
-  memory    = var.worker_memory_mib
-  vcpu      = var.vcpus
-  firmware  = var.firmware
-  cloudinit = libvirt_cloudinit_disk.worker[count.index].id
-  autostart = true
-
-  cpu {
-    mode = "host-passthrough"
-  }
-
-  disk {
-    volume_id = libvirt_volume.worker[count.index].id
-  }
-
-  network_interface {
-    network_id = libvirt_network.cluster.id
-    addresses  = [local.workers[count.index]]
-  }
-
-  console {
-    type        = "pty"
-    target_port = "0"
-    target_type = "serial"
-  }
-
-  # The provider would leave the machine running on its deleted disk.
-  lifecycle {
-    replace_triggered_by = [libvirt_volume.worker[count.index].id]
+    # The provider would stop all machines at once.
+    ignore_changes = [memory, vcpu, devices.tpms]
+    # It would leave the machine running on its deleted disk.
+    replace_triggered_by = [libvirt_volume.disk[each.key].id]
   }
 }
 
 module "bootstrap" {
-  source   = "../bootstrap"
-  endpoint = local.endpoints[0]
-  masters  = var.masters
-  workers  = var.workers
-  config   = var.config
-  settings = var.bootstrap
-  depends_on = [
-    libvirt_domain.master, libvirt_domain.worker,
-  ]
+  source       = "../bootstrap"
+  endpoint     = "${module.lan.addresses.api}:6443"
+  first_master = module.lan.addresses.masters[0]
+  masters      = var.masters
+  workers      = var.workers
+  config       = var.config
+  settings     = var.bootstrap
+  depends_on   = [libvirt_domain.machine]
 }
 
 output "endpoint" {
-  description = "The address of the API"
-  value       = local.endpoints[0]
+  description = "The address of the API, which moves to a healthy master"
+  value       = "${module.lan.addresses.api}:6443"
+}
+
+output "ingress_address" {
+  description = "The address of Ingresses, which moves to a healthy node"
+  value       = module.lan.addresses.ingress
 }
 
 output "kubeconfig" {
@@ -215,10 +194,15 @@ output "kubeconfig" {
 
 output "master_addresses" {
   description = "The addresses of the masters, for `kontiki machine`"
-  value       = local.addresses
+  value       = module.lan.addresses.masters
 }
 
 output "worker_addresses" {
   description = "The addresses of the workers, for `kontiki machine`"
-  value       = local.workers
+  value       = module.lan.addresses.workers
+}
+
+output "addons" {
+  description = "The module's Addons, for `kubectl apply` after a change"
+  value       = module.lan.addons
 }

@@ -26,14 +26,14 @@ variable "secrets" {
   })
 }
 
-variable "node" {
-  description = "The `node` field of the machine config"
+variable "settings" {
+  description = "Sections of the machine config; the fields of `config` take precedence"
   type        = any
   default     = {}
 }
 
-variable "settings" {
-  description = "Sections of the machine config; the fields of `config` take precedence"
+variable "master_settings" {
+  description = "Further sections for masters, which seed the settings of the cluster"
   type        = any
   default     = {}
 }
@@ -56,7 +56,12 @@ locals {
     caPin     = var.secrets.ca_pin
     token     = var.role == "worker" ? var.secrets.worker_token : var.secrets.master_token
   }
-  sections = { for name, section in var.settings : name => merge(section, lookup(var.config, name, {})) }
+  master_settings = { for name, section in var.master_settings : name => section if var.role != "worker" }
+  sections = {
+    for name in setunion(keys(var.settings), keys(local.master_settings)) :
+    name => merge(try(var.settings[name], {}), try(local.master_settings[name], {}), try(var.config[name], {}))
+  }
+  labels = merge(try(var.settings.node.labels, {}), try(var.config.node.labels, {}))
   document = merge(var.config, local.sections, {
     apiVersion = "kontiki.dev/v1"
     kind       = "MachineConfig"
@@ -67,7 +72,7 @@ locals {
       certificate = var.role == "worker" ? var.secrets.api_certificate : var.secrets.master_api_certificate
       key         = var.role == "worker" ? var.secrets.api_key : var.secrets.master_api_key
     }
-    node = merge(lookup(var.config, "node", {}), var.node)
+    node = merge(try(var.settings.node, {}), try(var.config.node, {}), length(local.labels) == 0 ? {} : { labels = local.labels })
   })
 }
 
@@ -75,4 +80,12 @@ output "user_data" {
   description = "The machine config"
   value       = yamlencode(local.document)
   sensitive   = true
+}
+
+output "addons" {
+  description = "The Addons that `master_settings` create, as manifests for a cluster that exists"
+  value = join("---\n", [
+    for name, text in try(var.master_settings.addons, {}) :
+    yamlencode({ apiVersion = "kontiki.dev/v1", kind = "Addon", metadata = { name = name }, spec = { manifests = [{ inline = text }] } })
+  ])
 }

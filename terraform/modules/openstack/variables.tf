@@ -52,7 +52,7 @@ variable "config" {
 }
 
 variable "network" {
-  description = "The address range of the machines"
+  description = "The address range of a new network"
   type        = string
   default     = "10.0.0.0/24"
 }
@@ -102,8 +102,55 @@ variable "admin_clients" {
   default     = null
 }
 
-variable "service_clients" {
-  description = "Address ranges with access to Ingresses and to the node ports of Services"
+variable "architecture" {
+  description = "The architecture of all machines: amd64 or arm64"
+  type        = string
+  default     = "amd64"
+
+  validation {
+    condition     = contains(["amd64", "arm64"], var.architecture)
+    error_message = "The architecture is amd64 or arm64."
+  }
+}
+
+variable "ingress_clients" {
+  description = "Address ranges with access to the load balancer for ports 80 and 443; without any, there is none"
+  type        = list(string)
+  default     = ["0.0.0.0/0"]
+}
+
+variable "node_port_clients" {
+  description = "Address ranges with access to the node ports of Services, at the addresses of the machines"
   type        = list(string)
   default     = []
+}
+
+variable "existing_subnet" {
+  description = "The id of a subnet with DHCP and a router to `external_network`, in place of a new network"
+  type        = string
+  default     = null
+}
+
+variable "volume_type" {
+  description = "The machines boot from volumes of this type, such as an encrypted one, in place of the disks of their flavors. It is also that of `block_volumes`"
+  type        = string
+  default     = null
+}
+
+variable "disk_gib" {
+  description = "The size of these boot volumes"
+  type        = number
+  default     = 20
+}
+
+variable "block_volumes" {
+  description = "Installs the driver of Cinder, for the default StorageClass `block`. It needs the Secret `cloud-config` in kube-system, with a `cloud.conf`"
+  type        = bool
+  default     = false
+}
+
+variable "nfs" {
+  description = "An export of NFS 4.1 for the StorageClass `nfs`, whose volumes outlive the workers"
+  type        = object({ server = string, path = string })
+  default     = null
 }

@@ -1,4 +1,4 @@
-# With a mock of the provider, which replaces nothing by itself: the last run checks that the arguments which would replace a master stay.
+# With a mock of the provider, which replaces nothing by itself: a run checks that the arguments which would replace a machine stay.
 
 mock_provider "aws" {
   mock_resource "aws_iam_role" {
@@ -16,12 +16,18 @@ mock_provider "aws" {
   mock_resource "aws_ami" {
     defaults = { id = "first" }
   }
+  mock_data "aws_ec2_instance_type" {
+    defaults = { supported_architectures = ["x86_64", "arm64"] }
+  }
+  mock_data "aws_subnet" {
+    defaults = { vpc_id = "vpc-1", cidr_block = "172.16.4.0/24", availability_zone = "us-east-2a" }
+  }
 }
 
 variables {
   bootstrap     = { program = "true" }
   api_clients   = ["198.51.100.7/32"]
-  release       = "tests"
+  release       = "../../tests/release"
   zones         = ["eu-west-1a", "eu-west-1b"]
   backup_bucket = "backups"
   secrets = {
@@ -48,8 +54,51 @@ run "create" {
   }
 
   assert {
-    condition     = alltrue([for rule in aws_vpc_security_group_ingress_rule.clients : rule.cidr_ipv4 != "0.0.0.0/0"])
-    error_message = "A port is open to the world."
+    condition     = toset([for rule in concat(values(aws_vpc_security_group_ingress_rule.clients), values(aws_vpc_security_group_ingress_rule.listener)) : rule.to_port if rule.cidr_ipv4 == "0.0.0.0/0"]) == toset([80, 443])
+    error_message = "Not exactly the ports of Ingresses are open to the world."
+  }
+
+  assert {
+    condition     = !anytrue(aws_subnet.machines[*].map_public_ip_on_launch) && aws_route.machines[1].nat_gateway_id == aws_nat_gateway.cluster[1].id
+    error_message = "Machines have public addresses, or no way out of their zone."
+  }
+
+  assert {
+    condition     = aws_instance.master[0].root_block_device[0].encrypted && aws_launch_template.worker.block_device_mappings[0].ebs[0].encrypted == "true"
+    error_message = "A disk is not encrypted."
+  }
+
+  assert {
+    condition     = length(aws_autoscaling_group.workers.target_group_arns) > 0 && !contains(keys(aws_lb_target_group_attachment.master), "http 1")
+    error_message = "Ingresses do not lead to the workers alone."
+  }
+
+  assert {
+    condition     = strcontains(yamldecode(aws_instance.master[0].user_data).addons.volumes, "ebs.csi.aws.com") && aws_iam_role_policy_attachment.volumes[0].role == aws_iam_role.machines["workers"].name
+    error_message = "The driver for volumes is missing, or has no permissions."
+  }
+
+  assert {
+    condition     = aws_vpc_security_group_ingress_rule.inside["node-exporter"].from_port == 9100
+    error_message = "Prometheus does not reach node-exporter."
+  }
+
+  assert {
+    condition     = length(aws_instance.master[0].user_data) < 10000
+    error_message = "With real certificates, user data exceeds 16 kB."
+  }
+}
+
+run "administrators" {
+  command = plan
+
+  variables {
+    admin_clients = ["203.0.113.0/24"]
+  }
+
+  assert {
+    condition     = toset([for rule in concat(values(aws_vpc_security_group_ingress_rule.clients), values(aws_vpc_security_group_ingress_rule.listener)) : rule.cidr_ipv4 if rule.to_port >= 10240]) == toset(var.admin_clients)
+    error_message = "The machine API is not open to exactly the administrators."
   }
 }
 
@@ -57,7 +106,7 @@ run "plan_again" {
   command = plan
 
   assert {
-    condition     = output.kubeconfig == run.create.kubeconfig && output.endpoint == run.create.endpoint && output.master_addresses == run.create.master_addresses
+    condition     = output.kubeconfig == run.create.kubeconfig && output.endpoint == run.create.endpoint && output.master_addresses == run.create.master_addresses && output.ingress_address == run.create.ingress_address
     error_message = "A second plan changes the cluster."
   }
 }
@@ -89,5 +138,60 @@ run "new_image_tokens_and_workers" {
   assert {
     condition     = aws_launch_template.worker.image_id == "second" && aws_autoscaling_group.workers.min_size == 7
     error_message = "New workers do not get the change."
+  }
+}
+
+run "existing_network_and_arm64" {
+  state_key = "existing_network_and_arm64"
+
+  variables {
+    zones            = []
+    existing_network = { machines = ["subnet-1"] }
+    architecture     = "arm64"
+    workers          = 0
+  }
+
+  assert {
+    condition     = length(aws_vpc.cluster) + length(aws_subnet.machines) + length(aws_nat_gateway.cluster) == 0 && aws_security_group.machines.vpc_id == "vpc-1"
+    error_message = "The network is not the existing one."
+  }
+
+  assert {
+    condition     = aws_lb.cluster["api"].internal && aws_instance.master[1].private_ip == "172.16.4.11"
+    error_message = "The addresses are not those of the subnet."
+  }
+
+  assert {
+    condition     = aws_ami.release[0].architecture == "arm64" && endswith(aws_s3_object.release[0].source, "/arm64/kontiki.vmdk") && aws_instance.master[0].instance_type == "t4g.medium"
+    error_message = "A part is not for arm64."
+  }
+
+  assert {
+    condition     = contains(keys(aws_lb_target_group_attachment.master), "https 3")
+    error_message = "Without workers, Ingresses do not lead to the masters."
+  }
+}
+
+run "public_addresses_and_no_ingress" {
+  state_key = "public_addresses_and_no_ingress"
+
+  variables {
+    public_addresses = true
+    ingress_clients  = []
+  }
+
+  assert {
+    condition     = length(aws_nat_gateway.cluster) == 0 && keys(aws_lb.cluster) == ["api"] && output.ingress_address == null
+    error_message = "Something is paid for that is not needed."
+  }
+}
+
+run "wrong_architecture" {
+  command         = plan
+  expect_failures = [data.aws_ec2_instance_type.machines]
+
+  override_data {
+    target = data.aws_ec2_instance_type.machines["worker"]
+    values = { supported_architectures = ["arm64"] }
   }
 }

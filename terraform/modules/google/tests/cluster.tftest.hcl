@@ -1,4 +1,4 @@
-# With a mock of the provider, which replaces nothing by itself: the last run checks that the arguments which would replace a master stay.
+# With a mock of the provider, which replaces nothing by itself: a run checks that the arguments which would replace a machine stay.
 
 mock_provider "google" {
   mock_resource "google_service_account" {
@@ -7,12 +7,24 @@ mock_provider "google" {
   mock_resource "google_compute_image" {
     defaults = { self_link = "first" }
   }
+  mock_resource "google_compute_address" {
+    defaults = { address = "10.0.0.2" }
+  }
+  mock_resource "google_compute_global_address" {
+    defaults = { address = "192.0.2.1" }
+  }
+  mock_resource "google_filestore_instance" {
+    defaults = { networks = { ip_addresses = ["10.9.0.2"] } }
+  }
+  mock_data "google_compute_subnetwork" {
+    defaults = { network = "projects/host/global/networks/shared", project = "host" }
+  }
 }
 
 variables {
   bootstrap   = { program = "true" }
   api_clients = ["198.51.100.7/32"]
-  release     = "tests"
+  release     = "../../tests/release"
   region      = "us-east1"
   zones       = ["us-east1-b", "us-east1-c"]
   secrets = {
@@ -34,8 +46,28 @@ run "create" {
   }
 
   assert {
-    condition     = google_compute_firewall.clients["machine"].source_ranges == toset(var.api_clients)
+    condition     = google_compute_firewall.clients["machine"].source_ranges == toset(["198.51.100.7/32", "35.235.240.0/20"])
     error_message = "The machine API is not open to exactly the administrators."
+  }
+
+  assert {
+    condition     = toset(keys(google_compute_firewall.clients)) == toset(["api", "http", "https", "machine"]) && !contains(flatten(values(google_compute_firewall.clients)[*].source_ranges), "0.0.0.0/0")
+    error_message = "Further ports are open."
+  }
+
+  assert {
+    condition     = length(google_compute_instance.master[0].network_interface[0].access_config) + length(google_compute_instance_template.worker.network_interface[0].access_config) == 0 && length(google_compute_router_nat.cluster) == 1
+    error_message = "Machines have public addresses, or no way out."
+  }
+
+  assert {
+    condition     = one(google_compute_backend_service.cluster["https"].backend).group == google_compute_region_instance_group_manager.workers.instance_group
+    error_message = "Ingresses do not lead to the workers."
+  }
+
+  assert {
+    condition     = google_compute_target_tcp_proxy.cluster["http"].proxy_header == "PROXY_V1" && google_compute_target_tcp_proxy.cluster["api"].proxy_header == "NONE" && yamldecode(google_compute_instance_template.worker.metadata.user-data).network.gatewayProxyProtocol
+    error_message = "The load balancer and the nodes disagree about the PROXY protocol."
   }
 }
 
@@ -43,7 +75,7 @@ run "plan_again" {
   command = plan
 
   assert {
-    condition     = output.kubeconfig == run.create.kubeconfig && output.endpoint == run.create.endpoint && output.master_addresses == run.create.master_addresses
+    condition     = output.kubeconfig == run.create.kubeconfig && output.endpoint == run.create.endpoint && output.master_addresses == run.create.master_addresses && output.ingress_address == run.create.ingress_address
     error_message = "A second plan changes the cluster."
   }
 }
@@ -75,5 +107,36 @@ run "new_image_tokens_and_workers" {
   assert {
     condition     = google_compute_instance_template.worker.disk[0].source_image == "second" && google_compute_region_instance_group_manager.workers.target_size == 7
     error_message = "New workers do not get the change."
+  }
+}
+
+run "existing_network_and_arm64" {
+  state_key = "existing_network_and_arm64"
+
+  variables {
+    existing_subnetwork = "projects/host/regions/us-east1/subnetworks/apps"
+    architecture        = "arm64"
+    kms_key             = "key"
+    filestore_gib       = 1024
+  }
+
+  assert {
+    condition     = length(google_compute_network.cluster) + length(google_compute_router_nat.cluster) == 0 && google_compute_firewall.inside["pods"].project == "host"
+    error_message = "The network is not the existing one."
+  }
+
+  assert {
+    condition     = strcontains(google_storage_bucket_object.release[0].source, "/arm64/") && google_compute_instance_template.worker.machine_type == "c4a-standard-2"
+    error_message = "A part is not for arm64."
+  }
+
+  assert {
+    condition     = google_compute_instance.master[0].boot_disk[0].kms_key_self_link == "key" && google_compute_instance_template.worker.disk[0].disk_encryption_key[0].kms_key_self_link == "key"
+    error_message = "A disk does not use the key."
+  }
+
+  assert {
+    condition     = strcontains(output.addons, "10.9.0.2")
+    error_message = "Volumes are not on Filestore."
   }
 }

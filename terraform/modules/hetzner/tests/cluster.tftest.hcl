@@ -1,0 +1,161 @@
+# With a mock of the provider, which replaces nothing by itself: a run checks that the arguments which would replace a machine stay.
+
+mock_provider "hcloud" {
+  mock_resource "hcloud_network" {
+    defaults = { id = "1" }
+  }
+  mock_resource "hcloud_firewall" {
+    defaults = { id = "1" }
+  }
+  mock_resource "hcloud_placement_group" {
+    defaults = { id = "1" }
+  }
+  mock_resource "hcloud_load_balancer" {
+    defaults = { id = "1", ipv4 = "192.0.2.1" }
+  }
+  mock_resource "hcloud_network_subnet" {
+    defaults = { id = "1-10.0.0.0/24" }
+  }
+  mock_data "hcloud_server_type" {
+    defaults = { architecture = "x86" }
+  }
+  mock_data "hcloud_network" {
+    defaults = { ip_range = "10.8.0.0/16" }
+  }
+}
+
+variables {
+  bootstrap     = { program = "true" }
+  admin_clients = ["198.51.100.7/32"]
+  image         = "first"
+  secrets = {
+    api_certificate        = "certificate"
+    api_key                = "key"
+    ca_certificate         = "certificate"
+    ca_pin                 = "pin"
+    master_api_certificate = "certificate"
+    master_api_key         = "key"
+    master_token           = "first"
+    worker_token           = "first"
+  }
+}
+
+run "create" {
+  assert {
+    condition     = !anytrue([for server in concat(hcloud_server.master, hcloud_server.worker) : one(server.public_net).ipv4_enabled || one(server.public_net).ipv6_enabled]) && length(hcloud_firewall.router[0].rule) == 0
+    error_message = "A machine is reachable from the internet."
+  }
+
+  assert {
+    condition     = hcloud_network_route.internet[0].gateway == one(hcloud_server.router[0].network).ip && yamldecode(module.worker[0].user_data).network.links[0].routes[0].via == "10.0.0.1"
+    error_message = "Machines have no way out."
+  }
+
+  assert {
+    condition     = hcloud_load_balancer_target.cluster["ingress"].label_selector == join(",", [for name, value in hcloud_server.worker[0].labels : "${name}=${value}"])
+    error_message = "Ingresses do not lead to the workers."
+  }
+
+  assert {
+    condition     = hcloud_load_balancer_service.cluster["https"].proxyprotocol && !hcloud_load_balancer_service.cluster["api"].proxyprotocol && yamldecode(module.worker[0].user_data).network.gatewayTrustedProxies == ["${hcloud_load_balancer_network.cluster["ingress"].ip}/32"]
+    error_message = "The load balancer and the nodes disagree about the PROXY protocol."
+  }
+}
+
+run "administrators" {
+  command = plan
+
+  variables {
+    admin_clients    = ["203.0.113.0/24"]
+    public_addresses = true
+  }
+
+  assert {
+    condition     = one(hcloud_firewall.cluster[0].rule).source_ips == toset(var.admin_clients)
+    error_message = "The machine API is not open to exactly the administrators."
+  }
+}
+
+run "plan_again" {
+  command = plan
+
+  assert {
+    condition     = output.kubeconfig == run.create.kubeconfig && output.endpoint == run.create.endpoint && output.master_addresses == run.create.master_addresses && output.ingress_address == run.create.ingress_address
+    error_message = "A second plan changes the cluster."
+  }
+}
+
+run "new_image_tokens_and_workers" {
+  command = plan
+
+  variables {
+    worker_type = "cx33"
+    image       = "second"
+    workers     = 7
+    secrets = {
+      api_certificate        = "certificate"
+      api_key                = "key"
+      ca_certificate         = "certificate"
+      ca_pin                 = "pin"
+      master_api_certificate = "certificate"
+      master_api_key         = "key"
+      master_token           = "second"
+      worker_token           = "second"
+    }
+  }
+
+  assert {
+    condition     = alltrue([for server in concat(hcloud_server.master, slice(hcloud_server.worker, 0, 2)) : server.image == "first" && server.server_type == "cx23" && yamldecode(server.user_data).cluster.token == "first"])
+    error_message = "A machine would be replaced."
+  }
+
+  assert {
+    condition     = hcloud_server.worker[6].image == "second" && hcloud_server.worker[6].server_type == "cx33"
+    error_message = "New workers do not get the change."
+  }
+}
+
+run "existing_network" {
+  state_key = "existing_network"
+
+  variables {
+    existing_network         = 7
+    network                  = "10.8.3.0/24"
+    block_volumes            = true
+    volume_encryption_secret = "passphrase"
+  }
+
+  assert {
+    condition     = length(hcloud_network.cluster) + length(hcloud_server.router) == 0 && hcloud_network_subnet.cluster.network_id == 7 && yamldecode(module.worker[0].user_data).network.links[0].routes[0].via == "10.8.0.1"
+    error_message = "The network is not the existing one."
+  }
+
+  assert {
+    condition     = strcontains(output.addons, "csi.hetzner.cloud") && strcontains(output.addons, "passphrase")
+    error_message = "There are no encrypted volumes."
+  }
+}
+
+run "public_addresses" {
+  state_key = "public_addresses"
+
+  variables {
+    public_addresses = true
+  }
+
+  assert {
+    condition     = length(hcloud_server.router) == 0 && hcloud_firewall.cluster[0].rule[*].port == tolist(["10240"]) && length(hcloud_server.worker[0].firewall_ids) == 1
+    error_message = "More than the machine API is open."
+  }
+}
+
+run "wrong_architecture" {
+  command         = plan
+  expect_failures = [data.hcloud_server_type.machines]
+
+  variables {
+    architecture = "arm64"
+    master_type  = "cx23"
+    worker_type  = "cx23"
+  }
+}
