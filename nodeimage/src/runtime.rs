@@ -16,8 +16,9 @@ use crate::{FileTree, deb};
 /// Any Go from 1.21 downloads this one, so that builds are reproducible.
 const GO_TOOLCHAIN: &str = "go1.26.8";
 
-/// The source of a package of [`recipe::RUNTIME`].
+/// Programs of a package of [`recipe::RUNTIME`].
 struct Source {
+    package: &'static str,
     module: &'static str,
     /// The programs, relative to the module.
     programs: &'static str,
@@ -30,16 +31,26 @@ struct Source {
     has_c: bool,
 }
 
-const SOURCES: [Source; 3] = [
+const CONTAINERD: Source = Source {
+    package: "containerd",
+    module: "github.com/containerd/containerd/v2",
+    programs: "./cmd/containerd ./cmd/ctr",
+    dir: "",
+    tags: "no_btrfs static_build urfave_cli_no_docs",
+    version_variable: "github.com/containerd/containerd/v2/version.Version",
+    has_c: false,
+};
+
+const SOURCES: [Source; 4] = [
+    CONTAINERD,
+    // Each pod has a shim, which is smaller without gRPC.
     Source {
-        module: "github.com/containerd/containerd/v2",
-        programs: "./cmd/containerd ./cmd/containerd-shim-runc-v2 ./cmd/ctr",
-        dir: "",
-        tags: "no_btrfs no_grpc static_build urfave_cli_no_docs",
-        version_variable: "github.com/containerd/containerd/v2/version.Version",
-        has_c: false,
+        programs: "./cmd/containerd-shim-runc-v2",
+        tags: "no_grpc",
+        ..CONTAINERD
     },
     Source {
+        package: "runc",
         module: "github.com/opencontainers/runc",
         programs: ".",
         dir: "",
@@ -48,6 +59,7 @@ const SOURCES: [Source; 3] = [
         has_c: true,
     },
     Source {
+        package: "containernetworking-plugins",
         module: "github.com/containernetworking/plugins",
         programs: "./plugins/ipam/host-local ./plugins/ipam/static ./plugins/main/bridge ./plugins/main/host-device \
             ./plugins/main/ipvlan ./plugins/main/loopback ./plugins/main/macvlan ./plugins/meta/bandwidth \
@@ -77,8 +89,8 @@ pub fn container_runtime(lock: &PackageLock, cache: &Path) -> Result<FileTree> {
     let libraries = work.join(&recipe::library_dir(architecture)[1..]);
 
     let (mut tree, runtime_dir) = (FileTree::default(), Path::new("/").join(RUNTIME_DIR));
-    for (package, source) in recipe::RUNTIME.iter().zip(SOURCES) {
-        let position = lock.position(package.name)?;
+    for source in SOURCES {
+        let position = lock.position(source.package)?;
         let version = upstream_version(&lock.packages[position].version);
         let out = tempfile::tempdir()?;
         let mut link = format!("-s -w -X {}={version}", source.version_variable);
