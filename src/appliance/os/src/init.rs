@@ -30,8 +30,8 @@ use crate::console::{Console, MachineStatus};
 use crate::network::{LinkStatuses, NetworkManager};
 use crate::pid1::{self, PowerAction};
 use crate::{
-    bootloader, clock, config_files, config_store, config_volumes, daemons, encryption, identity,
-    installer, kernel_modules, power_button, state_disk, tpm, watchdog,
+    bootloader, clock, config_files, config_store, config_volumes, daemons, encryption,
+    guest_agent, identity, installer, kernel_modules, power_button, state_disk, tpm, watchdog,
 };
 pub use machine_api::ImageNode;
 use machine_api::MachineApi;
@@ -83,6 +83,8 @@ async fn run_worker(node: Arc<dyn ImageNode>) -> Result<()> {
     let (api, mut actions) = MachineApi::new(console.clone(), node.clone());
     // The node's updater sends it when the other slot has a new release.
     let mut reboot_requests = signal(SignalKind::user_defined1())?;
+    let control = api.clone();
+    guest_agent::start(console.clone(), move |a| control.start_action(a), &tasks);
     let action = tokio::select! {
         // The trial is looked up before the config is read: the ESP cannot be mounted for both.
         biased;
@@ -182,6 +184,7 @@ async fn start(
         console.update(|s| s.addresses = addresses(&links.unwrap_or_default()));
     }
     prepared?;
+    clock::resume_from(crate::supervisor::LOG_FILE);
     // A config that an administrator has applied stays in use until the config from the source
     // changes.
     let store = config_store::ConfigStore::default();

@@ -22,6 +22,7 @@ pub mod daemons;
 pub mod dhcp;
 pub mod encryption;
 mod file_system;
+pub mod guest_agent;
 pub mod identity;
 pub mod init;
 pub mod installer;
