@@ -5,6 +5,7 @@ use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -76,8 +77,51 @@ pub(crate) fn progress(message: &str) -> ProgressBar {
     let bar = ProgressBar::new_spinner()
         .with_style(style)
         .with_message(message.to_owned());
-    bar.enable_steady_tick(std::time::Duration::from_millis(100));
+    bar.enable_steady_tick(Duration::from_millis(100));
     bar
+}
+
+/// Says on the standard error what a command waits for, also in a log or under terraform.
+pub(crate) struct WaitNotice {
+    subject: String,
+    last_at: Instant,
+    last_state: Option<String>,
+}
+
+impl WaitNotice {
+    /// The time before the first line, and between lines that differ.
+    const INTERVAL_MIN: Duration = Duration::from_secs(10);
+    /// The time after which the same line is repeated.
+    const INTERVAL_MAX: Duration = Duration::from_mins(1);
+
+    /// `subject` completes "waiting for".
+    pub(crate) fn new(subject: impl Into<String>) -> WaitNotice {
+        WaitNotice {
+            subject: subject.into(),
+            last_at: Instant::now(),
+            last_state: None,
+        }
+    }
+
+    /// Prints why the wait goes on, if a line is due.
+    pub(crate) fn report(&mut self, state: &str) {
+        if let Some(line) = self.line_at(Instant::now(), state) {
+            print_error(&line);
+        }
+    }
+
+    fn line_at(&mut self, now: Instant, state: &str) -> Option<String> {
+        let interval = if self.last_state.as_deref() == Some(state) {
+            Self::INTERVAL_MAX
+        } else {
+            Self::INTERVAL_MIN
+        };
+        if now < self.last_at + interval {
+            return None;
+        }
+        (self.last_at, self.last_state) = (now, Some(state.to_owned()));
+        Some(format!("waiting for {}: {state}", self.subject))
+    }
 }
 
 fn tag_broken_pipe(e: io::Error) -> io::Error {
@@ -102,4 +146,26 @@ pub(crate) fn is_broken_pipe(e: &anyhow::Error) -> bool {
     e.chain()
         .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref())
         .any(<dyn std::error::Error + Send + Sync>::is::<Closed>)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_wait_reports_changes_soon_and_repeats_itself_rarely() {
+        let mut notice = WaitNotice::new("a master");
+        let start = notice.last_at;
+        let lines = (0..=100).filter_map(|second| {
+            let state = if second < 25 { "no route" } else { "refused" };
+            let line = notice.line_at(start + Duration::from_secs(second), state)?;
+            Some(format!("{second} {line}"))
+        });
+        let want = [
+            "10 waiting for a master: no route",
+            "25 waiting for a master: refused",
+            "85 waiting for a master: refused",
+        ];
+        assert_eq!(Vec::from_iter(lines), want);
+    }
 }

@@ -81,6 +81,7 @@ async fn run(args: &StatusCommand) -> Result<()> {
         || args.access.connect(),
         checks,
         Duration::from_secs(args.wait),
+        (!args.quiet).then(|| output::WaitNotice::new("the cluster")),
         args.format,
         out,
     )
@@ -319,6 +320,7 @@ pub(crate) async fn wait_until_ready(
     connect: impl Fn() -> Result<RestClient>,
     checks: StatusChecks,
     timeout: Duration,
+    mut notice: Option<output::WaitNotice>,
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<()> {
@@ -341,6 +343,9 @@ pub(crate) async fn wait_until_ready(
             };
             format.print(&data, || lines.iter().map(line).collect(), out)?;
             return result;
+        }
+        if let (Err(e), Some(notice)) = (result, &mut notice) {
+            notice.report(&format!("{e:#}"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

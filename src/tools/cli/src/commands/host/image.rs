@@ -173,14 +173,16 @@ async fn push(args: PushArgs) -> Result<()> {
     }
     writeln!(out, "{} were new to the master", mebibytes(sent))?;
     let deadline = Instant::now() + COPY_TIME_MIN + Duration::from_secs(sent / COPY_BYTES);
+    let mut notice = output::WaitNotice::new("the masters to copy the image");
     loop {
         let mut all = client.list().await?;
         all.retain(|status| images.contains(&status.image));
         let Some(status) = all.iter().find(|status| !status.missing_on.is_empty()) else {
             return Ok(());
         };
+        let (name, masters) = (&status.image.name, status.missing_on.join(", "));
+        notice.report(&format!("{name} is not on {masters} yet"));
         if Instant::now() > deadline {
-            let (name, masters) = (&status.image.name, status.missing_on.join(", "));
             return Ok(writeln!(
                 out,
                 "Pods can use {name}, but it is not on {masters} yet. `kontiki image list-pushed` shows the progress, and the log of a master why it cannot copy."

@@ -9,6 +9,7 @@ mod init;
 mod remote;
 mod renew;
 mod restore;
+mod wait;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,8 @@ pub(crate) enum MachineCommand {
     Restore(bootstrap::RestoreArgs),
     /// Creates new tokens for the machines that terraform adds or replaces
     Renew(renew::RenewArgs),
+    /// Waits until so many masters and nodes are ready
+    Wait(wait::WaitArgs),
     /// Validates machine configs, and prints all errors
     Validate {
         /// The machine configs
@@ -56,6 +59,7 @@ impl Command for MachineCommand {
         kontiki machine bootstrap --node 192.0.2.11 -f my-cluster/bootstrap.yaml  # Once, on one master
         kontiki machine restore today.snapshot --node 192.0.2.11  # On a master that was installed again
         kontiki machine renew  # Before terraform adds machines
+        kontiki machine wait --masters 3 --nodes 5  # After machines were added
         kontiki machine validate master-1.yaml worker.yaml  # Several at once
         kontiki machine diff old.yaml new.yaml  # Whether it needs a reboot
         kontiki machine status -n 192.0.2.11,192.0.2.12  # Also of machines that have not joined
@@ -90,6 +94,7 @@ async fn run(command: &MachineCommand) -> Result<()> {
         MachineCommand::Bootstrap(b) => return bootstrap::run(b, &mut out).await,
         MachineCommand::Restore(r) => return bootstrap::restore(r, &mut out).await,
         MachineCommand::Renew(r) => return renew::run(r, &mut out).await,
+        MachineCommand::Wait(w) => return wait::run(w, &mut out).await,
         MachineCommand::Validate { files } => validate(files)?,
         MachineCommand::Diff { old, new } => diff::describe(&diff::changes(
             &read_machine_config(old)?,

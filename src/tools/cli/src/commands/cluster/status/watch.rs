@@ -57,6 +57,7 @@ async fn page(access: &ClusterAccess, checks: StatusChecks) -> String {
         || Ok(client.clone()),
         checks,
         Duration::ZERO,
+        None,
         format,
         &mut parts,
     )

@@ -4,27 +4,23 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use kontiki_api::catalogue::known;
+use anyhow::{Context, Result, ensure};
 use kontiki_client::{Kubeconfig, RestClient};
 use kontiki_os::api::{ClientError, MachineClient};
 use kontiki_pki::files::{self, ReadableBy};
-use kontiki_reconcile::views::{EndpointSliceView, NodeView};
-use kontiki_reconcile::{CallError, Client, ListParams};
+use kontiki_reconcile::CallError;
 use tokio::time::Instant;
 
 use super::init::{BOOTSTRAP_FILE, snapshot_beside};
 use super::restore::{PreparedRestore, SnapshotAccess, renew_tokens};
+use super::wait::{MACHINES_TIMEOUT, POLL_INTERVAL, wait_for_machines};
 use crate::cluster_access::ClusterAccess;
+use crate::output::WaitNotice;
 
 /// How long the first master may take until its API server answers.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
-/// How long machines may take to boot, and again to join. A load balancer takes minutes.
-const MACHINES_TIMEOUT: Duration = Duration::from_mins(15);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of `machine bootstrap`.
 #[derive(Debug, clap::Args)]
@@ -128,6 +124,7 @@ async fn create_cluster(
     let marker = args.filename.with_extension(extension);
     let waits = args.wait_for_masters.is_some();
     let mut deadline = Instant::now() + MACHINES_TIMEOUT;
+    let mut notice = WaitNotice::new(format!("a master at {node} to boot with its config"));
     loop {
         // A master without a quorum responds too, and its store may be replaced.
         let exists = match readyz(&remote).await {
@@ -161,6 +158,8 @@ async fn create_cluster(
                     Instant::now() < deadline,
                     "no master has answered at {node}: {why}"
                 );
+                let cause = anyhow::Error::new(e).root_cause().to_string();
+                notice.report(&format!("{cause}. Its console shows its status"));
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             machine => {
@@ -179,7 +178,9 @@ async fn create_cluster(
         }
     }
     deadline = Instant::now() + START_TIMEOUT;
-    while let Err(CallError::Unavailable { .. }) = readyz(&remote).await {
+    let mut notice = WaitNotice::new(format!("the API server at {}", kubeconfig.server));
+    while let Err(e @ CallError::Unavailable { .. }) = readyz(&remote).await {
+        notice.report(&kontiki_base::error_chain(&e));
         ensure!(
             Instant::now() < deadline,
             "the machine has the request, but no API server answers at {} yet: `kontiki machine status` or its console say why. If no master has the cluster, delete {} and try again",
@@ -203,45 +204,6 @@ async fn create_cluster(
         kontiki_base::files::ignore_not_found(std::fs::remove_file(&marker))?;
     }
     Ok(())
-}
-
-/// `wanted` are the numbers of masters and of Ready nodes.
-async fn wait_for_machines(
-    remote: RestClient,
-    wanted: (usize, usize),
-    out: &mut impl Write,
-) -> Result<()> {
-    let client = Client::new(Arc::new(remote), "kontiki");
-    let deadline = Instant::now() + MACHINES_TIMEOUT;
-    let mut last = String::new();
-    while Instant::now() < deadline {
-        if let Ok((masters, nodes)) = count_machines(&client).await {
-            let progress = format!(
-                "{masters} of {} masters and {nodes} of {} nodes are ready",
-                wanted.0, wanted.1
-            );
-            if progress != last {
-                writeln!(out, "{progress}")?;
-                last = progress;
-            }
-            if masters >= wanted.0 && nodes >= wanted.1 {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    bail!(
-        "not all machines have joined in time: `kontiki machine status` or their consoles say why"
-    )
-}
-
-async fn count_machines(client: &Client) -> Result<(usize, usize), CallError> {
-    let masters: EndpointSliceView = client
-        .get(known::endpointslices(), "default", "kubernetes")
-        .await?;
-    let nodes: Vec<NodeView> = client.list(known::nodes(), ListParams::default()).await?;
-    let ready = nodes.iter().filter(|node| node.is_ready());
-    Ok((masters.endpoints.len(), ready.count()))
 }
 
 async fn readyz(remote: &RestClient) -> Result<(), CallError> {

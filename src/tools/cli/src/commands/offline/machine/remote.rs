@@ -392,12 +392,14 @@ async fn wait_for_upgrade(
     status: impl AsyncFn() -> Result<StatusResponse, ClientError>,
 ) -> Result<StatusResponse> {
     let start = Instant::now();
+    let mut notice = output::WaitNotice::new("the new version");
     while start.elapsed() < UPGRADE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // The machine does not respond while it boots.
         let Ok(current) = status().await else {
+            notice.report("the machine does not answer while it boots");
             continue;
         };
+        notice.report(&format!("the machine is {}", current.health));
         if current.boot_id == before.boot_id {
             continue;
         }

@@ -1,0 +1,83 @@
+//! `kontiki machine wait`: waits until the machines of a cluster have joined it.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use kontiki_api::catalogue::known;
+use kontiki_client::RestClient;
+use kontiki_reconcile::views::{EndpointSliceView, NodeView};
+use kontiki_reconcile::{CallError, Client, ListParams};
+use tokio::time::Instant;
+
+use crate::cluster_access::ClusterAccess;
+use crate::output::WaitNotice;
+
+/// How long machines may take to boot, and again to join. A load balancer takes minutes.
+pub(super) const MACHINES_TIMEOUT: Duration = Duration::from_mins(15);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Options of `machine wait`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WaitArgs {
+    /// The number of masters that serve the API
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    masters: usize,
+    /// The number of nodes that are Ready
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    nodes: usize,
+    #[command(flatten)]
+    access: ClusterAccess,
+}
+
+pub(super) async fn run(args: &WaitArgs, out: &mut impl Write) -> Result<()> {
+    wait_for_machines(args.access.connect()?, (args.masters, args.nodes), out).await
+}
+
+/// `wanted` are the numbers of masters and of Ready nodes.
+pub(super) async fn wait_for_machines(
+    remote: RestClient,
+    wanted: (usize, usize),
+    out: &mut impl Write,
+) -> Result<()> {
+    let client = Client::new(Arc::new(remote), "kontiki");
+    let deadline = Instant::now() + MACHINES_TIMEOUT;
+    let mut notice = WaitNotice::new("the machines to join");
+    let mut last = String::new();
+    loop {
+        let state = match count_machines(&client).await {
+            Ok((masters, nodes)) => {
+                let progress = format!(
+                    "{masters} of {} masters and {nodes} of {} nodes are ready",
+                    wanted.0, wanted.1
+                );
+                if progress != last {
+                    writeln!(out, "{progress}")?;
+                    last.clone_from(&progress);
+                }
+                if masters >= wanted.0 && nodes >= wanted.1 {
+                    return Ok(());
+                }
+                progress
+            }
+            Err(e) => kontiki_base::error_chain(&e),
+        };
+        if Instant::now() > deadline {
+            bail!(
+                "not all machines have joined in time ({state}): `kontiki machine status` or their consoles say why. If their token has expired, run `kontiki machine renew` and replace them"
+            );
+        }
+        notice.report(&state);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn count_machines(client: &Client) -> Result<(usize, usize), CallError> {
+    let masters: EndpointSliceView = client
+        .get(known::endpointslices(), "default", "kubernetes")
+        .await?;
+    let nodes: Vec<NodeView> = client.list(known::nodes(), ListParams::default()).await?;
+    let ready = nodes.iter().filter(|node| node.is_ready());
+    Ok((masters.endpoints.len(), ready.count()))
+}
