@@ -86,12 +86,24 @@ impl Decision {
 #[derive(Default)]
 pub struct Authorizer {
     rbac: Arc<RbacAuthorizer>,
+    is_rbac_only: bool,
 }
 
 impl Authorizer {
     /// An authorizer with these roles.
     pub fn new(rbac: Arc<RbacAuthorizer>) -> Authorizer {
-        Authorizer { rbac }
+        Authorizer {
+            rbac,
+            is_rbac_only: false,
+        }
+    }
+
+    /// An authorizer with upstream's mode `RBAC` alone, in which nodes are ordinary users.
+    pub fn without_node_authorizer(rbac: Arc<RbacAuthorizer>) -> Authorizer {
+        Authorizer {
+            rbac,
+            is_rbac_only: true,
+        }
     }
 
     /// The roles and bindings.
@@ -138,7 +150,7 @@ impl Authorizer {
             return Decision::Allowed(None);
         }
         let mut reasons = Vec::new();
-        if let Some(node) = node::node_identity(user) {
+        if let Some(node) = node::node_identity(user).filter(|_| !self.is_rbac_only) {
             match node::authorize(node, attributes, objects) {
                 Ok(()) => return Decision::Allowed(None),
                 Err(reason) => reasons.push(reason),

@@ -29,6 +29,7 @@ use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 pub(crate) use policy::AdmissionPolicies;
 pub(crate) use reinvocation::Reinvocation;
+pub use selection::PluginSelectionError;
 use webhook::{KindVersions, WebhookConfigurations};
 
 mod configuration;
@@ -41,6 +42,7 @@ pub(crate) mod pod_security_standards;
 // The code that the plugins of mutating and validating admission policies share.
 mod policy;
 mod reinvocation;
+mod selection;
 #[cfg(test)]
 mod testing;
 mod validating_admission_policy;
@@ -325,7 +327,7 @@ impl AdmissionChain {
             configurations,
             client,
         };
-        let plugins: Vec<Box<dyn AdmissionPlugin>> = vec![
+        let mut plugins: Vec<Box<dyn AdmissionPlugin>> = vec![
             Box::new(plugins::namespace_lifecycle::NamespaceLifecycle),
             Box::new(plugins::limit_ranger::LimitRanger),
             Box::new(plugins::service_account::ServiceAccount),
@@ -370,6 +372,7 @@ impl AdmissionChain {
             Box::new(validating_webhooks),
             Box::new(plugins::resource_quota::ResourceQuotaAdmission::default()),
         ];
+        plugins.retain(|plugin| !configuration.disabled_plugins.contains(plugin.name()));
         let metrics = AdmissionStepMetrics::new(&metrics, plugins.len());
         AdmissionChain { plugins, metrics }
     }

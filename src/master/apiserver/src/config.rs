@@ -60,6 +60,8 @@ pub struct ApiServerConfig {
     pub authentication_config: Option<String>,
     /// Authenticates the cloud instances that join as workers.
     pub instance_authenticator: Option<Arc<dyn kontiki_auth::authenticator::TokenAuthenticator>>,
+    /// Whether nodes have the permissions of upstream's mode `Node`, beside those of RBAC.
+    pub has_node_authorizer: bool,
     /// The credentials for kubelets. Without them logs and exec are refused.
     pub kubelet_credentials: Option<KubeletAccess>,
     /// The client certificate for extension servers, with the name

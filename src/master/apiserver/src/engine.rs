@@ -297,6 +297,7 @@ impl Engine {
         clock: Arc<dyn Clock>,
         metrics: ServerMetrics,
         node_ports: (u16, u16),
+        has_node_authorizer: bool,
         admission: AdmissionConfiguration,
         webhook_client: WebhookClient,
     ) -> Engine {
@@ -315,7 +316,10 @@ impl Engine {
             store,
             kinds,
             converter: Arc::new(converter),
-            authorizer: Authorizer::new(rbac),
+            authorizer: match has_node_authorizer {
+                true => Authorizer::new(rbac),
+                false => Authorizer::without_node_authorizer(rbac),
+            },
             admission: AdmissionChain::new(admission, &webhooks, &policies, webhook_client),
             webhooks,
             clock,

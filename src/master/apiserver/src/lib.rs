@@ -32,11 +32,14 @@ mod tls;
 mod uid;
 mod version;
 
-pub use admission::{AdmissionConfiguration, AdmissionConfigurationError, SizeLimit};
+pub use admission::{
+    AdmissionConfiguration, AdmissionConfigurationError, PluginSelectionError, SizeLimit,
+};
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
 pub use config::{ApiServerConfig, DashboardFiles, Explain, KubeletAccess};
 pub use engine::fence::Leader;
 pub use engine::write::STORE_EVENT_SOURCE;
+pub use kinds::kind::built_in_resources;
 pub use kontiki_auth::authenticator::jwt::AuthenticationConfiguration;
 pub use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 pub use kontiki_auth::serviceaccount::TokenIssuer;

@@ -197,6 +197,7 @@ impl ApiServer {
             clock.clone(),
             server_metrics.clone(),
             config.node_ports,
+            config.has_node_authorizer,
             config.admission.clone(),
             webhook_client,
         );

@@ -155,6 +155,7 @@ async fn start_configured(
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         anonymous_access: crate::AnonymousAccess::Allowed,
         instance_authenticator: None,
+        has_node_authorizer: true,
         authentication_config: None,
         retired_cas_pem: Vec::new(),
         revocations: kontiki_pki::RevocationList::default(),

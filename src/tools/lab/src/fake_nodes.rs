@@ -114,12 +114,13 @@ fn start_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
         masters.rotate_left(1);
     }
     for (name, address, client) in clients {
-        start_node(name, address, Arc::new(client), &tasks.child());
+        start_fake_node(name, address, Arc::new(client), &tasks.child());
     }
     Ok(())
 }
 
-fn start_node(name: String, address: IpAddr, api: Arc<dyn Api>, tasks: &Tasks) {
+/// Starts one fake node, which registers itself through this API.
+pub fn start_fake_node(name: String, address: IpAddr, api: Arc<dyn Api>, tasks: &Tasks) {
     let client = Client::new(api.clone(), "kubelet");
     let informers = SharedInformerFactory::new(api, tasks.clone());
     for (group, plural) in WATCHED {

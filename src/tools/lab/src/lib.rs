@@ -48,7 +48,7 @@ mod up;
 pub use client::Lab;
 pub use down::down;
 pub use error::Error;
-pub use fake_nodes::{FakeNodesConfig, run_fake_nodes};
+pub use fake_nodes::{FakeNodesConfig, run_fake_nodes, start_fake_node};
 pub use lab_dir::DEFAULT_DIR;
 pub use node_init::run_node;
 pub use protocol::{DiskDamage, LabNodeStatus, LabStatus, PowerState, TrafficDirection};

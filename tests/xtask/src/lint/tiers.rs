@@ -32,8 +32,10 @@ impl Row<'_> {
     /// The store belongs to the API server, to what builds on it in a master or repairs one, and to
     /// tests.
     fn may_link_raft(&self, apiserver_tier: u32) -> bool {
-        matches!(self.name, "apiserver" | "installation" | "cli" | "kontiki")
-            || self.folder == "tests"
+        matches!(
+            self.name,
+            "apiserver" | "installation" | "envtest" | "cli" | "kontiki"
+        ) || self.folder == "tests"
             || (self.folder == "master" && self.tier > apiserver_tier)
     }
 }
@@ -78,8 +80,8 @@ pub(super) fn check(files: &Files, members: &[Member]) -> Result<Vec<String>> {
                 ));
             } else if used.name == "raft" && !user.may_link_raft(apiserver_tier) {
                 findings.push(format!(
-                    "{dir}: only `apiserver`, higher tiers in `master/`, `installation`, `cli`, \
-                     `kontiki` and tests may link `raft`"
+                    "{dir}: only `apiserver`, higher tiers in `master/`, `installation`, `envtest`, \
+                     `cli`, `kontiki` and tests may link `raft`"
                 ));
             }
         }

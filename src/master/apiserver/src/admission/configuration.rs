@@ -1,5 +1,7 @@
 //! Parses the `AdmissionConfiguration` that `--admission-pod-security` names. No I/O.
 
+use std::collections::BTreeSet;
+
 use kontiki_api::ObjectReader;
 use kontiki_api::own_kinds::CheckOwnKind;
 use kontiki_base::budget::Budget;
@@ -13,6 +15,7 @@ use crate::admission::plugins::pod_security::PodSecurityConfiguration;
 #[derive(Clone, Debug, Default)]
 pub struct AdmissionConfiguration {
     pub(crate) pod_security: PodSecurityConfiguration,
+    pub(crate) disabled_plugins: BTreeSet<&'static str>,
     /// The limits of the components that expand objects.
     pub size_limits: Vec<SizeLimit>,
     /// Whether pods have addresses of their Node's `podCIDRs`, which other CNI plugins ignore.

@@ -17,7 +17,7 @@ use crate::storage::cache::Cache;
 
 /// The built-in resources that are served. Alpha and beta versions are disabled, as by default in
 /// Kubernetes.
-pub(crate) fn built_in_resources() -> impl Iterator<Item = &'static Resource> {
+pub fn built_in_resources() -> impl Iterator<Item = &'static Resource> {
     let all = catalogue::all().iter();
     all.filter(|r| !r.version.contains("alpha") && !r.version.contains("beta"))
 }
