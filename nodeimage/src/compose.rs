@@ -90,21 +90,8 @@ pub(crate) fn compose(
     let (kernel, packages) = packages
         .split_first()
         .context("the package list has no kernel")?;
-    let mut root = FileTree::default();
-    let mut library_files = Libraries {
-        architecture,
-        files: FileTree::default(),
-    };
-    for (recipe, package) in recipe::packages(architecture).zip(packages) {
-        for (path, entry) in unpack_package(architecture, &recipe, package)?.entries() {
-            let target_tree = if is_library(architecture, path) {
-                &mut library_files.files
-            } else {
-                &mut root
-            };
-            target_tree.insert(path, entry.clone());
-        }
-    }
+    let packages = recipe::packages(architecture).zip(packages);
+    let (mut root, library_files) = unpack_packages(architecture, packages)?;
     let mut grub = None;
     if let Some(mkimage) = root.remove(Path::new(GRUB_MKIMAGE_PATH)) {
         let grub = grub.insert(FileTree::default());
@@ -135,6 +122,29 @@ pub(crate) fn compose(
         efi,
         grub,
     })
+}
+
+/// The files that the recipe takes from these packages, and apart from them their libraries.
+pub(crate) fn unpack_packages<'a>(
+    architecture: Architecture,
+    packages: impl IntoIterator<Item = (Package, &'a PathBuf)>,
+) -> Result<(FileTree, Libraries)> {
+    let mut root = FileTree::default();
+    let mut library_files = Libraries {
+        architecture,
+        files: FileTree::default(),
+    };
+    for (recipe, package) in packages {
+        for (path, entry) in unpack_package(architecture, &recipe, package)?.entries() {
+            let target_tree = if is_library(architecture, path) {
+                &mut library_files.files
+            } else {
+                &mut root
+            };
+            target_tree.insert(path, entry.clone());
+        }
+    }
+    Ok((root, library_files))
 }
 
 /// The files that the recipe takes from a package, with its copyright file. A package for which it
@@ -206,7 +216,7 @@ pub fn strip_debug_info(program: &Path) -> Result<Vec<u8>> {
 }
 
 /// Concatenates all CA certificates into the bundle that programs expect.
-fn bundle_certificates(root: &mut FileTree) -> Result<()> {
+pub(crate) fn bundle_certificates(root: &mut FileTree) -> Result<()> {
     let mut ca_files = FileTree::default();
     root.move_subtree_to(Path::new("/usr/share/ca-certificates"), &mut ca_files);
     let mut bundle = Vec::new();
@@ -222,7 +232,7 @@ fn bundle_certificates(root: &mut FileTree) -> Result<()> {
     Ok(())
 }
 
-fn add_system_files(root: &mut FileTree) {
+pub(crate) fn add_system_files(root: &mut FileTree) {
     for path in DIRECTORIES {
         root.insert(path, FileEntry::Directory);
     }

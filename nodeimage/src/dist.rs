@@ -15,7 +15,7 @@ use kontiki_machine::release::{
 
 use crate::command::run;
 use crate::packages::{DEBIAN_PACKAGE_FILE, HostPackage, RPM_FILE};
-use crate::{FileTree, NodeImageFiles, ReleaseKey, compose};
+use crate::{FileTree, NodeImageFiles, ReleaseKey, compose, oci};
 
 const CHANGELOG: &str = include_str!("../../CHANGELOG.md");
 const INSTALL_SCRIPT: &str = include_str!("dist/install.sh");
@@ -32,6 +32,8 @@ pub struct ReleaseInputs<'a> {
     pub runtime: &'a FileTree,
     /// Without the node image a release has only the packages.
     pub image: Option<&'a NodeImageFiles>,
+    /// The archive of [`oci::write_container_image`].
+    pub container_image: Option<&'a Path>,
     /// The public keys for the install script, one per line.
     pub trusted_keys: &'a str,
 }
@@ -108,6 +110,10 @@ pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -
     write_file(&dir.join(INSTALL_SCRIPT_FILE), script.as_bytes(), 0o755)?;
     fs::write(dir.join(KEYS_FILE), trusted_keys)?;
     fs::write(dir.join("release-notes.md"), release_notes(CHANGELOG))?;
+    if let Some(archive) = inputs.container_image {
+        fs::copy(archive, dir.join(oci::CONTAINER_IMAGE_FILE))?;
+        fs::write(dir.join(oci::COMPOSE_FILE), oci::COMPOSE_TEXT)?;
+    }
     if let Some(image) = inputs.image {
         copy_image(image, &dir)?;
         write_cloud_images(&image.disk, &dir)?;

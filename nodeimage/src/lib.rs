@@ -12,6 +12,7 @@ pub mod command;
 pub mod cpio;
 pub mod deb;
 pub mod lock;
+pub mod oci;
 pub mod recipe;
 // An in-memory file tree of an image.
 pub mod tree;

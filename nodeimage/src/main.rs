@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 use kontiki_image::lock::{self, PackageLock};
+use kontiki_image::oci::{self, ContainerInputs};
 use kontiki_image::{
     BuildInputs, FileEntry, ReleaseInputs, ReleaseKey, SecureBootKey, ZSTD_LEVEL_RELEASE, build,
     check_portable, check_release_dir, container_runtime, copy_common_files, nocloud_volume,
@@ -30,6 +31,17 @@ enum NodeImageArgs {
         architecture: Architecture,
         /// The `kontiki` binary, with `kontiki-stage1` beside it [default: the one in the directory
         /// of this program]
+        #[arg(long, value_name = "FILE")]
+        program: Option<PathBuf>,
+        #[command(flatten)]
+        args: BuildArgs,
+    },
+    /// Builds only the container image, with less compression than a release has
+    Container {
+        /// amd64 or arm64
+        #[arg(long, default_value_t = Architecture::CURRENT)]
+        architecture: Architecture,
+        /// The `kontiki` binary [default: the one in the directory of this program]
         #[arg(long, value_name = "FILE")]
         program: Option<PathBuf>,
         #[command(flatten)]
@@ -74,7 +86,7 @@ struct BuildArgs {
     /// The RSA key that signs for Secure Boot, with its certificate NAME.crt beside NAME.key
     #[arg(long, value_name = "FILE")]
     secure_boot_key: Option<PathBuf>,
-    /// Output directory [default: image or dist in the cache]
+    /// Output directory [default: image, container or dist in the cache]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Cache directory
@@ -150,6 +162,17 @@ fn run(args: NodeImageArgs) -> Result<()> {
             key.sign_files(architecture, &out, &image.files())?;
             print_files(&out)
         }
+        NodeImageArgs::Container {
+            architecture,
+            program,
+            args,
+        } => {
+            let out = args.out.clone().unwrap_or(args.cache.join("container"));
+            let program = program.unwrap_or(std::env::current_exe()?.with_file_name("kontiki"));
+            let inputs = args.inputs(architecture, program, &args.key()?, out.clone())?;
+            write_container_image(&inputs, oci::GZIP_LEVEL_FAST, &out)?;
+            print_files(&out)
+        }
         NodeImageArgs::Dist {
             architectures,
             args,
@@ -218,7 +241,9 @@ fn write_architecture(
             _ => {}
         }
     }
+    let container_image = write_container_image(&inputs, oci::GZIP_LEVEL_RELEASE, &work)?;
     let release = ReleaseInputs {
+        container_image: Some(&container_image),
         architecture,
         program: &inputs.program,
         runtime: &runtime,
@@ -229,6 +254,21 @@ fn write_architecture(
     write_release(&dir, &release, key)?;
     copy_common_files(out, architecture)?;
     print_files(&dir)
+}
+
+/// Returns the path of the archive.
+fn write_container_image(inputs: &BuildInputs, gzip_level: u32, dir: &Path) -> Result<PathBuf> {
+    let inputs = ContainerInputs {
+        lock: &inputs.lock,
+        cache: &inputs.cache,
+        program: &inputs.program,
+        trusted_keys: &inputs.trusted_keys,
+        gzip_level,
+    };
+    std::fs::create_dir_all(dir)?;
+    let archive = dir.join(oci::CONTAINER_IMAGE_FILE);
+    oci::write_container_image(&inputs, &archive)?;
+    Ok(archive)
 }
 
 fn print_step(step: &str, ms: u128) {

@@ -43,6 +43,7 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
         program: Path::new("/bin/true"),
         runtime: &runtime,
         image: None,
+        container_image: None,
         trusted_keys: &keys,
     };
     write_release(&release, &inputs, &key)?;

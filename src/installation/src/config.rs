@@ -89,6 +89,20 @@ pub fn is_node_image() -> bool {
     std::env::var_os(launch::NODE_IMAGE_VARIABLE).is_some()
 }
 
+/// The container image sets it, and its process 1 changes its value.
+pub const CONTAINER_VARIABLE: &str = "KONTIKI_CONTAINER";
+
+/// A node in a container shares its disk with a host, of which a tenth may be hundreds of gigabytes.
+/// Evicting pods and removing images would not free that.
+const CONTAINER_DEFAULTS: &str = "kubelet:
+  evictionHard: {memory.available: 100Mi, nodefs.available: 1Gi, imagefs.available: 1Gi}
+  imageGCHighThresholdPercent: 100";
+
+fn with_container_defaults(layers: &Layers) -> Layers {
+    let defaults = Settings::parse(CONTAINER_DEFAULTS).expect("a test parses them");
+    layers.clone().with_defaults(Origin::Computed, defaults)
+}
+
 /// Resolves the settings of a machine. Without an assignment, those that it has joined with are the
 /// defaults.
 ///
@@ -156,7 +170,10 @@ impl KontikiConfig {
     /// # Errors
     /// The settings that are invalid, or that conflict.
     pub fn resolve(layers: &Layers, host: &HostFacts) -> Result<KontikiConfig, FieldErrors> {
-        let resolved = layers.resolve(host)?;
+        let resolved = match std::env::var_os(CONTAINER_VARIABLE) {
+            Some(_) => with_container_defaults(layers).resolve(host)?,
+            None => layers.resolve(host)?,
+        };
         let (cloud, node) = (&resolved.config.cloud, &resolved.config.node);
         let identity = |name| WorkerIdentity::new(cloud.name, name, cloud.api_url.clone());
         let identity = cloud.worker_identity.clone().map(identity).transpose();
@@ -293,6 +310,22 @@ mod tests {
 
     fn flags(yaml: &str) -> Layers {
         Layers::of(Origin::Flag, Settings::parse(yaml).expect("valid"))
+    }
+
+    #[test]
+    fn a_container_keeps_its_pods_on_a_large_disk_unless_the_cluster_says_otherwise() {
+        let threshold = |cluster: &str| {
+            let cluster = Settings::parse(cluster).expect("valid");
+            let layers = Layers::default().in_cluster(&cluster, &Settings::default());
+            let resolved = with_container_defaults(&layers).resolve(&HostFacts::fake());
+            let kubelet = resolved.expect("valid").config.kubelet;
+            kubelet.hard_threshold(Signal::NodeFsAvailable, 100 << 30)
+        };
+        assert_eq!(threshold("{}"), 1 << 30);
+        assert_eq!(
+            threshold("kubelet: {evictionHard: {nodefs.available: 50%}}"),
+            50 << 30
+        );
     }
 
     #[test]

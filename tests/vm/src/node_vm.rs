@@ -95,9 +95,26 @@ pub fn write_test_release(program: &Path, out: &Path) -> Result<()> {
         program,
         runtime: &kontiki_image::container_runtime(&lock, &cache_dir()?.join("packages"))?,
         image: None,
+        container_image: None,
         trusted_keys: key.public_key(),
     };
     kontiki_image::write_release(out, &inputs, &key)
+}
+
+/// Writes the archive of the container image with this program.
+///
+/// # Errors
+/// It cannot be built.
+pub fn write_test_container_image(program: &Path, out: &Path) -> Result<()> {
+    let key = release_key()?;
+    let inputs = kontiki_image::oci::ContainerInputs {
+        lock: &PackageLock::read(Architecture::CURRENT)?,
+        cache: &cache_dir()?.join("packages"),
+        program,
+        trusted_keys: key.public_key(),
+        gzip_level: kontiki_image::oci::GZIP_LEVEL_FAST,
+    };
+    kontiki_image::oci::write_container_image(&inputs, out)
 }
 
 /// The key that the images of tests trust.
@@ -568,7 +585,11 @@ pub(crate) fn drive(file: &Path, more: &str) -> String {
     format!("if=virtio,format=raw,file={}{more}", file.display())
 }
 
-pub(crate) fn detect_accelerator(kernel: &Path) -> Result<Accelerator> {
+/// Whether KVM boots this kernel.
+///
+/// # Errors
+/// The trial cannot be started.
+pub fn detect_accelerator(kernel: &Path) -> Result<Accelerator> {
     accelerator::detect(
         kernel,
         &crate::find_host_program("busybox")?,

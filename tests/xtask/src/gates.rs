@@ -11,13 +11,14 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 8] = [
+const PARTS: [&str; 9] = [
     "doc",
     "host",
     "kernel",
     "lifecycle",
     "image",
     "arm64",
+    "container",
     "package",
     "terraform",
 ];
@@ -128,6 +129,10 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
             command("tests/scripts/setup", "").arg(emulator).run()?;
             command("make", "--no-print-directory portable ARCH=arm64").run()?;
             None
+        }
+        "terraform" => {
+            command("tests/scripts/setup", part).run()?;
+            Some(build_release()?)
         }
         _ => Some(build_release()?),
     };

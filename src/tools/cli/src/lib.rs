@@ -8,6 +8,7 @@
 
 mod cluster_access;
 mod commands;
+mod container;
 // Requests to Kontiki's own HTTP endpoints below `/kontiki/v1`.
 mod endpoint;
 mod node;

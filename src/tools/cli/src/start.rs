@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_config::machine::MachineRole;
-use kontiki_config::{Layers, Settings};
+use kontiki_config::{KubeletSettings, Layers, Settings};
 use kontiki_installation::certificates::ADMIN_KUBECONFIG;
 use kontiki_installation::service::{self, InstalledService, ServiceState};
 use kontiki_installation::{
@@ -27,13 +27,11 @@ use tokio::time::Instant;
 use crate::commands::cluster::status::{self, StatusChecks};
 use crate::node::NodeArgs;
 use crate::program::{self, Program};
-use crate::{cluster_access, output};
+use crate::{cluster_access, container, output};
 use saved_options::ConfigFileChange;
 
 /// Slow boards and emulated machines take minutes.
 const READY_TIMEOUT: Duration = Duration::from_mins(8);
-/// How often the reason for waiting is printed.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the previous service is watched after a failed start.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -73,6 +71,10 @@ impl StartArgs {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let local = config::local_layers(&self.node.settings, self.node.config.as_deref())?;
         let dirs = config::updater_dirs(&local);
+        if container::needs_init() {
+            let cgroup_root: String = local.get(KubeletSettings::cgroup_root);
+            return container::run_init(role, &dirs.run, cgroup_root.trim_end_matches('/'));
+        }
         let assigned = Applied::read(&dirs).map(|applied| applied.layers(&local, &dirs));
         config::start_logging(assigned.as_ref().unwrap_or(&local))?;
         let start = NodeStart {
@@ -105,8 +107,8 @@ impl NodeStart<'_> {
     /// The host is not suitable, the join is refused, or the node fails.
     async fn run(self) -> Result<()> {
         let dirs = config::updater_dirs(&self.local);
-        if !self.args.foreground && service::is_available(&dirs.run) && !service::is_main_process()
-        {
+        let is_foreground = self.args.foreground || container::is_node();
+        if !is_foreground && service::is_available(&dirs.run) && !service::is_main_process() {
             let config = self.resolve(&dirs).await?;
             let ignored = Applied::read(&dirs).map(|a| {
                 a.profile
@@ -131,7 +133,11 @@ impl NodeStart<'_> {
         // Invalid flags leave no trace. An assignment may be for another program, which comes
         // first.
         if !dirs.has_assignment() {
-            self.resolve(&dirs).await?;
+            let config = self.resolve(&dirs).await?;
+            // A master that has state must start, even if it cannot run pods.
+            if matches!(MembershipRecord::read(&dirs.data), Ok(None)) {
+                self.check_kernel(&config)?;
+            }
         }
         let _lock = RunDirLock::acquire(&dirs.run)?;
         launcher::begin_start(&dirs);
@@ -163,6 +169,19 @@ impl NodeStart<'_> {
         config::resolve(&self.local, Applied::read(dirs).as_ref(), &host)
     }
 
+    fn check_kernel(&self, config: &KontikiConfig) -> Result<()> {
+        if !self.role.runs_pods() {
+            return Ok(());
+        }
+        // A machine that joins gets the mode from its cluster.
+        host_check::check_kernel(
+            config
+                .network
+                .built_in_mode()
+                .filter(|_| self.join.is_none()),
+        )
+    }
+
     async fn join(&self, config: KontikiConfig) -> Result<KontikiConfig> {
         match self.join {
             Some(join) => join(self.local.clone(), config).await,
@@ -187,6 +206,7 @@ impl NodeStart<'_> {
             "installing the service requires root; use sudo, or --foreground with directories of your own"
         );
         host_check::check_software(self.role, &config).await?;
+        self.check_kernel(&config)?;
         host_check::warn_about_environment();
         let data_dir = std::path::absolute(&config.data_dir)?;
         let unit = service::unit_text(&std::env::current_exe()?, self.role, config_file, &data_dir);
@@ -346,16 +366,11 @@ async fn wait_for_failure() -> anyhow::Error {
 
 async fn wait_until_ready(role: MachineRole, config: &KontikiConfig) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
-    let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
+    let mut notice = output::WaitNotice::new("this machine");
     loop {
         let checked_at = Instant::now();
         match check_ready(role, config).await {
-            Err(why) if Instant::now() < deadline => {
-                if Instant::now() > next_progress {
-                    next_progress += PROGRESS_INTERVAL;
-                    writeln!(output::stdout(), "Waiting: {why:#}")?;
-                }
-            }
+            Err(why) if Instant::now() < deadline => notice.report(&format!("{why:#}")),
             readiness => return readiness,
         }
         pause_after(checked_at).await;

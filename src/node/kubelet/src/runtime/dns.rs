@@ -63,7 +63,18 @@ fn by_policy(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
         Some(DNSPolicy::ClusterFirstWithHostNet) => true,
         _ => false,
     };
-    let node_config = parse_resolv_conf(node_dns.resolv_conf);
+    let mut node_config = parse_resolv_conf(node_dns.resolv_conf);
+    let cluster_servers = Vec::from_iter(node_dns.cluster_dns.iter().map(IpAddr::to_string));
+    // A resolver on the node's loopback, such as Docker's, is out of a pod's reach. The cluster's
+    // DNS runs on the node, and forwards to it.
+    let is_loopback = |server: &String| server.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    if !pod.spec.host_network
+        && !node_config.servers.is_empty()
+        && node_config.servers.iter().all(is_loopback)
+        && !cluster_servers.is_empty()
+    {
+        node_config.servers.clone_from(&cluster_servers);
+    }
     if !uses_cluster_dns || node_dns.cluster_dns.is_empty() {
         return node_config;
     }
@@ -75,7 +86,7 @@ fn by_policy(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
     ];
     extend_unique(&mut searches, &node_config.searches);
     cri::DnsConfig {
-        servers: node_dns.cluster_dns.iter().map(IpAddr::to_string).collect(),
+        servers: cluster_servers,
         searches,
         options: vec!["ndots:5".into()],
     }
@@ -171,7 +182,7 @@ mod tests {
         clippy::needless_pass_by_value,
         reason = "a json! reads better at the calls"
     )]
-    fn config_for_spec(spec: Value) -> cri::DnsConfig {
+    fn config_on_node(spec: Value, resolv_conf: &str) -> cri::DnsConfig {
         let pod: Pod = kontiki_json::from_value(
             json!({"metadata": {"namespace": "n", "name": "p"}, "spec": spec}),
         )
@@ -182,9 +193,24 @@ mod tests {
             &NodeDns {
                 cluster_dns: &dns,
                 cluster_domain: "cluster.local",
-                resolv_conf: RESOLV_CONF,
+                resolv_conf,
             },
         )
+    }
+
+    fn config_for_spec(spec: Value) -> cri::DnsConfig {
+        config_on_node(spec, RESOLV_CONF)
+    }
+
+    #[test]
+    fn a_resolver_on_the_nodes_loopback_is_reached_through_the_clusters_dns() {
+        let servers = |spec| config_on_node(spec, "nameserver 127.0.0.11\n").servers;
+        assert_eq!(servers(json!({"dnsPolicy": "Default"})), ["10.96.0.10"]);
+        assert_eq!(servers(json!({"hostNetwork": true})), ["127.0.0.11"]);
+        assert_eq!(
+            config_for_spec(json!({"dnsPolicy": "Default"})).servers,
+            ["192.0.2.1"]
+        );
     }
 
     #[test]

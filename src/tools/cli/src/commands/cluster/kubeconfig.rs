@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
@@ -18,18 +19,31 @@ use kontiki_schema::yaml;
 
 use super::upgrade;
 use crate::cluster_access::ClusterAccess;
-use crate::output;
 use crate::program::{Command, Program, block_on};
+use crate::{output, raw};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The shortest lifetime that a CertificateSigningRequest can ask for.
 const TTL_SECONDS_MIN: u64 = 600;
+const WAIT_TIME_MAX: Duration = Duration::from_mins(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Gives a user a kubeconfig, or renews one
 #[derive(Debug, clap::Parser)]
 pub(crate) enum KubeconfigCommand {
     /// Prints a kubeconfig for a user; `kontiki certs revoke USER` ends its access
     Create(CreateArgs),
+    /// Prints the kubeconfig of this master's administrator, for use elsewhere
+    Print {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// The URL of the API in the kubeconfig [default: the one that this command uses]
+        #[arg(long, value_name = "URL")]
+        server: Option<String>,
+        /// Waits up to five minutes until the API is ready
+        #[arg(long)]
+        wait: bool,
+    },
     /// Replaces the certificate and the CAs in the kubeconfig of an administrator
     Renew {
         #[command(flatten)]
@@ -43,6 +57,7 @@ pub(crate) enum KubeconfigCommand {
 impl Command for KubeconfigCommand {
     const EXAMPLES: &str = "
         kontiki kubeconfig create developer --role edit -n shop > developer.kubeconfig  # Access to one namespace
+        kontiki kubeconfig print --wait --server https://127.0.0.1:6443 > kubeconfig  # For the published port of a container
         kontiki kubeconfig renew  # Before the certificate expires";
 
     fn run(self, _: &Program) -> Result<()> {
@@ -77,8 +92,44 @@ pub(crate) struct CreateArgs {
 async fn run(command: &KubeconfigCommand) -> Result<()> {
     match command {
         KubeconfigCommand::Create(args) => create(args).await,
+        KubeconfigCommand::Print {
+            access,
+            server,
+            wait,
+        } => print(access, server.as_deref(), *wait).await,
         KubeconfigCommand::Renew { access, ttl } => {
             renew(access, ttl.as_deref(), &mut output::stdout()).await
+        }
+    }
+}
+
+async fn print(access: &ClusterAccess, server: Option<&str>, waits: bool) -> Result<()> {
+    ensure!(
+        server.is_none_or(|url| url.starts_with("https://")),
+        "--server is not a URL; write it as https://HOST:PORT"
+    );
+    if waits {
+        wait_until_ready(access).await?;
+    }
+    let path = access.kubeconfig_path();
+    let own = Kubeconfig::read(&path)?;
+    let (identity, summary) = (own.identity.zip(own_certificate(access)?))
+        .with_context(|| format!("{} has no client certificate", path.display()))?;
+    let server = server.unwrap_or(&own.server);
+    let text = kubeconfig::with_identity("kontiki", server, &own.ca_pem, &summary.user, &identity);
+    let config: Value = serde_json::from_str(&text)?;
+    output::make_private()?;
+    Ok(write!(output::stdout(), "{}", yaml::encode(&config))?)
+}
+
+/// A master that starts writes the kubeconfig first, so it is read for each attempt.
+async fn wait_until_ready(access: &ClusterAccess) -> Result<()> {
+    let deadline = Instant::now() + WAIT_TIME_MAX;
+    loop {
+        let check = async { anyhow::Ok(raw::get(&access.connect()?, "/readyz").await?) };
+        match check.await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            checked => return checked.map(drop).context("the API is not ready"),
         }
     }
 }
