@@ -52,6 +52,11 @@ const IMAGE_VARIABLE: &str = "StubImageIdentifier-4a67b082-0a4c-41cf-b6c7-440b29
 const COMPRESSED_MODULE: i32 = 4;
 /// LOOP_SET_FD of linux/loop.h.
 const LOOP_SET_FD: Opcode = 0x4c00;
+/// The PIIX3 of QEMU's machine type `pc`.
+const QEMU_IDE_ALIAS: &str = "pci:v00008086d00007010sv00001AF4sd00001100";
+/// The upper bytes of its registers IDETIM, one for each channel.
+const IDE_DECODE_OFFSETS: [u64; 2] = [0x41, 0x43];
+const IDE_DECODE_ENABLE: u8 = 0x80;
 const READ_BYTES: usize = 1 << 20;
 
 fn main() -> ExitCode {
@@ -158,6 +163,11 @@ impl<'a> Modules<'a> {
                 && let Ok(text) = fs::read_to_string(device.join("uevent"))
                 && let Some(alias) = text.lines().find_map(|l| l.strip_prefix("MODALIAS="))
             {
+                if alias.starts_with(QEMU_IDE_ALIAS)
+                    && let Err(e) = enable_ide_channels(&device)
+                {
+                    log(&format!("IDE drives may be missing; use SATA or SCSI: {e}"));
+                }
                 self.load_for(alias);
             }
         }
@@ -181,6 +191,24 @@ impl<'a> Modules<'a> {
             }
         }
     }
+}
+
+/// OVMF enables only the channels that it boots from, and Linux ignores the others. A volume with
+/// the machine config would be missing.
+fn enable_ide_channels(controller: &Path) -> std::io::Result<()> {
+    let mut options = fs::File::options();
+    let registers = options
+        .read(true)
+        .write(true)
+        .open(controller.join("config"))?;
+    for offset in IDE_DECODE_OFFSETS {
+        let mut byte = [0];
+        registers.read_exact_at(&mut byte, offset)?;
+        if byte[0] & IDE_DECODE_ENABLE == 0 {
+            registers.write_all_at(&[byte[0] | IDE_DECODE_ENABLE], offset)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a text matches a pattern in which `*` stands for any characters.

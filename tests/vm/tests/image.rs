@@ -8,6 +8,7 @@ use kontiki_vm::node_vm::{self, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 use xtask::process::{Run, command};
 
+mod hypervisor;
 // Tests with many boots or many virtual machines.
 mod long;
 // Tests that call every type of Kubernetes Service.
