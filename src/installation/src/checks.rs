@@ -1,6 +1,7 @@
 //! The result of a check of `kontiki doctor`, and the checks of a [`host`].
 
 pub mod host;
+pub(crate) mod kernel;
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -84,6 +85,10 @@ pub async fn host_files() -> BTreeMap<&'static str, String> {
         }
     }
     files
+}
+
+fn read(path: impl AsRef<std::path::Path>) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
 }
 
 fn read_end(path: &str) -> Option<String> {

@@ -4,10 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_config::STANDARD_CNI_BIN_DIR;
 use kontiki_config::machine::MachineRole;
+use kontiki_config::{NetworkMode, STANDARD_CNI_BIN_DIR};
 use kontiki_containerd::config::find_program;
 
+use crate::checks::{Severity, kernel};
 use crate::config::KontikiConfig;
 use crate::host_facts::packaged_cni_bin_dir;
 use crate::{runtime, service};
@@ -41,6 +42,27 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
         missing.is_empty(),
         "a node that runs pods needs more programs. On Debian: apt-get install {}",
         missing.join(" ")
+    );
+    runtime::containerd_config(config)
+        .check_handlers()
+        .map_err(anyhow::Error::msg)
+}
+
+/// Checks that the kernel can run pods. `mode` is that of the built-in pod network; `None` without
+/// one, or while it is not known.
+///
+/// # Errors
+/// The message has all that is missing, with the remedies.
+pub fn check_kernel(mode: Option<NetworkMode>) -> Result<()> {
+    let problems = [kernel::cgroups(), kernel::modules(mode)]
+        .into_iter()
+        .filter_map(Result::err);
+    let failures = problems.filter(|(severity, _)| *severity == Severity::Failed);
+    let texts = Vec::from_iter(failures.map(|(_, text)| text));
+    ensure!(
+        texts.is_empty(),
+        "this machine cannot run pods, so nothing was changed: {}",
+        texts.join(". Also, ")
     );
     Ok(())
 }

@@ -15,12 +15,30 @@ const RETRY_INITIAL: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL: Duration = Duration::from_secs(600);
 /// Smaller offsets are not corrected: every correction is a jump.
 const OFFSET_MIN: Duration = Duration::from_millis(50);
+/// 2026-01-01. A clock that shows an earlier time has no battery.
+const EARLIEST_TIME: Duration = Duration::from_secs(1_767_225_600);
 
 /// How far the server's clock is ahead of this one, or behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Offset {
     ServerAhead(Duration),
     ServerBehind(Duration),
+}
+
+/// Sets a clock that was never set to the last change of a file, which the machine has written
+/// before it was switched off. That time serves until a time server responds.
+pub fn resume_from(file: &str) {
+    let written = std::fs::metadata(file).and_then(|file| file.modified());
+    if let Some(behind) = time_behind(SystemTime::now(), written.ok()) {
+        step_clock(Offset::ServerAhead(behind), file);
+    }
+}
+
+/// A clock that runs is left alone, as the file may be from a time when it was far ahead.
+fn time_behind(now: SystemTime, written: Option<SystemTime>) -> Option<Duration> {
+    let earliest = UNIX_EPOCH + EARLIEST_TIME;
+    let resumed = written.unwrap_or(earliest).max(earliest);
+    resumed.duration_since(now).ok().filter(|_| now < earliest)
 }
 
 /// Synchronises the clock periodically while `tasks` run, with the first server that responds.
@@ -113,6 +131,24 @@ mod tests {
 
     /// The seconds between the NTP epoch (1900) and the Unix epoch.
     const EPOCH_OFFSET_SECONDS: u64 = 2_208_988_800;
+
+    #[test]
+    fn only_a_clock_that_was_never_set_resumes_from_the_last_shutdown() {
+        let (hour, earliest) = (Duration::from_secs(3600), UNIX_EPOCH + EARLIEST_TIME);
+        assert_eq!(time_behind(UNIX_EPOCH, None), Some(EARLIEST_TIME));
+        assert_eq!(
+            time_behind(UNIX_EPOCH, Some(UNIX_EPOCH + hour)),
+            Some(EARLIEST_TIME)
+        );
+        assert_eq!(
+            time_behind(UNIX_EPOCH, Some(earliest + hour)),
+            Some(EARLIEST_TIME + hour)
+        );
+        assert_eq!(
+            time_behind(earliest + hour, Some(earliest + 2 * hour)),
+            None
+        );
+    }
 
     fn now_seconds() -> u64 {
         UNIX_EPOCH.elapsed().expect("after 1970").as_secs()

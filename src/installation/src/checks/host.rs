@@ -1,26 +1,23 @@
 //! The checks of one machine, before or after the installation. They change nothing.
 
-use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hickory_proto::rr::RecordType;
 use kontiki_base::{CancellationToken, Tasks, error_chain};
-use kontiki_config::NetworkMode;
 use kontiki_config::machine::MachineRole;
 use kontiki_host::HostNetwork;
 use kontiki_host::command::HostProgram;
 use kontiki_network::host_firewall;
 
 use super::Severity::Failed;
-use super::{Check, Found, failure, warning};
+use super::{Check, Found, failure, kernel, read, warning};
 use crate::config::KontikiConfig;
 use crate::network_probes::query;
 use crate::{host_check, runtime, version};
 
-const KERNEL_MIN: (u32, u32) = (5, 10);
 const FSYNCS: usize = 40;
 const FSYNC_TIME_MAX: Duration = Duration::from_secs(3);
 /// Each write to the API waits for an fsync.
@@ -44,11 +41,10 @@ pub async fn check(role: MachineRole, config: &KontikiConfig, is_installed: bool
     if role.runs_pods() {
         let programs = host_check::check_software(role, config).await;
         let programs = programs.map(|()| "installed".into()).map_err(failed);
-        let controllers = read("/sys/fs/cgroup/cgroup.controllers");
         found.extend([
             ("programs", programs),
-            ("kernel", kernel(config)),
-            ("cgroups", cgroups(&controllers, &read("/proc/cgroups"))),
+            ("kernel", kernel::modules(config.network.built_in_mode())),
+            ("cgroups", kernel::cgroups()),
             (
                 "upstream DNS",
                 upstream_dns(&config.kubelet.resolv_conf).await,
@@ -65,82 +61,6 @@ pub async fn check(role: MachineRole, config: &KontikiConfig, is_installed: bool
         .into_iter()
         .map(|(name, found)| Check::new(name, found))
         .collect()
-}
-
-fn read(path: impl AsRef<Path>) -> String {
-    fs::read_to_string(path).unwrap_or_default()
-}
-
-fn kernel(config: &KontikiConfig) -> Found {
-    let release = read("/proc/sys/kernel/osrelease").trim().to_owned();
-    let mut numbers = release
-        .split(['.', '-'])
-        .map(|n| n.parse::<u32>().unwrap_or_default());
-    let major = numbers.next().unwrap_or_default();
-    let minor = numbers.next().unwrap_or_default();
-    if (major, minor) < KERNEL_MIN {
-        return warning(format!(
-            "{release} is older than {}.{}; install a newer kernel",
-            KERNEL_MIN.0, KERNEL_MIN.1
-        ));
-    }
-    let mut needed = vec![
-        ("overlay", "OVERLAY_FS"),
-        ("nf_tables", "NF_TABLES"),
-        ("nf_conntrack", "NF_CONNTRACK"),
-        ("veth", "VETH"),
-    ];
-    if let Some(mode) = config.network.built_in_mode() {
-        needed.extend([("bridge", "BRIDGE"), ("br_netfilter", "BRIDGE_NETFILTER")]);
-        needed.extend(match mode {
-            NetworkMode::WireGuard => Some(("wireguard", "WIREGUARD")),
-            NetworkMode::HostGw => None,
-            _ => Some(("vxlan", "VXLAN")),
-        });
-    }
-    let mut known = ["modules.builtin", "modules.dep"]
-        .map(|file| read(format!("/lib/modules/{release}/{file}")))
-        .concat();
-    if let Ok(file) = fs::File::open("/proc/config.gz") {
-        let _partly_known = flate2::read::GzDecoder::new(file).read_to_string(&mut known);
-    }
-    needed.retain(|(module, option)| {
-        !(known.contains(&format!("/{module}.ko"))
-            || known.contains(&format!("\nCONFIG_{option}=y"))
-            || Path::new("/sys/module").join(module).exists())
-    });
-    let missing = Vec::from_iter(needed.iter().map(|(module, _)| *module)).join(", ");
-    match (missing.is_empty(), known.is_empty()) {
-        (true, _) => Ok(format!("{release}, with all modules")),
-        (false, true) => warning(format!(
-            "{release} has no list of its modules, so it may lack {missing}"
-        )),
-        (false, false) => failure(format!(
-            "{release} lacks {missing}; install its extra modules, or a standard kernel"
-        )),
-    }
-}
-
-/// `unified` has the controllers of cgroup v2, and `all` is `/proc/cgroups`.
-fn cgroups(unified: &str, all: &str) -> Found {
-    let is_enabled = |name: &&str| match unified.trim() {
-        "" => all
-            .lines()
-            .any(|line| line.split('\t').next() == Some(name) && line.ends_with('1')),
-        names => names.split(' ').any(|found| found == *name),
-    };
-    match ["cpu", "memory", "pids"]
-        .into_iter()
-        .find(|name| !is_enabled(name))
-    {
-        Some(name) => failure(format!(
-            "the controller {name} is off; add cgroup_enable={name} to the kernel's command line"
-        )),
-        None if unified.trim().is_empty() => warning(
-            "v1, without swap and pressure metrics; systemd.unified_cgroup_hierarchy=1 turns v2 on",
-        ),
-        None => Ok("v2".into()),
-    }
 }
 
 async fn clock() -> Found {
@@ -246,26 +166,5 @@ async fn upstream_dns(resolv_conf: &Path) -> Found {
             silent.join(", "),
             resolv_conf.display()
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::checks::Severity::Warning;
-
-    #[test]
-    fn a_missing_cgroup_controller_fails() {
-        let severity = |unified, all| cgroups(unified, all).err().map(|(severity, _)| severity);
-        assert_eq!(severity("cpuset cpu io memory pids\n", ""), None);
-        assert_eq!(severity("cpuset io memory pids\n", ""), Some(Failed));
-        assert_eq!(
-            severity("", "cpu\t1\t1\t1\nmemory\t2\t1\t1\npids\t3\t1\t1\n"),
-            Some(Warning)
-        );
-        assert_eq!(
-            severity("", "cpu\t1\t1\t1\nmemory\t0\t1\t0\npids\t3\t1\t1\n"),
-            Some(Failed)
-        );
     }
 }

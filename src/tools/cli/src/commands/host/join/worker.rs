@@ -3,31 +3,39 @@
 //! The membership record (`cluster.json`) is written last, and makes the next start independent of
 //! the token. An interrupted join starts over.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_api::Reason;
+use kontiki_api::catalogue::known;
 use kontiki_client::discovery::{self, Trust};
-use kontiki_client::{RestClient, RestClientConfig};
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use kontiki_config::{Cloud, Layers};
 use kontiki_installation::certificates::node_identity;
-use kontiki_installation::host_check::check_port_is_free;
+use kontiki_installation::host_check::{check_kernel, check_port_is_free};
 use kontiki_installation::version::VERSION;
 use kontiki_installation::{JoinedWorker, KontikiConfig, joined_worker};
 use kontiki_join::certificate::{self, Purpose};
 use kontiki_join::preflight::{self, PreflightError};
 use kontiki_join::retry;
+use kontiki_json::Value;
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage};
+use kontiki_model::core_v1::ConfigMap;
+use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_pki::files::{self, ReadableBy};
 use kontiki_pki::{BootstrapToken, Identity};
-use kontiki_reconcile::CallError;
+use kontiki_reconcile::sites::is_private;
+use kontiki_reconcile::{CallError, Client};
+use tokio::net::TcpStream;
 
 use super::{JoinCommand, JoinTarget, with_cluster_settings};
 
 /// How long an administrator may take to approve the certificate, if the cluster does not approve
 /// nodes automatically.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(300);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Joins the cluster, and returns the configuration with the cluster's settings. A worker that has
 /// already joined only learns the addresses, unless it needs a new certificate.
@@ -99,6 +107,12 @@ pub(crate) async fn join(
         );
     }
     let config = with_cluster_settings(options, &settings, &config).await?;
+    check_kernel(config.network.built_in_mode())?;
+    if let Some(master) = unreachable_private_master(&client, &config).await {
+        tracing::warn!(
+            "the master's private address {master} does not answer, so pods of this node will not reach the API. If this machine is in another network, give the master --node-external-ip, and this machine --node-site NAME"
+        );
+    }
     let profile = node_identity(&config).client_profile();
     let timeout = Some(APPROVAL_TIMEOUT);
     let identity = certificate::request(&client, Purpose::Client, &profile, timeout).await?;
@@ -109,6 +123,28 @@ pub(crate) async fn join(
         "this machine has joined the cluster as a worker"
     );
     Ok(config)
+}
+
+/// The address in `cluster-info`, if this machine would use it and cannot.
+async fn unreachable_private_master(client: &Client, config: &KontikiConfig) -> Option<SocketAddr> {
+    let own = config.location();
+    if own.site.is_some() || !is_private(own.address) {
+        return None;
+    }
+    let info = client.get::<Value>(
+        known::configmaps(),
+        CLUSTER_INFO_NAMESPACE,
+        CLUSTER_INFO_NAME,
+    );
+    let info = info.await.ok()?;
+    let text = ConfigMap::of(&info)
+        .data()
+        .entry(CLUSTER_INFO_KUBECONFIG)
+        .get();
+    let server = Kubeconfig::parse(text, "".as_ref()).ok()?.server;
+    let master: SocketAddr = server.trim_start_matches("https://").parse().ok()?;
+    let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(master));
+    (is_private(master.ip()) && !matches!(connected.await, Ok(Ok(_)))).then_some(master)
 }
 
 /// Whether `kontiki join` only names new addresses for the cluster that this worker has joined.
