@@ -55,7 +55,8 @@ pub fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
         ipam_dir: config.data_dir.join("cni/networks"),
         wireguard_key_file: wireguard_key::path(&config.dirs()),
         bridge: config.network.bridge.clone(),
-        location: config.location(),
+        external_address: config.location().external_address,
+        site: config.node.site.clone(),
         mode: config.network.mode,
         mtu_bytes: config.network.mtu,
         ..defaults

@@ -1,5 +1,6 @@
 //! Cluster tests of runtimes other than runc.
 
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,6 +13,8 @@ use kontiki_tests::{process, wait};
 use super::{as_strs, join_args, start_master};
 
 const DEADLINE: Duration = Duration::from_secs(60);
+/// Runs Debian's crun. It refuses a host with controllers in both versions of cgroups.
+const CRUN: &str = r#"exec unshare --mount --propagation slave sh -c 'umount /sys/fs/cgroup/unified 2>/dev/null; exec /usr/bin/crun "$@"' crun "$@""#;
 
 /// Creates a pod of a class, once the class exists.
 fn create_pod(master: &TestMaster, name: &str, class: &str) -> Result<()> {
@@ -55,9 +58,16 @@ fn installed_and_declared_runtimes_get_classes_whose_pods_stay_on_their_nodes() 
     let read_own = || master.kubectl(&["get", "runtimeclass", "own", "-o", "json"]);
     let own = read_own()?;
 
-    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
-    let declared = worker.path("declared");
-    std::os::unix::fs::symlink("/usr/bin/crun", &declared)?;
+    let bin = tempfile::tempdir()?;
+    let [program, crun, declared] =
+        ["kontiki", "crun", "declared"].map(|name| bin.path().join(name));
+    let (dir, kontiki) = (bin.path().display(), process::kontiki_path()?);
+    let with_path = format!("PATH={dir}:$PATH exec {} \"$@\"", kontiki.display());
+    for (file, script) in [(&program, &*with_path), (&crun, CRUN), (&declared, CRUN)] {
+        std::fs::write(file, format!("#!/bin/sh\n{script}\n"))?;
+        std::fs::set_permissions(file, PermissionsExt::from_mode(0o755))?;
+    }
+    let mut worker = TestWorker::new(&program, 1)?;
     let mut line = join_args(&master, "worker")?;
     line.push(format!(
         "--runtime-handlers=declared={0},own={0}",

@@ -60,7 +60,7 @@ fn a_worker_of_another_site_uses_the_external_address_of_the_master() -> Result<
     };
     wait_until_used(PUBLIC, "192.0.2.101")?;
     master.kill()?;
-    master.start(&["server", "--controllers", "*"])?;
+    master.start(&["server", "--controllers", "*", "--api-names", PUBLIC])?;
     wait_until_used("192.0.2.101", PUBLIC)?;
     worker.run(&["leave", "--yes", "--force"])?;
     worker.wait_for_exit()?;

@@ -46,8 +46,10 @@ pub struct NetworkConfig {
     /// The address families of the cluster. Tunnel packets between the nodes use the primary
     /// family.
     pub families: DualStack<NodeIpAndCidrs>,
-    /// Where the node is, in the primary family.
-    pub location: Location,
+    /// The public address that leads to the node, in the primary family.
+    pub external_address: Option<IpAddr>,
+    /// The node's site.
+    pub site: Option<String>,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
     /// The directory of the CNI plugins.
@@ -67,12 +69,21 @@ pub struct NetworkConfig {
 }
 
 impl NetworkConfig {
+    pub(crate) fn location(&self) -> Location {
+        Location {
+            address: self.families.primary().node_ip,
+            external_address: self.external_address,
+            site: self.site.clone(),
+        }
+    }
+
     /// The defaults for a node: Debian's paths.
     pub fn new(node_name: impl Into<String>, families: DualStack<NodeIpAndCidrs>) -> NetworkConfig {
         NetworkConfig {
             node_name: node_name.into(),
             families,
-            location: Location::at(families.primary().node_ip),
+            external_address: None,
+            site: None,
             cni_conf_dir: "/etc/cni/net.d".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             ipam_dir: "/var/lib/cni/networks".into(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use kontiki_config::NetworkMode;
-use kontiki_reconcile::sites::Location;
+use kontiki_reconcile::sites::{Location, is_private};
 
 use crate::node_view::NetworkNode;
 
@@ -31,6 +31,8 @@ pub(crate) struct Paths<'a> {
     /// The address that each external address leads to.
     external_addresses: BTreeMap<IpAddr, IpAddr>,
     local: &'a Location,
+    /// Whether the site without a name is a private network behind a NAT.
+    has_translated_masters: bool,
     /// The node that forwards between nodes without a direct path.
     pub(crate) relay: Option<&'a NetworkNode>,
 }
@@ -45,6 +47,9 @@ impl<'a> Paths<'a> {
         let mut paths = Paths {
             external_addresses: BTreeMap::new(),
             local,
+            has_translated_masters: masters
+                .iter()
+                .any(|m| m.site.is_none() && m.external_address.is_some() && is_private(m.address)),
             relay: None,
         };
         // A router forwards the port to only one of the nodes that name its address.
@@ -67,7 +72,8 @@ impl<'a> Paths<'a> {
         paths
     }
 
-    /// The location without an external address that belongs to an older node.
+    /// The location without an external address that belongs to an older node. A node with a public
+    /// address on its link is not behind the masters' NAT, and gets a site that no setting can name.
     fn effective(&self, location: &Location) -> Location {
         let is_own = |ip: &IpAddr| {
             self.external_addresses
@@ -76,7 +82,10 @@ impl<'a> Paths<'a> {
         };
         Location {
             external_address: location.external_address.filter(is_own),
-            ..location.clone()
+            site: location.site.clone().or_else(|| {
+                (self.has_translated_masters && !is_private(location.address)).then(String::new)
+            }),
+            address: location.address,
         }
     }
 
@@ -88,5 +97,44 @@ impl<'a> Paths<'a> {
             back: local.address_from(&other),
             crosses_sites: local.site != other.site,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::tests::cluster_nodes;
+
+    fn translated(address: [u8; 4]) -> Location {
+        Location {
+            external_address: Some([203, 0, 113, 1].into()),
+            ..Location::at(address.into())
+        }
+    }
+
+    #[test]
+    fn a_public_node_waits_for_a_private_one_only_if_the_masters_are_behind_a_nat() {
+        let (public, private) = (
+            Location::at([198, 51, 100, 1].into()),
+            Location::at([10, 0, 0, 2].into()),
+        );
+        let path = |masters: &[Location]| Paths::new(&public, &[], masters).to(&private);
+        assert_eq!(path(&[]).to, Some(private.address));
+        let path = path(&[translated([10, 0, 0, 1])]);
+        assert_eq!((path.to, path.back), (None, Some(public.address)));
+    }
+
+    #[test]
+    fn an_external_address_leads_to_the_oldest_node_that_names_it() {
+        let (older, newer) = (translated([10, 0, 0, 1]), translated([10, 0, 0, 2]));
+        let mut nodes = cluster_nodes(2);
+        (nodes[0].location, nodes[1].location) = (Some(older.clone()), Some(newer.clone()));
+        let local = Location {
+            site: Some("home".into()),
+            ..Location::at([192, 168, 1, 1].into())
+        };
+        let paths = Paths::new(&local, &[&nodes[0], &nodes[1]], &[]);
+        assert_eq!(paths.to(&older).to, older.external_address);
+        assert!(paths.to(&newer).needs_relay());
     }
 }

@@ -97,6 +97,8 @@ pub(crate) enum ExclusionReason {
     NoAddress,
     /// The node has the same address as the local node.
     SameAddressAsLocalNode(IpAddr),
+    /// Another machine has the local node's address in its own network.
+    SameAddressInOtherSite(IpAddr),
     /// The node has not published a valid WireGuard key yet.
     NoWireGuardKey,
     /// The node has the WireGuard key of an older node at another address.
@@ -120,7 +122,9 @@ impl ExclusionReason {
     pub(crate) fn is_caused_by_location(&self) -> bool {
         matches!(
             self,
-            ExclusionReason::BehindNat { is_local: true } | ExclusionReason::NoRelay
+            ExclusionReason::BehindNat { is_local: true }
+                | ExclusionReason::NoRelay
+                | ExclusionReason::SameAddressInOtherSite(_)
         )
     }
 }
@@ -144,8 +148,9 @@ impl fmt::Display for ExclusionReason {
             ),
             ExclusionReason::SameAddressAsLocalNode(ip) => write!(
                 f,
-                "it has this node's address {ip}; if it is an earlier name of this machine, delete the Node, and otherwise give one of the two another address"
+                "it has this node's address {ip}; if it is an earlier name of this machine, delete the Node"
             ),
+            ExclusionReason::SameAddressInOtherSite(ip) => write!(f, "it has this node's address {ip} in another site; give one of the two another address"),
             ExclusionReason::BehindNat { is_local } => write!(
                 f,
                 "it is in another site, and {} has no public address; set network.mode to wireguard in the ClusterConfig, or node.externalIP if an address leads there",
@@ -344,10 +349,13 @@ impl NetworkPlan {
     ) -> Result<(), ExclusionReason> {
         let address = other.address.ok_or(ExclusionReason::NoAddress)?;
         let location = other.location.as_ref().ok_or(ExclusionReason::NoAddress)?;
-        if address == local.underlay.address.addr() {
-            return Err(ExclusionReason::SameAddressAsLocalNode(address));
-        }
         let (mode, path) = (other.mode.unwrap_or(local.mode), paths.to(location));
+        if address == local.underlay.address.addr() {
+            return Err(match path.crosses_sites {
+                true => ExclusionReason::SameAddressInOtherSite(address),
+                false => ExclusionReason::SameAddressAsLocalNode(address),
+            });
+        }
         // Two private networks can have the same range.
         let is_on_link = local.underlay.is_on_link(address) && !path.crosses_sites;
         let transport = NodeTransport::between(local.mode, mode, is_on_link);

@@ -407,7 +407,7 @@ impl PodNetworkReconciler {
         let routes = self.host.links.routes(family.family()).await?;
         check_no_foreign_routes(family.cluster_cidr, &config.bridge, &routes)?;
         let (nodes, tunnel_family) = (self.nodes.list(), config.families.primary().family());
-        let holds_external_address = match config.location.external_address {
+        let holds_external_address = match config.external_address {
             Some(ip) => self
                 .host
                 .links
@@ -426,7 +426,7 @@ impl PodNetworkReconciler {
             pod_cidr,
             cluster_cidr: family.cluster_cidr,
             underlay,
-            location: &config.location,
+            location: &config.location(),
             holds_external_address,
             masters: &self.master_locations(),
             mode: config.mode,
@@ -450,7 +450,7 @@ impl PodNetworkReconciler {
             return Some(format!("the pods of {node} cannot be reached: {reason}"));
         }
         let mut masters = self.master_locations().into_iter();
-        let master = masters.find(|m| m.address_from(&self.config.location).is_none())?;
+        let master = masters.find(|m| m.address_from(&self.config.location()).is_none())?;
         Some(format!(
             "the master at {} is in another site and has no public address, so it cannot serve logs, exec or webhooks of this node's pods; set its node.externalIP",
             master.address
@@ -496,7 +496,7 @@ impl PodNetworkReconciler {
     ) -> bool {
         let Some(patch) = node_view::annotation_patch(
             node,
-            &self.config.location,
+            &self.config.location(),
             self.config.mode,
             mtu_bytes,
             key,

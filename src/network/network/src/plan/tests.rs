@@ -318,3 +318,21 @@ fn keys_and_addresses_belong_to_one_peer() {
     ];
     assert_eq!(peers(&plan), expected);
 }
+
+#[test]
+fn only_a_cluster_with_sites_sends_the_packets_of_hosts_to_a_claimed_address() {
+    let mut nodes = cluster_nodes(2);
+    let claimed = IpAddr::from([10, 0, 0, 53]);
+    nodes[1].address = Some(claimed);
+    nodes[1].location = Some(Location {
+        address: claimed,
+        external_address: Some([203, 0, 113, 2].into()),
+        site: Some("elsewhere".into()),
+    });
+    let plan = plan_in_mode(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
+    assert_eq!(
+        Vec::from_iter(plan.routing.fdb.values().map(ToString::to_string)),
+        ["203.0.113.2"]
+    );
+    assert!(!main_routes(&plan).concat().contains("10.0.0.53"));
+}

@@ -70,6 +70,9 @@ fn new_router(links: &[(&str, impl std::fmt::Display)]) -> NetworkNamespace {
         router.ip(&format!("addr add {address} dev {link}"));
         router.ip(&format!("link set {link} up"));
     }
+    if !std::path::Path::new("/proc/sys/net/bridge").exists() {
+        kontiki_host::testing::run("modprobe", &["br_netfilter"]);
+    }
     router.run_inside(|| {
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a setting");
         // The router's rules must not apply to packets that it only bridges.

@@ -2,7 +2,8 @@
 //! between them.
 
 use kontiki_api::object::{list, text};
-use kontiki_reconcile::sites::Location;
+use kontiki_json::json;
+use kontiki_reconcile::sites::LOCATIONS_ANNOTATION;
 
 use super::*;
 use crate::PARTITIONED_CONDITION;
@@ -43,6 +44,11 @@ pub(super) fn start(mode: NetworkMode, indexes: &[usize]) -> TestCluster {
     for rule in ROUTER_RULES.lines() {
         router.nft(rule.trim());
     }
+    // The master runs no pods.
+    let locations = json!([{"address": "172.31.0.5", "externalAddress": "203.0.113.5"}]);
+    let metadata = json!({"namespace": "default", "name": "kubernetes", "annotations": {LOCATIONS_ANNOTATION: locations.to_string()}});
+    let masters = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": [{"addresses": ["172.31.0.5"]}]});
+    api.put(known::endpointslices(), masters);
     let mut nodes = Vec::new();
     for (name, link, address, external, site) in indexes.iter().map(|i| NODES[*i]) {
         let (ns, address) = (NetworkNamespace::new(name), address.parse().expect("valid"));
@@ -58,11 +64,9 @@ pub(super) fn start(mode: NetworkMode, indexes: &[usize]) -> TestCluster {
         api.put(known::nodes(), node_object(name, address, &range));
         let config = NetworkConfig {
             mode,
-            location: Location {
-                address: address.into(),
-                external_address: external.parse().ok(),
-                site: Some(site.to_owned()).filter(|site| !site.is_empty()),
-            },
+
+            external_address: external.parse().ok(),
+            site: Some(site.to_owned()).filter(|site| !site.is_empty()),
             ..node_config(name, address, &dir.path().join(name))
         };
         nodes.push(TestNode {
