@@ -5,9 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use kontiki_base::{Tasks, logging};
+use kontiki_base::Tasks;
+use kontiki_config::Layers;
 use kontiki_envtest::{ApiServerFlags, EtcdFlags, Extras};
-use kontiki_installation::{file_limit, version};
+use kontiki_installation::{config, file_limit, version};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output;
@@ -124,7 +125,7 @@ impl UpstreamArgs {
                 *version::VERSION
             )?);
         }
-        logging::init("info", logging::LogFormat::Text)?;
+        config::start_logging(&Layers::default())?;
         run(&self.words).inspect_err(|e| {
             if is_stderr_discarded() {
                 report(name, &[format!("{e:#}")]);
