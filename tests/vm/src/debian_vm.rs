@@ -103,6 +103,11 @@ impl<'a> DebianVm<'a> {
         }
     }
 
+    /// Adds arguments to the kernel's command line, from the next [`DebianVm::reboot`] on.
+    pub fn add_kernel_arguments(&mut self, arguments: &str) {
+        self.config = self.config.clone().with_kernel_arguments(arguments);
+    }
+
     /// Shuts the machine down, and starts it again without waiting for its boot.
     ///
     /// # Errors

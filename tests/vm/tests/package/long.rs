@@ -1,5 +1,9 @@
 //! The life of a cluster that is installed as docs/install/debian.md says.
 
+mod host_services;
+mod rpm;
+mod sites;
+
 use anyhow::Result;
 use kontiki_vm::node_vm::{self, Lan};
 use kontiki_vm::{DebianVm, print_line};
@@ -7,7 +11,7 @@ use kontiki_vm::{DebianVm, print_line};
 const POD: &str = r"kontiki apply -f - <<EOF
 apiVersion: v1
 kind: Pod
-metadata: {name: web, namespace: default}
+metadata: {name: web, namespace: default, labels: {app: web}}
 spec:
   nodeName: debian-1
   containers: [{name: web, image: 'nginx:stable'}]
