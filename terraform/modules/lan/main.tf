@@ -168,7 +168,7 @@ output "machines" {
 
 output "user_data" {
   description = "The machine configs, with the keys of `machines`"
-  value       = { for key, machine in module.machine : key => machine.user_data }
+  value       = { for key in keys(local.machines) : key => module.machine[key].user_data }
   sensitive   = true
 }
 

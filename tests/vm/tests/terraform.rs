@@ -1,17 +1,27 @@
-//! Runs terraform on the modules whose providers conda-forge has.
+//! Runs terraform on the modules. Only `init` runs outside of a network namespace.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use kontiki_config::{CloudSettings, NodeSettings, machine};
 use kontiki_json::{Value, json};
 use kontiki_machine::LaunchSpec;
 use xtask::process::{Run, command};
 
 // Applies the module for AWS to an emulator, and boots its machines.
-mod long;
+mod aws;
+mod libvirt;
+
+/// Where `terraform init` finds providers.
+#[derive(Clone, Copy)]
+enum Providers {
+    /// Those of AWS and Google Cloud, which come with terraform.
+    Conda,
+    /// The registry, or the mirror in the user's configuration of terraform.
+    Registry,
+}
 
 /// A copy of the modules, as terraform writes into their directories.
 struct Modules {
@@ -37,13 +47,50 @@ impl Modules {
             .arg("-no-color");
         terraform
             .current_dir(self.path(module))
-            .env("CHECKPOINT_DISABLE", "1")
-            .env("TF_CLI_CONFIG_FILE", "/dev/null")
-            .env(
-                "TF_CLI_ARGS_init",
-                format!("-plugin-dir={}", self.tools.join("plugins").display()),
-            );
+            .env("CHECKPOINT_DISABLE", "1");
         terraform
+    }
+
+    fn init(&self, module: &str, providers: Providers) -> Result<()> {
+        let mut init = self.terraform("/proc/self/ns/net", module, "init");
+        match providers {
+            Providers::Conda => init.arg("-plugin-dir").arg(self.tools.join("plugins")),
+            // The cache saves the download only if the missing lock file is no objection.
+            Providers::Registry => init
+                .env(
+                    "TF_PLUGIN_CACHE_DIR",
+                    xtask::cache_dir("terraform-providers")?,
+                )
+                .env("TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE", "1"),
+        };
+        init.read().map(drop)
+    }
+
+    /// Validates an example, and runs the tests of the module of the same name, if there is one.
+    fn check(&self, name: &str, providers: Providers) -> Result<()> {
+        let lan = kontiki_vm::node_vm::Lan::new();
+        let run = |dir: &str, arguments| {
+            self.init(dir, providers)?;
+            self.terraform(&lan.namespace().path(), dir, arguments)
+                .read()
+        };
+        run(&format!("examples/{name}"), "validate")?;
+        let module = format!("modules/{name}");
+        if !self.path(&module).exists() {
+            return Ok(());
+        }
+        let mut configs = BTreeSet::new();
+        // The error of a failed test would have all states and schemas.
+        let events = run(&module, "test -json -verbose").or_else(|_| run(&module, "test"))?;
+        for event in events.lines() {
+            collect_machine_configs(&serde_json::from_str(event)?, &mut configs);
+        }
+        ensure!(!configs.is_empty(), "{module} has no tests");
+        for config in configs {
+            let parsed = machine::parse(&with_valid_secrets(&config));
+            parsed.with_context(|| format!("{module} writes\n{config}"))?;
+        }
+        Ok(())
     }
 
     /// The outputs of a module that has no providers.
@@ -57,6 +104,7 @@ impl Modules {
             self.path(module).join("terraform.tfvars.json"),
             variables.to_string(),
         )?;
+        self.init(module, Providers::Conda)?;
         run("apply -auto-approve -input=false")?;
         Ok(run("output -json")?.parse()?)
     }
@@ -66,29 +114,57 @@ impl Modules {
     }
 }
 
+fn collect_machine_configs(value: &Value, found: &mut BTreeSet<String>) {
+    let is_config = |text: &&str| text.contains("\n\"kind\": \"MachineConfig\"\n");
+    found.extend(value.as_str().filter(is_config).map(str::to_owned));
+    let fields = value.as_object().into_iter().flatten();
+    let items = value.as_array().into_iter().flatten();
+    for child in fields.map(|(_, field)| field).chain(items) {
+        collect_machine_configs(child, found);
+    }
+}
+
+/// Replaces the placeholders in the variables of the modules' tests.
+fn with_valid_secrets(config: &str) -> String {
+    let token = "abcdef.0123456789abcdef".to_owned();
+    let secrets = [
+        ("certificate", pem("CERTIFICATE")),
+        ("key", pem("PRIVATE KEY")),
+        ("pin", format!("sha256:{}", "ab".repeat(32))),
+        ("first", token.clone()),
+        ("second", token),
+    ];
+    secrets
+        .iter()
+        .fold(config.to_owned(), |text, (placeholder, secret)| {
+            text.replace(&format!(": {placeholder:?}\n"), &format!(": {secret:?}\n"))
+        })
+}
+
+fn pem(label: &str) -> String {
+    format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n")
+}
+
 #[test]
 fn the_modules_are_formatted_and_valid_and_pass_their_tests() -> Result<()> {
-    let (modules, lan) = (Modules::copy()?, kontiki_vm::node_vm::Lan::new());
-    let run = |module: &str, arguments| {
-        modules
-            .terraform(&lan.namespace().path(), module, arguments)
-            .run()
-    };
-    run(".", "fmt -check -diff -recursive")?;
-    for cloud in ["aws", "google"] {
-        for (kind, check) in [("examples", "validate"), ("modules", "test")] {
-            modules
-                .terraform(&lan.namespace().path(), &format!("{kind}/{cloud}"), "init")
-                .read()?;
-            run(&format!("{kind}/{cloud}"), check)?;
-        }
+    let modules = Modules::copy()?;
+    let format = "fmt -check -diff -recursive";
+    modules.terraform("/proc/self/ns/net", ".", format).run()?;
+    modules.check("aws", Providers::Conda)?;
+    modules.check("google", Providers::Conda)
+}
+
+#[test]
+fn all_modules_are_valid_and_pass_their_tests_with_their_published_providers() -> Result<()> {
+    let modules = Modules::copy()?;
+    for example in std::fs::read_dir(modules.path("examples"))? {
+        modules.check(&example?.file_name().to_string_lossy(), Providers::Registry)?;
     }
     Ok(())
 }
 
 #[test]
 fn the_machine_config_is_valid_and_has_the_settings_of_the_module_and_of_the_user() -> Result<()> {
-    let pem = |label: &str| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
     let (certificate, key) = (pem("CERTIFICATE"), pem("PRIVATE KEY"));
     let mut variables = json!({
         "endpoints": ["192.0.2.10:6443"],
@@ -99,8 +175,7 @@ fn the_machine_config_is_valid_and_has_the_settings_of_the_module_and_of_the_use
             // YAML reads them as a number and a boolean unless they have quotes.
             "master_token": "123456.1234567890123456", "worker_token": "true00.0123456789abcdef",
         },
-        "node": {"ip": "10.0.0.10"},
-        "settings": {"cloud": {"name": "hetzner"}, "backups": {}},
+        "settings": {"node": {"ip": "10.0.0.10"}, "cloud": {"name": "hetzner"}, "backups": {}},
         "config": {"cloud": {"providerID": "own"}, "registries": {"docker.io": {}}},
     });
     let modules = Modules::copy()?;
@@ -130,7 +205,8 @@ fn the_machine_config_is_valid_and_has_the_settings_of_the_module_and_of_the_use
 
 #[test]
 fn the_firewalls_open_the_ports_that_the_documentation_names() -> Result<()> {
-    let clients = json!({"clients": {"api": ["a"], "admins": ["b"], "services": ["c"]}});
+    let clients =
+        json!({"clients": {"api": ["a"], "admins": ["b"], "ingress": ["c"], "node_ports": ["d"]}});
     let outputs = Modules::copy()?.outputs("modules/ports", &clients)?;
     let rules = &outputs["rules"]["value"];
     assert_eq!(rules["machine"]["ranges"], json!(["b"]));

@@ -52,7 +52,7 @@ run "administrators" {
   }
 
   assert {
-    condition     = openstack_lb_listener_v2.cluster["master-1"].allowed_cidrs == tolist(var.admin_clients) && values(openstack_networking_secgroup_rule_v2.clients)[*].remote_ip_prefix == var.admin_clients
+    condition     = toset(openstack_lb_listener_v2.cluster["master-1"].allowed_cidrs) == toset(var.admin_clients) && toset(values(openstack_networking_secgroup_rule_v2.clients)[*].remote_ip_prefix) == toset(var.admin_clients)
     error_message = "The machine API is not open to exactly the administrators."
   }
 }

@@ -58,7 +58,7 @@ run "administrators" {
   }
 
   assert {
-    condition     = [for rule in proxmox_virtual_environment_firewall_rules.machine["worker-1"].rule : rule.source if rule.dport == "10240"] == var.admin_clients
+    condition     = toset([for rule in proxmox_virtual_environment_firewall_rules.machine["worker-1"].rule : rule.source if rule.dport == "10240"]) == toset(var.admin_clients)
     error_message = "The machine API is not open to exactly the administrators."
   }
 }

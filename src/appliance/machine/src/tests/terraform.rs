@@ -1,4 +1,4 @@
-//! Checks the text of the terraform modules, as not all of their providers can be installed.
+//! Checks the text of the terraform modules, without terraform.
 //! `tests/vm` runs terraform itself.
 
 // Parses a terraform module, and checks its declarations and references.
@@ -26,7 +26,7 @@ fn all_references_resolve_and_all_declarations_are_used() {
         terraform_subdirectories("modules"),
         terraform_subdirectories("examples"),
     );
-    assert!(modules.len() >= 7 && examples.len() >= 6);
+    assert!(modules.len() >= 12 && examples.len() >= 7);
     let problems: Vec<String> = modules
         .iter()
         .chain(&examples)
@@ -35,21 +35,8 @@ fn all_references_resolve_and_all_declarations_are_used() {
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
-#[test]
-fn the_machine_api_is_open_to_administrators_only() {
-    for cloud in ["aws", "google", "hetzner", "openstack"] {
-        let module = Module::read(&terraform_directory(&format!("modules/{cloud}")));
-        let clients = hcl::format::to_string(&module.calls["ports"].arguments["clients"]);
-        let clients = clients.expect("formatted");
-        let admins = clients.lines().find(|line| line.contains("admins"));
-        assert!(
-            admins.expect("a line").ends_with(" var.admin_clients"),
-            "{cloud}: {clients}"
-        );
-    }
-}
-
-/// Templates of instance groups are exempt: they apply to new machines only.
+/// Templates of instance groups and the temporary files of libvirt are exempt: they apply to
+/// new machines only.
 #[test]
 fn a_new_image_or_token_replaces_no_machine() {
     for dir in terraform_subdirectories("modules") {
@@ -64,12 +51,18 @@ fn a_new_image_or_token_replaces_no_machine() {
                 .expect("a part");
             let uses = arguments.lines().filter(|l| {
                 l.ends_with("= var.image")
-                    || l.contains("= local.image")
+                    || l.contains("local.image")
+                    || l.contains("url = ")
                     || l.contains(".user_data")
             });
-            for line in uses.filter(|_| !block.labels[0].as_str().ends_with("_template")) {
+            let kind = block.labels[0].as_str();
+            let is_exempt = kind.ends_with("_template") || kind == "libvirt_cloudinit_disk";
+            for line in uses.filter(|_| !is_exempt) {
                 let name = line.split_whitespace().next().expect("a name");
                 let is_ignored = ignored.contains(name)
+                    || name == "uuid" && ignored.contains("block_device")
+                    || name == "url" && ignored.contains("create")
+                    || name == "data" && ignored.contains("source_raw")
                     || name == "image" && ignored.contains("initialize_params")
                     || name.contains("user-data") && ignored.contains("metadata");
                 assert!(is_ignored, "{}: {text}", dir.display());

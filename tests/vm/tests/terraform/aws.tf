@@ -22,7 +22,9 @@ module "cluster" {
   zones       = ["eu-west-1a"]
   masters     = 1
   workers     = var.workers
-  bootstrap   = { program = "sh bootstrap.sh" }
+  # moto has no managed policies.
+  block_volumes = false
+  bootstrap     = { program = "sh bootstrap.sh" }
   config = {
     time  = { servers = [] }
     cloud = { apiURL = "http://10.0.0.254:5000" }

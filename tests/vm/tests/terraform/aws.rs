@@ -10,7 +10,7 @@ use kontiki_vm::node_vm::{self, Lan};
 use kontiki_vm::print_line;
 use xtask::process::Run;
 
-use super::Modules;
+use super::{Modules, Providers};
 
 const TIMEOUT: Duration = Duration::from_mins(15);
 /// moto returns neither the descriptions of rules between groups, nor the groups of an instance.
@@ -27,7 +27,7 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
     let dir = modules.path(ROOT);
     std::fs::create_dir(&dir)?;
     for (name, text) in [
-        ("main.tf", include_str!("main.tf")),
+        ("main.tf", include_str!("aws.tf")),
         ("metadata.py", include_str!("metadata.py")),
         ("bootstrap.sh", BOOTSTRAP),
     ] {
@@ -55,7 +55,7 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
     let _moto = lan.spawn(&format!("{bin}/moto_server -H 0.0.0.0 2>/dev/null"))?;
     run_until("curl -sf --noproxy '*' http://127.0.0.1:5000/moto-api/")?;
     run_until(&format!("{} machine init --terraform", kontiki.display()))?;
-    terraform("init").run()?;
+    modules.init(ROOT, Providers::Conda)?;
 
     let mut apply = terraform("apply -auto-approve -var image=ami-12c6146b").spawn()?;
     run_until(&format!(
@@ -110,6 +110,8 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
     let group = [
         "aws_autoscaling_group: update",
         "aws_launch_template: update",
+        // The wait for the new workers.
+        "terraform_data: delete,create",
     ];
     assert_eq!(changes, group);
     Ok(())
