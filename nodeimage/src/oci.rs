@@ -112,21 +112,35 @@ fn digest_of(file: &Path) -> Result<String> {
     Ok(format!("sha256:{}", lock::checksums(&[file])?.concat()))
 }
 
-fn blob_path(descriptor: &Value) -> String {
-    let digest = descriptor["digest"].as_str().unwrap_or_default();
-    format!("blobs/{}", digest.replace(':', "/"))
+/// A file of the archive that is named by its hash.
+struct Blob {
+    media_type: String,
+    hash: String,
+    size: usize,
 }
 
-/// Adds a blob to an archive, and returns its descriptor.
-fn add_blob(archive: &mut FileTree, kind: &str, contents: Vec<u8>) -> Value {
-    let hash = ring::digest::digest(&ring::digest::SHA256, &contents);
-    let descriptor = json!({
-        "mediaType": format!("application/vnd.oci.image.{kind}"),
-        "digest": format!("sha256:{}", hex::encode(hash)),
-        "size": contents.len(),
-    });
-    archive.add_file(format!("/{}", blob_path(&descriptor)), contents, 0o644);
-    descriptor
+impl Blob {
+    fn add(archive: &mut FileTree, kind: &str, contents: Vec<u8>) -> Blob {
+        let blob = Blob {
+            media_type: format!("application/vnd.oci.image.{kind}"),
+            hash: hex::encode(ring::digest::digest(&ring::digest::SHA256, &contents)),
+            size: contents.len(),
+        };
+        archive.add_file(format!("/{}", blob.path()), contents, 0o644);
+        blob
+    }
+
+    fn digest(&self) -> String {
+        format!("sha256:{}", self.hash)
+    }
+
+    fn path(&self) -> String {
+        format!("blobs/sha256/{}", self.hash)
+    }
+
+    fn descriptor(&self) -> Value {
+        json!({"mediaType": self.media_type, "digest": self.digest(), "size": self.size})
+    }
 }
 
 fn write_archive(
@@ -136,7 +150,7 @@ fn write_archive(
     out: &Path,
 ) -> Result<()> {
     let (work, mut archive) = (tempfile::tempdir()?, FileTree::default());
-    let (mut descriptors, mut diff_ids) = (Vec::new(), Vec::new());
+    let (mut blobs, mut diff_ids) = (Vec::new(), Vec::new());
     for layer in layers {
         let tar = work.path().join("layer");
         layer.write_tar(BufWriter::new(File::create(&tar)?))?;
@@ -144,7 +158,7 @@ fn write_archive(
         let level = format!("-{gzip_level}");
         run(Command::new("gzip").args(["-f", "-n", &level]).arg(&tar))?;
         let compressed = fs::read(tar.with_extension("gz"))?;
-        descriptors.push(add_blob(&mut archive, "layer.v1.tar+gzip", compressed));
+        blobs.push(Blob::add(&mut archive, "layer.v1.tar+gzip", compressed));
     }
     let config = json!({
         "architecture": architecture.name(),
@@ -163,27 +177,32 @@ fn write_archive(
         },
         "rootfs": {"type": "layers", "diff_ids": diff_ids},
     });
-    let config = add_blob(&mut archive, "config.v1+json", config.to_string().into());
+    let config = Blob::add(&mut archive, "config.v1+json", config.to_string().into());
     let for_docker = json!([{
-        "Config": blob_path(&config),
+        "Config": config.path(),
         "RepoTags": [CONTAINER_IMAGE_NAME],
-        "Layers": Vec::from_iter(descriptors.iter().map(blob_path)),
+        "Layers": Vec::from_iter(blobs.iter().map(Blob::path)),
     }]);
     let manifest = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": config,
-        "layers": descriptors,
+        "config": config.descriptor(),
+        "layers": Vec::from_iter(blobs.iter().map(Blob::descriptor)),
     });
-    let mut image = add_blob(
+    let manifest = Blob::add(
         &mut archive,
         "manifest.v1+json",
         manifest.to_string().into(),
     );
-    image["platform"] = json!({"architecture": architecture.name(), "os": "linux"});
-    image["annotations"] = json!({
-        "io.containerd.image.name": CONTAINER_IMAGE_NAME,
-        "org.opencontainers.image.ref.name": CONTAINER_IMAGE_NAME,
+    let image = json!({
+        "mediaType": manifest.media_type,
+        "digest": manifest.digest(),
+        "size": manifest.size,
+        "platform": {"architecture": architecture.name(), "os": "linux"},
+        "annotations": {
+            "io.containerd.image.name": CONTAINER_IMAGE_NAME,
+            "org.opencontainers.image.ref.name": CONTAINER_IMAGE_NAME,
+        },
     });
     for (path, document) in [
         (

@@ -92,8 +92,8 @@ pub fn is_node_image() -> bool {
 /// The container image sets it, and its process 1 changes its value.
 pub const CONTAINER_VARIABLE: &str = "KONTIKI_CONTAINER";
 
-/// A node in a container shares its disk with a host, of which a tenth may be hundreds of gigabytes.
-/// Evicting pods and removing images would not free that.
+/// A node in a container shares its disk with a host, of which a tenth may be hundreds of
+/// gigabytes. Evicting pods and removing images would not free that.
 const CONTAINER_DEFAULTS: &str = "kubelet:
   evictionHard: {memory.available: 100Mi, nodefs.available: 1Gi, imagefs.available: 1Gi}
   imageGCHighThresholdPercent: 100";

@@ -1,5 +1,5 @@
-//! Process 1 of the container image. A command that starts a node first [`checks`] the container and
-//! completes its [`setup`], and then runs itself again as a child.
+//! Process 1 of the container image. A command that starts a node first [`checks`] the container
+//! and completes its [`setup`], and then runs itself again as a child.
 //!
 //! The child is restarted after a crash, so that its pods go on as on a host.
 

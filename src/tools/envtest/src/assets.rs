@@ -41,7 +41,8 @@ fn is_foreign(path: &Path) -> bool {
 /// `program` is the `kontiki` binary. A kubectl that is already there stays.
 ///
 /// # Errors
-/// The extras are not valid, the directory has other programs of these names, or it cannot be written.
+/// The extras are not valid, the directory has other programs of these names, or it cannot be
+/// written.
 pub fn write_assets(
     dir: &Path,
     program: &Path,

@@ -1,10 +1,10 @@
-//! Stands in for the programs that controller-runtime's envtest starts: `kube-apiserver` and `etcd`.
+//! Stands in for `kube-apiserver` and `etcd`, which controller-runtime's envtest starts.
 //!
 //! Entry points: [`write_assets`] writes the directory for `KUBEBUILDER_ASSETS`. Its scripts run
 //! [`run_apiserver`] with [`ApiServerFlags`], and [`run_etcd`] with [`EtcdFlags`].
 //!
-//! Invariants: a flag is honoured, refused or reported. Without [`Extras`] only the API server runs,
-//! with upstream's admission plugins and none of Kontiki's. Nothing needs root, and files are
+//! Invariants: a flag is honoured, refused or reported. Without [`Extras`] only the API server
+//! runs, with upstream's admission plugins and none of Kontiki's. Nothing needs root, and files are
 //! written only to the directories that envtest names.
 
 mod apiserver;
