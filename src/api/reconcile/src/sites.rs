@@ -1,7 +1,7 @@
 //! Decides at which address one machine of a cluster reaches another. A site is a private network.
 //! Machines that name none are in the same one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kontiki_api::core_v1::NodeAddressType;
@@ -92,16 +92,15 @@ impl Location {
 
 /// Whether the status of an Ingress, a Gateway or a load balancer on these nodes lists an address.
 /// Once a node has a public `ExternalIP`, clients are outside, and private addresses would fail.
-pub fn is_published<'a>(
-    nodes: impl Iterator<Item = &'a NodeView> + Clone,
-) -> impl Fn(IpAddr) -> bool {
-    let has_public = IpFamily::ALL.map(|family| {
-        let mut external = nodes
-            .clone()
-            .filter_map(|n| n.address(NodeAddressType::ExternalIP, family));
-        external.any(|ip| !is_private(ip)).then_some(family)
-    });
-    move |ip| !is_private(ip) || !has_public.contains(&Some(ip.family()))
+pub fn is_published<'a>(nodes: impl Iterator<Item = &'a NodeView>) -> impl Fn(IpAddr) -> bool {
+    let external =
+        |node: &NodeView| IpFamily::ALL.map(|f| node.address(NodeAddressType::ExternalIP, f));
+    let public = nodes
+        .flat_map(external)
+        .flatten()
+        .filter(|ip| !is_private(*ip));
+    let families = BTreeSet::from_iter(public.map(|ip| ip.family()));
+    move |ip| !is_private(ip) || !families.contains(&ip.family())
 }
 
 /// The endpoints of the EndpointSlice `default/kubernetes`, each with its location.

@@ -403,6 +403,9 @@ impl NodeImages {
     }
 }
 
+/// The prefix of the labels of a Node with the names of its runtime handlers.
+pub const RUNTIME_LABEL_PREFIX: &str = "runtime.kontiki.dev/";
+
 impl NodeView {
     /// Its first address of this type and family.
     pub fn address(&self, kind: NodeAddressType, family: IpFamily) -> Option<IpAddr> {
@@ -570,6 +573,3 @@ mod tests {
         assert_eq!([ports[0].node_port, ports[1].node_port], [0, 30000]);
     }
 }
-
-/// The prefix of the labels of a Node with the names of its runtime handlers.
-pub const RUNTIME_LABEL_PREFIX: &str = "runtime.kontiki.dev/";

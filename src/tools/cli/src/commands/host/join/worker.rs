@@ -26,8 +26,8 @@ use kontiki_model::core_v1::ConfigMap;
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_pki::files::{self, ReadableBy};
 use kontiki_pki::{BootstrapToken, Identity};
+use kontiki_reconcile::CallError;
 use kontiki_reconcile::sites::is_private;
-use kontiki_reconcile::{CallError, Client};
 use tokio::net::TcpStream;
 
 use super::{JoinCommand, JoinTarget, with_cluster_settings};
@@ -108,7 +108,7 @@ pub(crate) async fn join(
     }
     let config = with_cluster_settings(options, &settings, &config).await?;
     check_kernel(config.network.built_in_mode())?;
-    if let Some(master) = unreachable_private_master(&client, &config).await {
+    if let Some(master) = unreachable_private_master(target, &ca_pem, &config).await {
         tracing::warn!(
             "the master's private address {master} does not answer, so pods of this node will not reach the API. If this machine is in another network, give the master --node-external-ip, and this machine --node-site NAME"
         );
@@ -126,11 +126,22 @@ pub(crate) async fn join(
 }
 
 /// The address in `cluster-info`, if this machine would use it and cannot.
-async fn unreachable_private_master(client: &Client, config: &KontikiConfig) -> Option<SocketAddr> {
+async fn unreachable_private_master(
+    target: &JoinTarget,
+    ca_pem: &str,
+    config: &KontikiConfig,
+) -> Option<SocketAddr> {
     let own = config.location();
     if own.site.is_some() || !is_private(own.address) {
         return None;
     }
+    // Only anonymous clients may read it.
+    let anonymous = RestClient::new(&RestClientConfig {
+        masters: target.masters.clone(),
+        ca_pem: ca_pem.to_owned(),
+        ..RestClientConfig::default()
+    });
+    let client = crate::raw::api_client(&anonymous.ok()?);
     let info = client.get::<Value>(
         known::configmaps(),
         CLUSTER_INFO_NAMESPACE,
