@@ -96,7 +96,12 @@ unsafe impl SocketAddrArg for LinkAddress {
 
 /// A packet socket that receives nothing until it is bound.
 fn open() -> io::Result<OwnedFd> {
-    Ok(net::socket(AddressFamily::PACKET, SocketType::DGRAM, None)?)
+    Ok(net::socket_with(
+        AddressFamily::PACKET,
+        SocketType::DGRAM,
+        net::SocketFlags::CLOEXEC,
+        None,
+    )?)
 }
 
 fn send(socket: &OwnedFd, link: &Link, packet: &NeighbourPacket) -> io::Result<()> {

@@ -24,6 +24,20 @@ pub fn is_enabled() -> bool {
             .is_ok_and(|label| label.trim_end_matches(['\0', '\n']) != "kernel")
 }
 
+/// Whether SELinux is enabled with a policy that has the types of containers. With another one, such
+/// as that of Debian 12, no container with a label could start.
+pub fn labels_containers() -> bool {
+    // The kernel refuses a label that the policy does not know.
+    is_enabled() && fs::write(Path::new(SELINUXFS).join("context"), SHARED_LABEL).is_ok()
+}
+
+/// What to tell the administrator if SELinux is enabled and does not confine pods.
+pub fn warning() -> Option<&'static str> {
+    (is_enabled() && !labels_containers()).then_some(
+        "the SELinux policy has no types for containers, so it does not confine pods; install container-selinux, and restart Kontiki",
+    )
+}
+
 /// Gives one file or directory the label that all containers may use. New files in a directory
 /// inherit it.
 ///

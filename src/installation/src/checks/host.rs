@@ -50,6 +50,7 @@ pub async fn check(role: MachineRole, config: &KontikiConfig, is_installed: bool
                 upstream_dns(&config.kubelet.resolv_conf).await,
             ),
         ]);
+        found.extend(kontiki_host::selinux::warning().map(|text| ("SELinux", warning(text))));
     }
     if role.runs_pods() && config.network.built_in_mode().is_some() {
         found.extend([

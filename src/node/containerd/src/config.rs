@@ -164,7 +164,7 @@ impl HostRestrictions {
         let root_is_overlay = rustix::fs::statfs(existing)
             .is_ok_and(|s| u64::try_from(s.f_type) == Ok(OVERLAYFS_MAGIC));
         HostRestrictions {
-            selinux_enabled: kontiki_host::selinux::is_enabled(),
+            selinux_enabled: kontiki_host::selinux::labels_containers(),
             apparmor_unavailable: !apparmor,
             oom_score_restricted: !has_cap_sys_resource(&status),
             root_is_overlay,

@@ -114,6 +114,9 @@ impl Containerd {
             return Ok(Containerd { config });
         }
         check_binaries(&config)?;
+        if let Some(warning) = kontiki_host::selinux::warning() {
+            tracing::warn!("{warning}");
+        }
         for dir in [&config.root_dir, &config.state_dir, &config.cni_conf_dir] {
             create_dir(dir)?;
         }

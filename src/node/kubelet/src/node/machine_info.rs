@@ -78,7 +78,7 @@ impl MachineInfo {
             swap_bytes: memory_bytes(&meminfo, "SwapTotal:"),
             huge_pages: HugePagePools::detect(Path::new("/sys/kernel/mm/hugepages")),
             has_apparmor: read_trimmed("/sys/module/apparmor/parameters/enabled") == "Y",
-            has_selinux: kontiki_host::selinux::is_enabled(),
+            has_selinux: kontiki_host::selinux::labels_containers(),
             disk_bytes: i64::try_from(disk).unwrap_or(i64::MAX),
             pids_max: KernelStats.processes().max,
             architecture: architecture(),

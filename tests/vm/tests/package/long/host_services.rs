@@ -13,7 +13,8 @@ systemctl enable --now systemd-resolved NetworkManager
 nmcli connection add type ethernet con-name lan ifname eth0 ip4 192.0.2.1/24 gw4 192.0.2.254 ipv4.dns 192.0.2.254
 nmcli connection up lan
 firewall-offline-cmd --add-port=2323/tcp
-systemctl enable --now firewalld";
+systemctl enable --now firewalld
+until firewall-cmd --state; do sleep 1; done";
 /// A pod that is ready while it reaches the pod `web` through the cluster's DNS and a Service.
 const CLIENT: &str = r"kontiki apply -f - <<EOF
 {apiVersion: v1, kind: Service, metadata: {name: web, namespace: default},
@@ -82,8 +83,8 @@ fn a_node_works_with_enforcing_selinux() -> Result<()> {
     )?;
     start_pods(&machine)?;
     machine.run_until(CLIENT_WORKS)?;
-    ensure!(show(&machine, CONTEXT)?.contains(":container_t:"));
-    Ok(())
+    // Debian's policy has no types for containers.
+    show(&machine, "kontiki doctor | grep 'it does not confine pods'").map(drop)
 }
 
 #[test]
