@@ -89,8 +89,8 @@ mod tests {
 
     use super::*;
 
-    /// The layers that a node gets of an index. Each platform has a layer with its name, unless that
-    /// ends with `!`.
+    /// The layers that a node gets of an index. Each platform has a layer with its name, unless
+    /// that ends with `!`.
     async fn layers(architectures: &[&str], node: Architecture) -> io::Result<Vec<String>> {
         let mut contents = BTreeMap::new();
         let mut add = |text: String| {

@@ -24,8 +24,8 @@ pub fn is_enabled() -> bool {
             .is_ok_and(|label| label.trim_end_matches(['\0', '\n']) != "kernel")
 }
 
-/// Whether SELinux is enabled with a policy that has the types of containers. With another one, such
-/// as that of Debian 12, no container with a label could start.
+/// Whether SELinux is enabled with a policy that has the types of containers. With another one,
+/// such as that of Debian 12, no container with a label could start.
 pub fn labels_containers() -> bool {
     // The kernel refuses a label that the policy does not know.
     is_enabled() && fs::write(Path::new(SELINUXFS).join("context"), SHARED_LABEL).is_ok()

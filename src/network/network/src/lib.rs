@@ -4,8 +4,8 @@
 //! Entry point: [`PodNetwork::start`]. It watches the cluster's nodes. When the local Node has a
 //! `spec.podCIDR`, it sets up forwarding and masquerading, routes to all other nodes, directly or
 //! through VXLAN or WireGuard (`network.mode`), and finally the CNI configuration, which the
-//! container runtime waits for. `paths.rs` and `plan.rs` decide, `routing_state.rs` changes the kernel. Each
-//! address family has its own plan; they share the bridge and the tunnel link.
+//! container runtime waits for. `paths.rs` and `plan.rs` decide, `routing_state.rs` changes the
+//! kernel. Each address family has its own plan; they share the bridge and the tunnel link.
 //!
 //! Invariants: controllers allocate the pod range; until then the network is not ready, with a
 //! reason. Everything stays in the kernel when the process stops, and the next one adopts it; only

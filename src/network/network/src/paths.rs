@@ -73,7 +73,8 @@ impl<'a> Paths<'a> {
     }
 
     /// The location without an external address that belongs to an older node. A node with a public
-    /// address on its link is not behind the masters' NAT, and gets a site that no setting can name.
+    /// address on its link is not behind the masters' NAT, and gets a site that no setting can
+    /// name.
     fn effective(&self, location: &Location) -> Location {
         let is_own = |ip: &IpAddr| {
             self.external_addresses

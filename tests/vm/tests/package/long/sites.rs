@@ -1,6 +1,6 @@
 //! A worker behind a home router joins a master behind the 1:1 NAT of a cloud, as
-//! docs/network/sites.md says. The machines keep their addresses in 192.0.2.0/24 only for the test's
-//! shell.
+//! docs/network/sites.md says. The machines keep their addresses in 192.0.2.0/24 only for the
+//! test's shell.
 
 use std::time::Duration;
 

@@ -9,6 +9,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_json::{Value, json};
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use parking_lot::Mutex;
@@ -201,10 +202,11 @@ fn build_lease(name: &str, holder: &str, master: &Master, now: &str) -> Value {
 async fn write(client: &Client, name: &str, lease: &Value) -> Result<Value, CallError> {
     let (r, mut patch) = (known::leases(), lease.clone());
     // A merge patch removes only what it names. An earlier run may have had these settings.
-    let annotations = &mut patch["metadata"]["annotations"];
     for key in [SITE_ANNOTATION, EXTERNAL_ADDRESS_ANNOTATION] {
-        if annotations.get(key).is_none() {
-            annotations[key] = Value::Null;
+        if !metadata(lease).annotations().entry(key).is_set() {
+            metadata_mut(&mut patch)
+                .annotations()
+                .insert(key, Value::Null);
         }
     }
     match client
