@@ -9,13 +9,14 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_base::Tasks;
 use kontiki_host::Links;
 use kontiki_host::filesystem::MountedFilesystem;
 use kontiki_host::links::NetlinkLinks;
 use kontiki_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use crate::api::MachineAction;
@@ -161,6 +162,36 @@ impl Guest for RunningMachine {
     }
 }
 
+#[derive(Deserialize)]
+struct Request {
+    execute: String,
+    arguments: Option<Arguments>,
+    /// Is repeated in the response.
+    id: Option<Value>,
+}
+
+/// Those of all commands.
+#[derive(Default, Deserialize)]
+struct Arguments {
+    id: Option<Value>,
+    mode: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Outcome {
+    Return(Value),
+    Error { class: &'static str, desc: String },
+}
+
+#[derive(Serialize)]
+struct Response {
+    #[serde(flatten)]
+    outcome: Outcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<Value>,
+}
+
 /// The protocol: <https://www.qemu.org/docs/master/interop/qemu-ga-ref.html>.
 struct Agent<G> {
     guest: G,
@@ -187,13 +218,16 @@ impl<G: Guest> Agent<G> {
             }
             self.pending.extend(part);
             while let Some(request) = self.next_request() {
-                self.respond(request, &mut out);
+                if let Some(response) = self.respond(request, &mut out) {
+                    serde_json::to_writer(&mut out, &response).expect("JSON values");
+                    out.push(b'\n');
+                }
             }
         }
         out
     }
 
-    fn next_request(&mut self) -> Option<serde_json::Result<Value>> {
+    fn next_request(&mut self) -> Option<serde_json::Result<Request>> {
         let mut requests = serde_json::Deserializer::from_slice(&self.pending).into_iter();
         let (request, end) = (requests.next(), requests.byte_offset());
         let end = match &request {
@@ -205,42 +239,44 @@ impl<G: Guest> Agent<G> {
         request
     }
 
-    fn respond(&mut self, request: serde_json::Result<Value>, out: &mut Vec<u8>) {
-        let error = |class: &str, text: String| json!({"error": {"class": class, "desc": text}});
-        let request = match request {
+    /// Writes the delimiter to `out`, if one precedes the response.
+    fn respond(
+        &mut self,
+        request: serde_json::Result<Request>,
+        out: &mut Vec<u8>,
+    ) -> Option<Response> {
+        let error = |class, desc| Outcome::Error { class, desc };
+        let Request {
+            execute: name,
+            arguments,
+            id,
+        } = match request {
             Ok(request) => request,
             Err(e) => {
-                let response = error("GenericError", format!("JSON parse error, {e}"));
-                return out.extend(format!("{response}\n").bytes());
+                let outcome = error("GenericError", format!("JSON parse error, {e}"));
+                return Some(Response { outcome, id: None });
             }
         };
-        let name = request["execute"].as_str().unwrap_or_default();
-        let mut response = match COMMANDS.iter().find(|(known, _)| *known == name) {
+        let outcome = match COMMANDS.iter().find(|(known, _)| *known == name) {
             None => error("CommandNotFound", format!("Kontiki has no command {name}")),
             Some((_, false)) if self.is_frozen => {
                 error("CommandNotFound", "the file systems are frozen".to_owned())
             }
-            Some(_) => match self.execute(name, &request["arguments"]) {
-                Ok(_) if name == SHUTDOWN => return,
+            Some(_) => match self.execute(&name, arguments.unwrap_or_default()) {
+                Ok(_) if name == SHUTDOWN => return None,
                 Ok(value) => {
                     out.extend((name == SYNC_DELIMITED).then_some(DELIMITER));
-                    json!({"return": value})
+                    Outcome::Return(value)
                 }
                 Err(e) => error("GenericError", format!("{e:#}")),
             },
         };
-        if !request["id"].is_null() {
-            response["id"] = request["id"].clone();
-        }
-        out.extend(format!("{response}\n").bytes());
+        Some(Response { outcome, id })
     }
 
-    fn execute(&mut self, name: &str, arguments: &Value) -> Result<Value> {
+    fn execute(&mut self, name: &str, arguments: Arguments) -> Result<Value> {
         Ok(match name {
-            "guest-sync" | SYNC_DELIMITED => {
-                ensure!(!arguments["id"].is_null(), "the argument id is missing");
-                arguments["id"].clone()
-            }
+            "guest-sync" | SYNC_DELIMITED => arguments.id.context("the argument id is missing")?,
             "guest-ping" => json!({}),
             "guest-info" => {
                 let commands = COMMANDS.iter().map(|(name, while_frozen)| {
@@ -266,7 +302,7 @@ impl<G: Guest> Agent<G> {
             "guest-fsfreeze-freeze" => json!(self.freeze()?),
             "guest-fsfreeze-thaw" => json!(self.thaw()?),
             SHUTDOWN => {
-                self.guest.start_action(match arguments["mode"].as_str() {
+                self.guest.start_action(match arguments.mode.as_deref() {
                     None | Some("powerdown" | "halt") => MachineAction::Shutdown,
                     Some("reboot") => MachineAction::Reboot,
                     Some(mode) => bail!("there is no mode {mode}"),
