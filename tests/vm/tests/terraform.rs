@@ -55,13 +55,14 @@ impl Modules {
         let mut init = self.terraform("/proc/self/ns/net", module, "init");
         match providers {
             Providers::Conda => init.arg("-plugin-dir").arg(self.tools.join("plugins")),
-            // The cache saves the download only if the missing lock file is no objection.
-            Providers::Registry => init
-                .env(
-                    "TF_PLUGIN_CACHE_DIR",
-                    xtask::cache_dir("terraform-providers")?,
-                )
-                .env("TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE", "1"),
+            Providers::Registry => {
+                // Tests that run at the same time cannot share a cache.
+                let name = module.rsplit('/').next().unwrap_or_default();
+                let cache = xtask::cache_dir(&format!("terraform-providers/{name}"))?;
+                // Without a lock file, terraform would download the provider all the same.
+                init.env("TF_PLUGIN_CACHE_DIR", cache)
+                    .env("TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE", "1")
+            }
         };
         init.read().map(drop)
     }
