@@ -33,8 +33,10 @@ impl HostMaster {
         )?;
         let directories = ["data", "config", "run", "kubelet-pod-logs"]
             .map(|name| format!("--{name}-dir '{}'", dir.path().join(name).display()));
+        // The default keeps a tenth of the host's disk free of pushed images.
+        let thresholds = "--kubelet-eviction-hard 'memory.available<100Mi'";
         let process = lan.spawn(&format!(
-            "'{}' server {} --node-name master-1 --node-ip {MASTER_IP} {options} 2>>'{}'",
+            "'{}' server {} --node-name master-1 --node-ip {MASTER_IP} {thresholds} {options} 2>>'{}'",
             kontiki.display(),
             directories.join(" "),
             log.display()
@@ -52,7 +54,7 @@ impl HostMaster {
     }
 }
 
-/// The config of a worker at 192.0.2.NUMBER that joins a [`HostMaster`] as the command `join` would.
+/// The config of a worker at 192.0.2.NUMBER that joins a [`HostMaster`] as `join` would.
 ///
 /// # Errors
 /// The command lacks the token or the CA pin.

@@ -32,8 +32,8 @@ use xtask::process::{Run, command};
 pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
 pub use debian_vm::DebianVm;
-use kontiki_image::{FileTree, cpio, strip_debug_info};
 pub use host_master::{HostMaster, worker_config};
+use kontiki_image::{FileTree, cpio, strip_debug_info};
 pub use later_release::{build_later_test_image, copy_with_version, sign_release};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
 

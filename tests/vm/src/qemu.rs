@@ -23,14 +23,14 @@ pub enum Accelerator {
     Kvm,
     /// Translation by QEMU, which is 15 to 25 times slower.
     Tcg,
-    /// Translation of the processor of a Raspberry Pi 4, which has the oldest arm64 instruction set.
+    /// Translation of the processor of a Raspberry Pi 4, which has ARMv8.0.
     TcgArm64,
 }
 
 impl Accelerator {
-    /// The QEMU command with the accelerator and the CPU model. With the CPU flags `erms` or `fsrm`,
-    /// Linux copies and clears memory with `rep movsb` and `rep stosb`, which TCG executes byte by
-    /// byte.
+    /// The QEMU command with the accelerator and the CPU model. With the CPU flags `erms` or
+    /// `fsrm`, Linux copies and clears memory with `rep movsb` and `rep stosb`, which TCG executes
+    /// byte by byte.
     fn command(self) -> &'static str {
         match self {
             Accelerator::Kvm => "qemu-system-x86_64 -accel kvm -cpu max",
