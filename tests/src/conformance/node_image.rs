@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use kontiki_vm::node_vm::{self, Lan};
 use kontiki_vm::{HostMaster, worker_config};
 use rustix::process::Signal;
