@@ -14,7 +14,7 @@ const BASE_SPEC: &str = "Name: base\nVersion: 1\nRelease: 1\nSummary: base\nLice
 Provides: glibc = 2.36, /bin/sh, nftables, conntrack-tools, iproute, kmod, ca-certificates\n%description\n%files\n";
 const PREPARE: &str = "dpkg --purge --force-depends containerd runc containernetworking-plugins
 rm /usr/bin/apt-get
-rpm -i /mnt/base.rpm";
+dnf install -y /mnt/base.rpm";
 const INSTALL: &str = "sh /mnt/release/install.sh /mnt/release";
 
 #[test]
