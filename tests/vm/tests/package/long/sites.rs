@@ -125,6 +125,8 @@ fn a_worker_behind_a_home_router_joins_a_master_in_a_cloud() -> Result<()> {
     router.nft("add chain ip isp forget { type filter hook prerouting priority -300; }");
     router
         .nft("add rule ip isp forget ip saddr != 172.31.0.1 ip daddr != 172.31.0.1 ct zone set 2");
+    // The test's own connections begin in the default zone.
+    router.nft("insert rule ip isp forget fib daddr type local accept");
     router.nft("insert rule ip isp out ip saddr 192.168.1.0/24 snat to 198.51.100.3 random");
     check_traffic()?;
     master.run_until("kontiki status")
