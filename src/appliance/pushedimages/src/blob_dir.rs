@@ -100,14 +100,15 @@ impl BlobDir {
     fn check_room(&self, size: u64) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.path)?;
         let margin = (disk.f_blocks * disk.f_frsize / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
-        let room = (disk.f_bavail * disk.f_frsize).saturating_sub(self.eviction_bytes + margin);
-        if size <= room {
+        let (free, reserved) = (disk.f_bavail * disk.f_frsize, self.eviction_bytes + margin);
+        if size <= free.saturating_sub(reserved) {
             return Ok(());
         }
         let message = format!(
-            "the master's disk has room for {} MiB of images, and a layer needs {} MiB; enlarge it, or remove images with `kontiki image remove-pushed`",
-            room >> 20,
-            size.div_ceil(1 << 20)
+            "a layer needs {} MiB, and the master's disk has {} MiB free, of which {} MiB are kept so that no pods are evicted; enlarge it, remove images with `kontiki image remove-pushed`, or lower kubelet.evictionHard",
+            size.div_ceil(1 << 20),
+            free >> 20,
+            reserved >> 20,
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
