@@ -74,6 +74,8 @@ fn a_node_works_with_firewalld_network_manager_resolved_and_apparmor() -> Result
 fn a_node_works_with_enforcing_selinux() -> Result<()> {
     let lan = Lan::new();
     let [mut machine] = install(&lan)?;
+    // After a boot without SELinux, the next one would label all files and reboot again.
+    machine.run("rm /.autorelabel")?;
     machine.add_kernel_arguments("security=selinux");
     machine.reboot()?;
     machine.wait_for_boot()?;
