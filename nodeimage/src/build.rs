@@ -9,10 +9,10 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 use kontiki_machine::boot_entry::{
-    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, GRUB_DEFAULT_FILE, LOADER_CONFIG, LOADER_CONFIG_FILE,
-    Slot,
+    self, BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, GRUB_DEFAULT_FILE, LOADER_CONFIG,
+    LOADER_CONFIG_FILE, Slot,
 };
 use kontiki_machine::release::TRUSTED_KEYS_PATH;
 use ring::digest::{SHA256, digest};
@@ -186,7 +186,7 @@ fn esp_files(
 ) -> Result<BTreeMap<String, Vec<u8>>> {
     let entry = BootEntry {
         slot: Slot::A,
-        arguments: architecture.kernel_arguments().to_owned(),
+        arguments: boot_entry::kernel_arguments(architecture).to_owned(),
     };
     let kernel = fs::read(&image.uki)?;
     let for_grub = entry.render_for_grub(&kernel);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 
 use crate::command::run;
 use crate::libraries::Libraries;

@@ -17,7 +17,7 @@ use gpt::disk::LogicalBlockSize;
 use gpt::mbr::ProtectiveMBR;
 use gpt::partition::Partition;
 use gpt::partition_types::{EFI, LINUX_FS, Type};
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 use kontiki_machine::install_medium::ROOT_OFFSET;
 use uuid::Uuid;
 

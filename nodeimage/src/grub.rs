@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 
 use crate::FileTree;
 use crate::command::run;

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
+use kontiki_machine::boot_entry;
 use kontiki_machine::install_medium::{ISO_FILE, LABEL, PARTS_DIR};
 
 use crate::command::run;
@@ -18,7 +19,7 @@ const BIOS_IMAGE: &str = "grub/eltorito.img";
 
 /// The script for iPXE. Its names are relative to its own URL.
 pub(crate) fn ipxe_script(architecture: Architecture) -> String {
-    let arguments = architecture.kernel_arguments();
+    let arguments = boot_entry::kernel_arguments(architecture);
     format!(
         "#!ipxe\nkernel vmlinuz initrd=initrd.magic {arguments}\ninitrd initrd\ninitrd {ISO_FILE} /{ISO_FILE}\nboot\n"
     )

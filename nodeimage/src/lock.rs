@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 use ring::digest::{self, SHA256};
 use rustix::fs::FlockOperation;
 

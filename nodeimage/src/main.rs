@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use kontiki_base::Architecture;
 use kontiki_image::lock::{self, PackageLock};
 use kontiki_image::oci::{self, ContainerInputs};
 use kontiki_image::{
@@ -15,7 +16,6 @@ use kontiki_image::{
     check_portable, check_release_dir, container_runtime, copy_common_files, nocloud_volume,
     read_public_keys, write_release,
 };
-use kontiki_machine::Architecture;
 
 /// The default key, in the home directory.
 const DEFAULT_KEY: &str = ".config/kontiki/release.key";
@@ -25,28 +25,9 @@ const DEFAULT_KEY: &str = ".config/kontiki/release.key";
 #[command(name = "kontiki-image", disable_help_subcommand = true)]
 enum NodeImageArgs {
     /// Builds the image from the locked versions of Debian packages
-    Build {
-        /// amd64 or arm64
-        #[arg(long, default_value_t = Architecture::CURRENT)]
-        architecture: Architecture,
-        /// The `kontiki` binary, with `kontiki-stage1` beside it [default: the one in the directory
-        /// of this program]
-        #[arg(long, value_name = "FILE")]
-        program: Option<PathBuf>,
-        #[command(flatten)]
-        args: BuildArgs,
-    },
+    Build(ImageArgs),
     /// Builds only the container image, with less compression than a release has
-    Container {
-        /// amd64 or arm64
-        #[arg(long, default_value_t = Architecture::CURRENT)]
-        architecture: Architecture,
-        /// The `kontiki` binary [default: the one in the directory of this program]
-        #[arg(long, value_name = "FILE")]
-        program: Option<PathBuf>,
-        #[command(flatten)]
-        args: BuildArgs,
-    },
+    Container(ImageArgs),
     /// Builds a release from the programs of `tests/scripts/portable`: the image, the program and
     /// its packages, and an install script
     Dist {
@@ -75,6 +56,29 @@ enum NodeImageArgs {
 }
 
 #[derive(Debug, clap::Args)]
+struct ImageArgs {
+    /// amd64 or arm64
+    #[arg(long, default_value_t = Architecture::CURRENT)]
+    architecture: Architecture,
+    /// The `kontiki` binary; the node image needs `kontiki-stage1` beside it [default: the one in
+    /// the directory of this program]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    #[command(flatten)]
+    build: BuildArgs,
+}
+
+impl ImageArgs {
+    /// `default_out` is the name of a directory in the cache.
+    fn inputs(self, key: &ReleaseKey, default_out: &str) -> Result<BuildInputs> {
+        let out = self.build.out_or(default_out);
+        let beside = std::env::current_exe()?.with_file_name("kontiki");
+        let program = self.program.unwrap_or(beside);
+        self.build.inputs(self.architecture, program, key, out)
+    }
+}
+
+#[derive(Debug, clap::Args)]
 struct BuildArgs {
     /// The key of minisign that signs, with NAME.pub beside NAME.key [default:
     /// ~/.config/kontiki/release.key, which is generated]
@@ -95,6 +99,10 @@ struct BuildArgs {
 }
 
 impl BuildArgs {
+    fn out_or(&self, name_in_cache: &str) -> PathBuf {
+        self.out.clone().unwrap_or(self.cache.join(name_in_cache))
+    }
+
     fn key(&self) -> Result<ReleaseKey> {
         if let Some(file) = &self.key {
             return ReleaseKey::open(file);
@@ -147,38 +155,25 @@ fn main() -> ExitCode {
 
 fn run(args: NodeImageArgs) -> Result<()> {
     match args {
-        NodeImageArgs::Build {
-            architecture,
-            program,
-            args,
-        } => {
-            let key = args.key()?;
-            let out = args.out.clone().unwrap_or(args.cache.join("image"));
-            let program = program.unwrap_or(std::env::current_exe()?.with_file_name("kontiki"));
-            let image = build(
-                &args.inputs(architecture, program, &key, out.clone())?,
-                print_step,
-            )?;
-            key.sign_files(architecture, &out, &image.files())?;
-            print_files(&out)
+        NodeImageArgs::Build(args) => {
+            let key = args.build.key()?;
+            let inputs = args.inputs(&key, "image")?;
+            let image = build(&inputs, print_step)?;
+            key.sign_files(inputs.lock.architecture, &inputs.out, &image.files())?;
+            print_files(&inputs.out)
         }
-        NodeImageArgs::Container {
-            architecture,
-            program,
-            args,
-        } => {
-            let out = args.out.clone().unwrap_or(args.cache.join("container"));
-            let program = program.unwrap_or(std::env::current_exe()?.with_file_name("kontiki"));
-            let inputs = args.inputs(architecture, program, &args.key()?, out.clone())?;
-            write_container_image(&inputs, oci::GZIP_LEVEL_FAST, &out)?;
-            print_files(&out)
+        NodeImageArgs::Container(args) => {
+            let key = args.build.key()?;
+            let inputs = args.inputs(&key, "container")?;
+            write_container_image(&inputs, oci::GZIP_LEVEL_FAST, &inputs.out)?;
+            print_files(&inputs.out)
         }
         NodeImageArgs::Dist {
             architectures,
             args,
         } => {
             let key = args.key()?;
-            let out = args.out.clone().unwrap_or(args.cache.join("dist"));
+            let out = args.out_or("dist");
             check_release_dir(&out, &architectures)?;
             for architecture in architectures {
                 write_architecture(architecture, &args, &key, &out)?;

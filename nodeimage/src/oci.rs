@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
+use kontiki_base::Architecture;
 use kontiki_json::{Value, json};
-use kontiki_machine::Architecture;
 use kontiki_machine::release::TRUSTED_KEYS_PATH;
 
 use crate::command::run;
@@ -194,15 +194,11 @@ fn write_archive(
         "manifest.v1+json",
         manifest.to_string().into(),
     );
-    let image = json!({
-        "mediaType": manifest.media_type,
-        "digest": manifest.digest(),
-        "size": manifest.size,
-        "platform": {"architecture": architecture.name(), "os": "linux"},
-        "annotations": {
-            "io.containerd.image.name": CONTAINER_IMAGE_NAME,
-            "org.opencontainers.image.ref.name": CONTAINER_IMAGE_NAME,
-        },
+    let mut image = manifest.descriptor();
+    image["platform"] = json!({"architecture": architecture.name(), "os": "linux"});
+    image["annotations"] = json!({
+        "io.containerd.image.name": CONTAINER_IMAGE_NAME,
+        "org.opencontainers.image.ref.name": CONTAINER_IMAGE_NAME,
     });
     for (path, document) in [
         (

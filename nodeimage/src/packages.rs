@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 use kontiki_machine::release::{ReleaseManifest, TRUSTED_KEYS_PATH};
 
 use crate::command::run;

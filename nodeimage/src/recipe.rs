@@ -2,7 +2,7 @@
 //!
 //! Paths are those after the merge of `/bin`, `/sbin` and `/lib` into `/usr`.
 
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 
 /// The Debian release that the packages come from.
 pub const STABLE: &str = "trixie";

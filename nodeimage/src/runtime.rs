@@ -152,3 +152,26 @@ fn download(module: &str, version: &str) -> Result<PathBuf> {
 fn upstream_version(debian: &str) -> &str {
     debian.split(['+', '~', '-']).next().unwrap_or(debian)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn hosts_get_the_programs_of_the_node_image() {
+        let name = |path: &'static str, package| match path {
+            "." => package,
+            _ => path.rsplit('/').next().expect("a name"),
+        };
+        let compiled = SOURCES.iter().flat_map(|source| {
+            let programs = source.programs.split_whitespace();
+            programs.map(|path| name(path, source.package))
+        });
+        let in_image = recipe::RUNTIME
+            .iter()
+            .flat_map(|package| package.files.iter().map(|path| name(path, package.name)));
+        assert_eq!(BTreeSet::from_iter(compiled), BTreeSet::from_iter(in_image));
+    }
+}

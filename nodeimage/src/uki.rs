@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
+use kontiki_machine::boot_entry;
 use kontiki_machine::pe::PeHeaders;
 
 use crate::command::run;
@@ -60,7 +61,7 @@ pub(crate) fn pack(
         env!("CARGO_PKG_VERSION")
     );
     // The stub appends arguments from SMBIOS, even with Secure Boot. The kernel ignores them here.
-    let command_line = format!("{} --", architecture.kernel_arguments());
+    let command_line = format!("{} --", boot_entry::kernel_arguments(architecture));
     let sections = [
         (".osrel", file("osrel", release.as_bytes())?),
         (".cmdline", file("cmdline", command_line.as_bytes())?),

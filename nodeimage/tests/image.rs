@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use kontiki_base::Architecture;
 use kontiki_image::lock::{self, PackageLock};
 use kontiki_image::{BuildInputs, NodeImageFiles, ZSTD_LEVEL_FAST, build};
-use kontiki_machine::Architecture;
 
 fn inputs(out: &Path) -> Result<BuildInputs> {
     let cache = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
+use kontiki_base::Architecture;
 use kontiki_image::{
     FileTree, RPM_FILE, ReleaseInputs, ReleaseKey, check_release_dir, command, write_release,
 };
-use kontiki_machine::Architecture;
 use kontiki_machine::release::{
     MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE, TRUSTED_KEYS_PATH,
 };

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_base::Architecture;
 use kontiki_base::testing::Wait;
 use kontiki_client::Kubeconfig;
 use kontiki_json::{Value, json};
-use kontiki_machine::Architecture;
 use kontiki_machine::release::{KEYS_FILE, PROGRAM_FILE, program_version};
 
 use crate::lab::TestLab;

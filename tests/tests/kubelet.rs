@@ -229,7 +229,7 @@ fn build_busybox_image(dir: &Path) -> Result<PathBuf> {
         Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
     };
     let digest = sh("tar -C root -cf layer.tar . && sha256sum layer.tar | cut -d' ' -f1")?;
-    let arch = kontiki_containerd::pause::architecture();
+    let arch = kontiki_base::Architecture::CURRENT.name();
     let config = json!({"architecture": arch, "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["/bin/sh"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]}});
     std::fs::write(image.join("config.json"), config.to_string())?;

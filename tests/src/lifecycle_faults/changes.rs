@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use kontiki_base::Architecture;
 use kontiki_json::{Value, json};
-use kontiki_machine::Architecture;
 use kontiki_machine::release::{PROGRAM_FILE, program_version};
 
 use super::cluster::{Cluster, Completion, retry, text};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_base::Architecture;
 use kontiki_image::{ZSTD_LEVEL_FAST, command, recipe};
-use kontiki_machine::Architecture;
 use kontiki_machine::release::{ReleaseManifest, VERSION_TAG, program_version};
 
 use crate::node_vm;

@@ -9,12 +9,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_base::Architecture;
 use kontiki_base::testing::Wait;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_image::command;
 use kontiki_image::lock::PackageLock;
 use kontiki_image::{BuildInputs, NodeImageFiles, ReleaseKey, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
-use kontiki_machine::Architecture;
 
 use crate::accelerator;
 use crate::qemu::{Accelerator, QemuConfig, QemuProcess};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use kontiki_machine::Architecture::{self, Arm64};
+use kontiki_base::Architecture::{self, Arm64};
 use kontiki_vm::node_vm::{self, Lan};
 use kontiki_vm::{HostMaster, print_line, worker_config};
 

@@ -9,7 +9,8 @@
 //! On machines with a BIOS, GRUB boots the same kernel files. Each entry has a copy for it, as an
 //! environment block, which is the only kind of file that GRUB can write.
 
-use crate::Architecture;
+use kontiki_base::Architecture;
+
 use crate::pe::PeHeaders;
 
 /// The directory of entries on the EFI system partition (ESP).
@@ -33,6 +34,17 @@ pub const GRUB_DEFAULT_FILE: &str = "grub/default.env";
 pub const GRUB_TRIAL_FILE: &str = "grub/trial.env";
 const GRUB_BLOCK_BYTES: usize = 1024;
 const SECTOR_BYTES: u64 = 512;
+
+/// The kernel arguments of every machine: messages go to the screen and to the first serial port,
+/// and a panic reboots.
+pub const fn kernel_arguments(architecture: Architecture) -> &'static str {
+    match architecture {
+        // `no_timer_check` keeps the timer of a virtual machine working on a busy host.
+        Architecture::Amd64 => "console=tty0 console=ttyS0 quiet panic=10 no_timer_check",
+        // There are two common kinds of serial ports.
+        Architecture::Arm64 => "console=tty0 console=ttyS0 console=ttyAMA0 quiet panic=10",
+    }
+}
 
 /// The file with the unified kernel image in an image directory.
 pub const KERNEL_FILE: &str = "kontiki.efi";
@@ -97,7 +109,7 @@ impl BootEntry {
     /// An entry with the default kernel arguments and those of the machine config.
     pub fn new(slot: Slot, arguments: &[String]) -> BootEntry {
         let configured = arguments.iter().map(String::as_str);
-        let arguments: Vec<&str> = std::iter::once(Architecture::CURRENT.kernel_arguments())
+        let arguments: Vec<&str> = std::iter::once(kernel_arguments(Architecture::CURRENT))
             .chain(configured)
             .collect();
         BootEntry {

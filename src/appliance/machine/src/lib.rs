@@ -8,7 +8,6 @@
 //! Invariants: apart from [`metadata::connect`] this crate does not access the machine; files are
 //! read through [`sources::VolumeFiles`]. Messages and logs never contain secrets.
 
-mod architecture;
 // The boot loader's entries on a machine's disk.
 pub mod boot_entry;
 pub mod check;
@@ -21,5 +20,4 @@ pub mod sources;
 #[cfg(test)]
 mod tests;
 
-pub use architecture::{Architecture, UnknownArchitecture};
 pub use launch::LaunchSpec;

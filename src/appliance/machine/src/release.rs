@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use kontiki_base::Architecture;
 use minisign_verify::{PublicKey, Signature};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-
-use crate::Architecture;
 
 /// The manifest in the directory of a release.
 pub const MANIFEST_FILE: &str = "release.json";

@@ -15,6 +15,7 @@ use kontiki_base::Tasks;
 use kontiki_host::Links;
 use kontiki_host::filesystem::MountedFilesystem;
 use kontiki_host::links::NetlinkLinks;
+use kontiki_host::mounts::MountEntry;
 use kontiki_json::{Value, json};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -106,9 +107,8 @@ trait Guest {
     fn name(&self) -> String;
     fn version(&self) -> String;
     fn addresses(&self) -> Result<Vec<LinkAddress>>;
-    /// The text of `/proc/mounts`.
-    fn mounts(&self) -> io::Result<String>;
-    fn set_frozen(&self, mount_point: &str, is_frozen: bool) -> io::Result<()>;
+    fn mounts(&self) -> io::Result<Vec<MountEntry>>;
+    fn set_frozen(&self, mount_point: &Path, is_frozen: bool) -> io::Result<()>;
     fn start_action(&self, action: MachineAction);
 }
 
@@ -144,12 +144,12 @@ impl Guest for RunningMachine {
         })
     }
 
-    fn mounts(&self) -> io::Result<String> {
-        fs::read("/proc/mounts").map(|text| String::from_utf8_lossy(&text).into_owned())
+    fn mounts(&self) -> io::Result<Vec<MountEntry>> {
+        MountEntry::read_all()
     }
 
-    fn set_frozen(&self, mount_point: &str, is_frozen: bool) -> io::Result<()> {
-        let file_system = MountedFilesystem::open(Path::new(mount_point))?;
+    fn set_frozen(&self, mount_point: &Path, is_frozen: bool) -> io::Result<()> {
+        let file_system = MountedFilesystem::open(mount_point)?;
         if is_frozen {
             file_system.freeze()
         } else {
@@ -320,7 +320,7 @@ impl<G: Guest> Agent<G> {
         for mount_point in mount_points.iter().rev() {
             if let Err(e) = self.guest.set_frozen(mount_point, true) {
                 self.thaw()?;
-                return Err(e).with_context(|| format!("cannot freeze {mount_point}"));
+                return Err(e).with_context(|| format!("cannot freeze {}", mount_point.display()));
             }
         }
         self.is_frozen = true;
@@ -332,7 +332,7 @@ impl<G: Guest> Agent<G> {
         let mounts = self.guest.mounts()?;
         let thawed = freezable(&mounts).into_iter().map(|mount_point| {
             let result = self.guest.set_frozen(mount_point, false);
-            result.with_context(|| format!("cannot thaw {mount_point}"))
+            result.with_context(|| format!("cannot thaw {}", mount_point.display()))
         });
         let thawed = Vec::from_iter(thawed);
         self.is_frozen = false;
@@ -341,14 +341,12 @@ impl<G: Guest> Agent<G> {
 }
 
 /// The first mount point of each file system that can be frozen.
-fn freezable(mounts: &str) -> Vec<&str> {
+fn freezable(mounts: &[MountEntry]) -> Vec<&Path> {
     let mut devices = BTreeSet::new();
-    let mount_points = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ');
-        let (device, mount_point, kind) = (fields.next()?, fields.next()?, fields.next()?);
-        (FREEZABLE.contains(&kind) && devices.insert(device)).then_some(mount_point)
-    });
-    mount_points.collect()
+    let first = mounts
+        .iter()
+        .filter(|m| FREEZABLE.contains(&m.file_system.as_str()) && devices.insert(&m.source));
+    first.map(|mount| mount.path.as_path()).collect()
 }
 
 fn interfaces(mut addresses: Vec<LinkAddress>) -> Value {
@@ -390,19 +388,19 @@ mod tests {
             Ok(Vec::new())
         }
 
-        fn mounts(&self) -> io::Result<String> {
+        fn mounts(&self) -> io::Result<Vec<MountEntry>> {
             let lines = "/dev/dm-0 / squashfs ro\n/dev/vda4 /var xfs rw\n/dev/vda4 /etc/kontiki xfs rw\n/dev/sda /var/iscsi ext4 rw";
-            Ok(lines.into())
+            Ok(MountEntry::parse_all(lines.as_bytes()))
         }
 
-        fn set_frozen(&self, mount_point: &str, is_frozen: bool) -> io::Result<()> {
-            if is_frozen && mount_point == self.busy_mount_point {
+        fn set_frozen(&self, mount_point: &Path, is_frozen: bool) -> io::Result<()> {
+            if is_frozen && mount_point == Path::new(self.busy_mount_point) {
                 return Err(io::ErrorKind::ResourceBusy.into());
             }
             let verb = if is_frozen { "freeze" } else { "thaw" };
             self.events
                 .borrow_mut()
-                .push(format!("{verb} {mount_point}"));
+                .push(format!("{verb} {}", mount_point.display()));
             Ok(())
         }
 

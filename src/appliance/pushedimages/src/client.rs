@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Method;
+use kontiki_base::Architecture;
 use kontiki_client::{RestClient, percent_encode};
 use kontiki_containerd::ContainerdConfig;
 use kontiki_json::json;
-use kontiki_machine::Architecture;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::Handle;

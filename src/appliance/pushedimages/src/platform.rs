@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use kontiki_machine::Architecture;
+use kontiki_base::Architecture;
 use serde::Deserialize;
 
 use crate::archive::{DOCUMENT_BYTES_MAX, Manifest};

@@ -1,12 +1,13 @@
 //! Utilities that several crates share: clock, backoff, supervised tasks, error chains, logging,
-//! metrics, atomic file replacement, directories for secrets, address families, and the addresses
-//! of cloud metadata services.
+//! metrics, atomic file replacement, directories for secrets, address families, processor
+//! architectures, and the addresses of cloud metadata services.
 //!
 //! Entry points: [`Tasks`] (no task runs unsupervised), [`Clock`] (no component reads the system's
 //! clock itself), [`Backoff`].
 //!
 //! Invariants: this crate knows nothing of Kubernetes, of Raft or of any protocol.
 
+mod architecture;
 pub mod backoff;
 pub mod budget;
 pub mod clock;
@@ -23,6 +24,7 @@ pub mod private_dir;
 pub mod tasks;
 pub mod testing;
 
+pub use architecture::{Architecture, UnknownArchitecture};
 pub use backoff::Backoff;
 pub use clock::{Clock, FakeClock, SystemClock};
 pub use cpu_bound::run_cpu_bound;

@@ -1,9 +1,7 @@
 //! Creates, lists and removes a node's mounts: tmpfs for in-memory volumes, bind mounts for
 //! sub-paths, overlays for images.
 
-use std::fs;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,8 +10,10 @@ use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 mod bind_options;
+mod table;
 
 pub use bind_options::BindOptions;
+pub use table::MountEntry;
 
 /// Whether the kernel has refused the tmpfs option `noswap`. It logs each refusal.
 static IS_NOSWAP_REFUSED: AtomicBool = AtomicBool::new(false);
@@ -206,9 +206,9 @@ impl Mounts for KernelMounts {
     }
 
     fn mount_points_at_or_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
-        let path = Path::new("/proc/thread-self/mountinfo");
-        let text = fs::read(path).map_err(|e| mount_error("read", path, e))?;
-        Ok(mount_points(&text, dir))
+        let unreadable = |e| mount_error("read", Path::new(table::TABLE_FILE), e);
+        let mounts = MountEntry::read_all().map_err(unreadable)?;
+        Ok(mount_points(mounts, dir))
     }
 }
 
@@ -238,37 +238,13 @@ fn mount_error(what: &'static str, path: &Path, source: std::io::Error) -> Mount
     }
 }
 
-/// The mount points at and below `dir` in the text of a `mountinfo`, the deepest and latest first.
-fn mount_points(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
-    // The fifth field of a line is the mount point.
-    let mut found: Vec<PathBuf> = mountinfo
-        .split(|b| *b == b'\n')
-        .filter_map(|line| line.split(|b| *b == b' ').nth(4))
-        .map(|field| PathBuf::from(std::ffi::OsStr::from_bytes(&decode_octal_escapes(field))))
-        .filter(|p| p.starts_with(dir))
-        .collect();
+/// The mount points at and below `dir`, the deepest and latest first.
+fn mount_points(mounts: Vec<MountEntry>, dir: &Path) -> Vec<PathBuf> {
+    let paths = mounts.into_iter().map(|mount| mount.path);
+    let mut found = Vec::from_iter(paths.filter(|p| p.starts_with(dir)));
     found.reverse();
     found.sort_by_key(|p| std::cmp::Reverse(p.components().count()));
     found
-}
-
-/// Decodes the octal escapes (`\040`) of `mountinfo`.
-pub(crate) fn decode_octal_escapes(field: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((&first, tail)) = rest.split_first() {
-        let octal = tail
-            .get(..3)
-            .filter(|d| first == b'\\' && d.iter().all(|c| (b'0'..=b'7').contains(c)));
-        if let Some(d) = octal {
-            out.push((d[0] - b'0').wrapping_mul(64) + (d[1] - b'0') * 8 + (d[2] - b'0'));
-            rest = &tail[3..];
-        } else {
-            out.push(first);
-            rest = tail;
-        }
-    }
-    out
 }
 
 /// Mounts in memory, for tests.
@@ -328,16 +304,20 @@ impl Mounts for FakeMounts {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
     fn mount_points_below_a_directory_are_sorted_deepest_first() {
-        let text = b"1 0 8:1 / / rw - ext4 /dev/vda rw\n\
-            2 1 0:5 / /var/a rw - tmpfs tmpfs rw\n\
-            3 2 0:6 / /var/a/with\\040space rw - tmpfs tmpfs rw\n\
-            4 1 0:7 / /var/ab rw - tmpfs tmpfs rw\n";
+        let mounts = MountEntry::parse_all(
+            b"/dev/vda / ext4 rw 0 0\n\
+            tmpfs /var/a tmpfs rw 0 0\n\
+            tmpfs /var/a/with\\040space tmpfs rw 0 0\n\
+            tmpfs /var/ab tmpfs rw 0 0\n",
+        );
         let want = [PathBuf::from("/var/a/with space"), PathBuf::from("/var/a")];
-        assert_eq!(mount_points(text, Path::new("/var/a")), want);
+        assert_eq!(mount_points(mounts, Path::new("/var/a")), want);
     }
 
     #[test]

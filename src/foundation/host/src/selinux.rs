@@ -1,13 +1,11 @@
 //! Detects SELinux, and sets the labels of files.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, XattrFlags};
 
-use crate::mounts::decode_octal_escapes;
+use crate::mounts::MountEntry;
 
 const SELINUXFS: &str = "/sys/fs/selinux";
 /// The label of files that all containers may use.
@@ -54,20 +52,16 @@ pub fn set_shared_container_label(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The path does not exist, or the list of mounts cannot be read.
 pub fn supports_labels(path: &Path) -> io::Result<bool> {
-    let mountinfo = fs::read("/proc/self/mountinfo")?;
-    Ok(has_seclabel(&mountinfo, &path.canonicalize()?))
+    Ok(has_seclabel(
+        &MountEntry::read_all()?,
+        &path.canonicalize()?,
+    ))
 }
 
 /// Whether the latest mount that contains `path` has the option `seclabel`.
-fn has_seclabel(mountinfo: &[u8], path: &Path) -> bool {
-    let mounts = mountinfo.split(|b| *b == b'\n').filter_map(|line| {
-        let mut fields = line.split(|b| *b == b' ');
-        // The fifth field is the mount point, and the last one has the options of the file system.
-        let point = PathBuf::from(OsStr::from_bytes(&decode_octal_escapes(fields.nth(4)?)));
-        Some((point, fields.next_back()?))
-    });
-    let mount = mounts.rev().find(|(point, _)| path.starts_with(point));
-    mount.is_some_and(|(_, options)| options.split(|b| *b == b',').any(|o| o == b"seclabel"))
+fn has_seclabel(mounts: &[MountEntry], path: &Path) -> bool {
+    let mount = mounts.iter().rfind(|mount| path.starts_with(&mount.path));
+    mount.is_some_and(|mount| mount.has_option("seclabel"))
 }
 
 #[cfg(test)]
@@ -76,12 +70,14 @@ mod tests {
 
     #[test]
     fn the_latest_mount_of_a_path_decides_whether_it_has_labels() {
-        let mountinfo = b"1 0 8:1 / / rw - xfs /dev/vda rw,seclabel,noquota\n\
-            2 1 0:5 / /a rw shared:2 - nfs4 server:/a rw,vers=4.1\n\
-            3 1 8:2 / /b\\040c rw - ext4 /dev/vdb rw,seclabel\n\
-            4 3 0:6 / /b\\040c rw - fuse bucket rw\n";
+        let mounts = MountEntry::parse_all(
+            b"/dev/vda / xfs rw,seclabel,noquota 0 0\n\
+            server:/a /a nfs4 rw,vers=4.1 0 0\n\
+            /dev/vdb /b\\040c ext4 rw,seclabel 0 0\n\
+            bucket /b\\040c fuse rw 0 0\n",
+        );
         for (path, expected) in [("/ab", true), ("/a/file", false), ("/b c", false)] {
-            assert_eq!(has_seclabel(mountinfo, Path::new(path)), expected, "{path}");
+            assert_eq!(has_seclabel(&mounts, Path::new(path)), expected, "{path}");
         }
     }
 }

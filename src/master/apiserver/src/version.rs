@@ -2,7 +2,7 @@
 //! `kubernetes_build_info`. No I/O.
 
 use kontiki_api::{KUBERNETES_VERSION, kubernetes_minor};
-use kontiki_base::Metrics;
+use kontiki_base::{Architecture, Metrics};
 use kontiki_json::{Value, json};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -82,19 +82,10 @@ pub(crate) fn info(build: BuildInfo) -> Value {
 }
 
 fn platform() -> String {
-    format!("{}/{}", std::env::consts::OS, architecture())
+    format!("{}/{}", std::env::consts::OS, Architecture::CURRENT)
 }
 
 /// The Kubernetes version with Kontiki's version appended, as in `v1.36.2+kontiki0.1.0`.
 pub(crate) fn git_version() -> String {
     format!("{KUBERNETES_VERSION}+kontiki{}", env!("CARGO_PKG_VERSION"))
-}
-
-/// The architecture as Go names it.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

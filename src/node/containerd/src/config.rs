@@ -182,9 +182,9 @@ fn has_cap_sys_resource(status: &str) -> bool {
         .is_some_and(|caps| caps >> CAP_SYS_RESOURCE_BIT & 1 == 1)
 }
 
-fn toml_string(path: &Path) -> String {
+pub(crate) fn toml_string(text: impl AsRef<OsStr>) -> String {
     // TOML basic strings use the escapes of JSON.
-    kontiki_json::Value::from(path.to_string_lossy()).to_string()
+    kontiki_json::Value::from(text.as_ref().to_string_lossy()).to_string()
 }
 
 /// The text of containerd's configuration file.
@@ -213,18 +213,18 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     ));
     line(format!(
         "\n[ttrpc]\naddress = {}",
-        toml_string(&config.socket.with_extension("sock.ttrpc"))
+        toml_string(config.socket.with_extension("sock.ttrpc"))
     ));
     if !config.cgroup_parent.is_empty() {
         line(format!(
             "\n[cgroup]\npath = {}",
-            toml_string(&Path::new(&config.cgroup_parent).join("containerd"))
+            toml_string(Path::new(&config.cgroup_parent).join("containerd"))
         ));
     }
     line("\n[plugins.\"io.containerd.grpc.v1.cri\"]".into());
     line(format!(
         "sandbox_image = {}",
-        toml_string(Path::new(&config.sandbox_image))
+        toml_string(&config.sandbox_image)
     ));
     line(format!("disable_apparmor = {}", host.apparmor_unavailable));
     line(format!(
@@ -248,13 +248,10 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
         toml_string(&config.registries_dir)
     ));
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd]".into());
-    line(format!(
-        "snapshotter = {}",
-        toml_string(Path::new(snapshotter))
-    ));
+    line(format!("snapshotter = {}", toml_string(snapshotter)));
     line(format!(
         "default_runtime_name = {}",
-        toml_string(Path::new(&config.default_handler))
+        toml_string(&config.default_handler)
     ));
     if !config.handlers.contains_key(RUNC) {
         line(handlers::toml(RUNC, None));

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use crate::config::toml_string;
+
 /// The runtime that every node has.
 pub const RUNC: &str = "runc";
 const RUNC_TYPE: &str = "io.containerd.runc.v2";
@@ -66,16 +68,14 @@ fn shim_type(binary: &Path) -> Option<String> {
 /// The tables of one handler, in version 2 of the format, which containerd 2 converts. Without a
 /// binary, it is the runc in the `PATH`.
 pub(crate) fn toml(name: &str, binary: Option<&Path>) -> String {
-    // TOML basic strings use the escapes of JSON.
-    let quoted = |text: &str| kontiki_json::Value::from(text).to_string();
     let table = format!("plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.{name}");
-    let path = binary.map(|file| quoted(&file.to_string_lossy()));
+    let path = binary.map(toml_string);
     if let Some((kind, path)) = binary.and_then(shim_type).zip(path.as_ref()) {
         // A virtual machine cannot take all devices of the host.
         let is_kata = kind.starts_with("io.containerd.kata");
         return format!(
             "\n[{table}]\nruntime_type = {}\nruntime_path = {path}\nprivileged_without_host_devices = {is_kata}",
-            quoted(&kind)
+            toml_string(&kind)
         );
     }
     let binary = path

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::process::Stdio;
 
+use kontiki_base::Architecture;
 use kontiki_json::json;
 use rustix::fs::{MemfdFlags, memfd_create};
 use sha2::{Digest, Sha256};
@@ -45,7 +46,7 @@ pub fn archive() -> Vec<u8> {
 pub fn single_program_image(name: &str, file: &str, program: &[u8]) -> Vec<u8> {
     let layer = tar_archive(&[(file, 0o755, program)]);
     let config = json!({
-        "architecture": architecture(),
+        "architecture": Architecture::CURRENT.name(),
         "os": "linux",
         "created": "1970-01-01T00:00:00Z",
         "config": {"Entrypoint": [format!("/{file}")], "User": "65535:65535"},
@@ -81,15 +82,6 @@ fn tar_archive(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
     archive
         .into_inner()
         .expect("writing to memory does not fail")
-}
-
-/// The architecture of this host in OCI's terms.
-pub fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 #[cfg(test)]

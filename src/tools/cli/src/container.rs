@@ -4,7 +4,6 @@
 //! The child is restarted after a crash, so that its pods go on as on a host.
 
 mod checks;
-mod mount_table;
 mod setup;
 
 use std::os::unix::process::CommandExt;
@@ -16,6 +15,7 @@ use anyhow::{Context, Result, anyhow};
 use kontiki_base::Backoff;
 use kontiki_config::machine::MachineRole;
 use kontiki_host::cgroups::KernelCgroups;
+use kontiki_host::mounts::MountEntry;
 use kontiki_installation::config::CONTAINER_VARIABLE;
 use kontiki_installation::machine_stop;
 use kontiki_kubelet::runtime::teardown::has_pod_processes;
@@ -49,7 +49,7 @@ pub(crate) fn is_node() -> bool {
 /// # Errors
 /// The container is not suitable, or the node does not start.
 pub(crate) fn run_init(role: MachineRole, run_dir: &Path, cgroup_root: &str) -> Result<()> {
-    let mounts = mount_table::read()?;
+    let mounts = MountEntry::topmost(MountEntry::read_all().context("cannot read the mounts")?);
     checks::ContainerFacts::read(&mounts)?.check()?;
     let _volume = checks::lock_volume()?;
     if role.runs_pods() {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_base::Architecture;
 use kontiki_image::{NodeImageFiles, ReleaseKey};
-use kontiki_machine::Architecture;
 use kontiki_vm::node_vm::{self, Lan, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 

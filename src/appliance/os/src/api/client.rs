@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use kontiki_base::Architecture;
 use kontiki_config::SecretString;
 use kontiki_config::machine::InitConfig;
-use kontiki_machine::Architecture;
 use kontiki_machine::boot_entry;
 use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME, SetupCode};

@@ -28,7 +28,7 @@ pub(super) fn response(status: MachineStatus) -> StatusResponse {
         uptime_seconds: rustix::system::sysinfo().uptime.try_into().unwrap_or(0),
         memory_bytes: memory_bytes(&text, "MemTotal:"),
         memory_available_bytes: memory_bytes(&text, "MemAvailable:"),
-        architecture: kontiki_machine::Architecture::CURRENT.to_string(),
+        architecture: kontiki_base::Architecture::CURRENT.to_string(),
         memory_used_bytes: memory_bytes(&text, "MemTotal:").saturating_sub(unused),
         disk_bytes,
         disk_available_bytes,

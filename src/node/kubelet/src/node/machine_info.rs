@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use kontiki_base::Architecture;
 use kontiki_host::cgroups::CgroupLimits;
 
 use crate::config::KubeletConfig;
@@ -81,7 +82,7 @@ impl MachineInfo {
             has_selinux: kontiki_host::selinux::labels_containers(),
             disk_bytes: i64::try_from(disk).unwrap_or(i64::MAX),
             pids_max: KernelStats.processes().max,
-            architecture: architecture(),
+            architecture: Architecture::CURRENT.name(),
             kernel: read_trimmed("/proc/sys/kernel/osrelease"),
             os_image: pretty.trim_matches('"').to_owned(),
             machine_id: read_trimmed("/etc/machine-id"),
@@ -170,15 +171,6 @@ fn thermal_throttle_paths(cpus: &Path) -> Vec<String> {
 
 fn memory_bytes(meminfo: &str, field: &str) -> i64 {
     i64::try_from(proc_field(meminfo, field) * 1024).unwrap_or(i64::MAX)
-}
-
-/// This machine's architecture as Go names it.
-pub fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 #[cfg(test)]

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_host::mounts::MountEntry;
 use rustix::thread::CapabilitySet;
-
-use super::mount_table::Mount;
 
 /// The mount point of the volume.
 pub(super) const VOLUME: &str = "/var";
@@ -28,11 +27,11 @@ pub(super) struct ContainerFacts<'a> {
     is_process_1: bool,
     has_capabilities: bool,
     has_user_namespace: bool,
-    mounts: &'a [Mount],
+    mounts: &'a [MountEntry],
 }
 
 impl ContainerFacts<'_> {
-    pub(super) fn read(mounts: &[Mount]) -> Result<ContainerFacts<'_>> {
+    pub(super) fn read(mounts: &[MountEntry]) -> Result<ContainerFacts<'_>> {
         let capabilities = rustix::thread::capabilities(None)?.effective;
         let needed = CapabilitySet::SYS_ADMIN | CapabilitySet::NET_ADMIN;
         // A kernel without user namespaces does not have the file.
@@ -48,7 +47,11 @@ impl ContainerFacts<'_> {
     /// # Errors
     /// One message with everything that the container lacks.
     pub(super) fn check(&self) -> Result<()> {
-        let mount = |path| self.mounts.iter().find(|mount| mount.path == path);
+        let mount = |path| {
+            self.mounts
+                .iter()
+                .find(|mount| mount.path == Path::new(path))
+        };
         let is_read_only = |path| mount(path).is_some_and(|mount| mount.has_option("ro"));
         let mut problems = Vec::new();
         if !self.is_process_1 {
@@ -117,7 +120,6 @@ pub(super) fn load_bridge_filter() -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::container::mount_table::parse;
 
     #[test]
     fn one_message_has_all_remedies() {
@@ -128,7 +130,7 @@ mod tests {
                 is_process_1: true,
                 has_capabilities: true,
                 has_user_namespace: false,
-                mounts: &parse(mounts),
+                mounts: &MountEntry::topmost(MountEntry::parse_all(mounts.as_bytes())),
             };
             change(&mut facts);
             let message = facts

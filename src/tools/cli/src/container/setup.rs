@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use kontiki_host::mounts::MountEntry;
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
     mount_remount, unmount,
@@ -13,7 +14,6 @@ use rustix::mount::{
 use rustix::thread::UnshareFlags;
 
 use super::checks::VOLUME;
-use super::mount_table::Mount;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// The links of the image that lead into the volume.
@@ -26,7 +26,7 @@ const LINKS: [&str; 4] = [
 /// How often processes are moved out of the root cgroup, which `docker exec` may enter meanwhile.
 const EVACUATIONS_MAX: usize = 100;
 
-pub(super) fn prepare(mounts: &[Mount]) -> Result<()> {
+pub(super) fn prepare(mounts: &[MountEntry]) -> Result<()> {
     // What follows must not reach the host through a shared volume.
     let propagate = |to| mount_change("/", to | MountPropagationFlags::REC);
     propagate(MountPropagationFlags::DOWNSTREAM).context("cannot separate the mounts")?;
@@ -50,7 +50,7 @@ pub(super) fn prepare(mounts: &[Mount]) -> Result<()> {
 
 /// Makes the container's cgroups the roots of all hierarchies, unless the engine has. Otherwise
 /// pods would be outside of its limits, and beside those of other nodes.
-fn enter_cgroup_namespace(mounts: &[Mount]) -> Result<()> {
+fn enter_cgroup_namespace(mounts: &[MountEntry]) -> Result<()> {
     let own = fs::read_to_string("/proc/self/cgroup")?;
     if own.lines().all(|line| line.ends_with(":/")) {
         return Ok(());
@@ -58,17 +58,17 @@ fn enter_cgroup_namespace(mounts: &[Mount]) -> Result<()> {
     #[allow(deprecated, reason = "it is unsound only with the flag FILES")]
     rustix::thread::unshare(UnshareFlags::NEWCGROUP)?;
     let is_hierarchy =
-        |m: &&Mount| m.file_system.starts_with("cgroup") && m.path.starts_with(CGROUP_ROOT);
+        |m: &&MountEntry| m.file_system.starts_with("cgroup") && m.path.starts_with(CGROUP_ROOT);
     for hierarchy in mounts.iter().filter(is_hierarchy) {
         // A hierarchy of v1 is identified by its controllers, as in `4:cpu,cpuacct:/`.
         let mut controllers = own.lines().filter_map(|line| line.split(':').nth(1));
         let options = controllers.find(|list| list.split(',').all(|c| hierarchy.has_option(c)));
         let options = CString::new(options.unwrap_or_default())?;
-        let (path, kind) = (hierarchy.path.as_str(), hierarchy.file_system.as_str());
+        let (path, kind) = (&hierarchy.path, hierarchy.file_system.as_str());
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         unmount(path, UnmountFlags::DETACH)
             .and_then(|()| mount(kind, path, kind, flags, options.as_c_str()))
-            .with_context(|| format!("cannot mount {path}"))?;
+            .with_context(|| format!("cannot mount {}", path.display()))?;
     }
     Ok(())
 }
@@ -97,9 +97,9 @@ fn delegate_controllers() -> Result<()> {
 }
 
 /// Mounts an empty tmpfs, and keeps the mounts below it, such as `/run/secrets`.
-fn replace_with_tmpfs(dir: &str, mounts: &[Mount]) -> Result<()> {
+fn replace_with_tmpfs(dir: &str, mounts: &[MountEntry]) -> Result<()> {
     let is_below = |path: &&Path| path.starts_with(dir) && *path != Path::new(dir);
-    let paths = mounts.iter().map(|m| Path::new(&m.path)).filter(is_below);
+    let paths = mounts.iter().map(|m| m.path.as_path()).filter(is_below);
     let open = |path| {
         let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC;
         let opened = rustix::fs::open(path, flags, rustix::fs::Mode::empty())?;

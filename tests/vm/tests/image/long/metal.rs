@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_base::Architecture;
 use kontiki_image::NodeImageFiles;
-use kontiki_machine::Architecture;
 use kontiki_vm::node_vm::{self, Firmware, Lan, NodeVm, Server};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 

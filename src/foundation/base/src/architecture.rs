@@ -42,17 +42,6 @@ impl Architecture {
             Architecture::Arm64 => "aarch64",
         }
     }
-
-    /// The kernel arguments of every machine: messages go to the screen and to the first serial
-    /// port, and a panic reboots.
-    pub const fn kernel_arguments(self) -> &'static str {
-        match self {
-            // `no_timer_check` keeps the timer of a virtual machine working on a busy host.
-            Architecture::Amd64 => "console=tty0 console=ttyS0 quiet panic=10 no_timer_check",
-            // There are two common kinds of serial ports.
-            Architecture::Arm64 => "console=tty0 console=ttyS0 console=ttyAMA0 quiet panic=10",
-        }
-    }
 }
 
 impl fmt::Display for Architecture {
