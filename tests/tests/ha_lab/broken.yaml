@@ -4,7 +4,7 @@
 ---
 {kind: Pod, metadata: {name: guarded, labels: {app: guarded}}, spec: {containers: [{name: a}]}}
 ---
-{kind: Pod, metadata: {name: image, annotations: {why: "does not get the image absent:1"}}, spec: {containers: [{name: a, image: "absent:1", imagePullPolicy: Never}]}}
+{kind: Pod, metadata: {name: image, annotations: {why: "does not have the image absent:1"}}, spec: {containers: [{name: a, image: "absent:1", imagePullPolicy: Never}]}}
 ---
 {kind: Pod, metadata: {name: crash, annotations: {why: "log of a: no database"}}, spec: {containers: [{name: a, command: [sh, -c, "echo no database; exit 7"]}]}}
 ---
@@ -97,7 +97,7 @@ spec: {activeDeadlineSeconds: 1, template: {spec: {restartPolicy: Never, contain
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: repaired, annotations: {why: "does not get the image"}}
+metadata: {name: repaired, annotations: {why: "does not have the image"}}
 spec: {selector: {matchLabels: {app: repaired}}, template: {metadata: {labels: {app: repaired}}, spec: {containers: [{name: a, image: "absent:1", imagePullPolicy: Never}]}}}
 ---
 {kind: PersistentVolume, metadata: {name: released}, spec: {storageClassName: manual, claimRef: {namespace: default, name: again, uid: earlier}, capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /a}}}

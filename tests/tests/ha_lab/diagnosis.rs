@@ -61,20 +61,19 @@ fn complete(mut object: Value) -> Value {
     object
 }
 
+fn apply_all(admin: &Administrator<'_>, documents: &str) -> Result<Vec<Value>> {
+    let objects = yaml::parse_documents(documents).map(|o| o.map(complete));
+    let objects: Vec<Value> = objects.collect::<Result<_, _>>()?;
+    admin.apply(&Vec::from_iter(objects.iter().map(Value::to_string)).join("\n"))?;
+    Ok(objects)
+}
+
 #[test]
 fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
     let admin = Administrator::new(&lab)?;
     admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
-    let objects: Vec<Value> = yaml::parse_documents(include_str!("broken.yaml"))
-        .map(|o| o.map(complete))
-        .collect::<Result<_, _>>()?;
-    admin.apply(
-        &objects
-            .iter()
-            .map(|object| format!("{object}\n"))
-            .collect::<String>(),
-    )?;
+    let objects = apply_all(&admin, include_str!("broken.yaml"))?;
     admin.kubectl("delete namespace ending --wait=false")?;
     for object in &objects {
         let text = |path: &[&str]| kontiki_api::object::text(object, path);
@@ -150,6 +149,79 @@ fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
             .map_or(Ok(()), |line| Err(anyhow::anyhow!("the bundle has {line}")))?;
     }
     broken_machines_are_found(&lab)
+}
+
+#[test]
+fn a_fault_goes_when_its_remedy_is_applied() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    let admin = Administrator::new(&lab)?;
+    let image = xtask::artefacts::web_image()?;
+    admin.kontiki(&format!("image push {image}"))?;
+    // Nothing else may bring the image to this node.
+    admin.kubectl("cordon worker-2")?;
+    let objects = apply_all(&admin, include_str!("remedies.yaml"))?;
+    let shell = |script: &str| {
+        let variables = format!(
+            "export KUBECONFIG={} LAB={} IMAGE={image}; kontiki() {{ {} \"$@\"; }}",
+            admin.kubeconfig().display(),
+            lab.path().display(),
+            lab.program().display()
+        );
+        process::run("sh", &["-ec", &format!("{variables}\n{script}")])
+    };
+    let ask = |object: &Value, expected: &str| {
+        let text = |path: &[&str]| kontiki_api::object::text(object, path);
+        let line = format!("why {}/{}", text(&["kind"]), text(&["metadata", "name"]));
+        wait::until(&line, 2 * DEADLINE, || {
+            let request = text(&["metadata", "annotations", "request"]);
+            if !request.is_empty() {
+                let pid = lab.lab().init_pid_on_host("worker-1")?;
+                shell(&format!(
+                    "nsenter -t {pid} -n curl -s --noproxy '*' {request}"
+                ))?;
+            }
+            let (_, answer) = run(&lab, &line)?;
+            ensure!(answer.contains(expected), "expected {expected:?}: {answer}");
+            Ok(answer)
+        })
+    };
+    let annotation = |object: &Value, key| {
+        kontiki_api::object::text(object, &["metadata", "annotations", key]).to_owned()
+    };
+    let broken = objects.iter().filter(|o| !annotation(o, "why").is_empty());
+    for object in broken.clone() {
+        let answer = ask(object, &annotation(object, "why"))?;
+        match &*annotation(object, "fix") {
+            "printed" => shell(answer.split('`').nth(1).context("no command")?)?,
+            script => shell(script)?,
+        };
+    }
+    for object in broken {
+        ask(object, "No fault")?;
+    }
+    for service in ["kube-dns -n kube-system", "kubernetes", "web"] {
+        wait_for(&lab, &format!("why svc/{service}"), 0, "No fault")?;
+    }
+    // The pods of the Service still work.
+    let address = admin.kubectl("get service web -o jsonpath={.spec.clusterIP}")?;
+    let nft = |script: &str| lab.run_subcommand("exec", &["worker-1", "--", "nft", script]);
+    nft(&format!(
+        "add table ip fault; add chain ip fault out {{ type filter hook output priority -300; }}; add rule ip fault out ip daddr {address} drop; add rule ip fault out udp dport 53 drop"
+    ))?;
+    wait_for(
+        &lab,
+        "why svc/web",
+        3,
+        "worker-1 does not reach their Service",
+    )?;
+    wait_for(
+        &lab,
+        "why svc/kube-dns -n kube-system",
+        3,
+        "on the node worker-1, the check DNS fails",
+    )?;
+    nft("delete table ip fault")?;
+    wait_for(&lab, "why svc/web", 0, "No fault")
 }
 
 #[test]

@@ -22,9 +22,10 @@ use parking_lot::Mutex;
 const METRICS_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
 
-/// The ports of the proxy's last configuration.
+/// The proxy, with the ports of its last configuration.
 #[derive(Clone, Debug)]
 pub(super) struct AppliedPorts {
+    pub(super) proxy: GatewayProxy,
     pub(super) http: BTreeSet<SocketPort>,
     pub(super) unbound: BTreeSet<SocketPort>,
 }
@@ -42,6 +43,7 @@ impl ConfigReceiver for RecordingProxy {
         listeners.retain(|_, listener| listener.protocol == ListenerProtocol::Http);
         let unbound = self.0.apply(config).await;
         *self.1.lock() = Some(AppliedPorts {
+            proxy: self.0.clone(),
             http: listeners.into_keys().collect(),
             unbound: unbound.clone(),
         });

@@ -15,6 +15,7 @@ use kontiki_cluster::checks::{CHECK_TIME_MAX, CheckFailure, HealthReport};
 use kontiki_cluster::health::{PEERS_MAX, PODS_PER_PEER_MAX};
 use kontiki_config::{HealthCheck, ProxyMode};
 use kontiki_gateway::config::SocketPort;
+use kontiki_gateway::observations::Observations;
 use kontiki_host::neighbours::ping::ping;
 use kontiki_installation::{KontikiConfig, network_probes};
 use kontiki_json::{Value, json};
@@ -65,7 +66,24 @@ impl std::fmt::Debug for NodeChecks {
 
 #[async_trait]
 impl Diagnostics for NodeChecks {
+    /// Beside the health report and the gateway's observations, `service-IP:PORT` is the error of
+    /// a connection through this node's service proxy, or null.
     async fn part(&self, name: &str) -> Result<Value, ApiError> {
+        if let Some(source) = Observations::source_in(name) {
+            let applied = self.gateway_ports.lock().clone();
+            return Ok(json!(match applied {
+                Some(applied) => applied.proxy.observations(source).await,
+                None => Observations::default(),
+            }));
+        }
+        if let Some(address) = name.strip_prefix("service-").and_then(|a| a.parse().ok()) {
+            // Another proxy may drop the connections of the host, and pass those of pods.
+            let is_own = self.config.proxy.mode != ProxyMode::None;
+            let connected = timeout(CHECK_TIME_MAX, connect(address)).await;
+            let error =
+                connected.map_or(Some("timeout".into()), |c| c.err().map(|e| e.to_string()));
+            return Ok(json!(error.filter(|_| is_own)));
+        }
         match (HealthReport::peers_in(name), &self.others) {
             (Some(peers), _) => {
                 let report = self.run(&peers).await;
@@ -84,6 +102,18 @@ async fn in_time(check: HealthCheck, run: BoxFuture<'_, Checked>) -> Option<Chec
     let late = |_| Err("it has timed out; `kontiki doctor` checks the machine".to_owned());
     let result = timeout(CHECK_TIME_MAX, run).await.unwrap_or_else(late);
     result.err().map(|message| CheckFailure { check, message })
+}
+
+/// Connects to a Service, with overlapping attempts.
+async fn connect(address: SocketAddr) -> std::io::Result<()> {
+    let attempts = (0..CONNECT_ATTEMPTS).map(|attempt| {
+        async move {
+            sleep(RETRY_DELAY * attempt).await;
+            TcpStream::connect(address).await
+        }
+        .boxed()
+    });
+    select_ok(Vec::from_iter(attempts)).await.map(drop)
 }
 
 /// For each of the words that is the address of a peer's pod: the peer, and whether the pod
@@ -190,13 +220,6 @@ impl NodeChecks {
 
     async fn services(&self) -> Checked {
         let address = SocketAddr::new(self.config.api_service_ip(), API_SERVICE_PORT);
-        let attempts = Vec::from_iter((0..CONNECT_ATTEMPTS).map(|attempt| {
-            async move {
-                sleep(RETRY_DELAY * attempt).await;
-                TcpStream::connect(address).await
-            }
-            .boxed()
-        }));
         let remedy = match self.config.proxy.mode {
             ProxyMode::None => "with proxy.mode none, another service proxy has to run",
             _ if self.config.node.site.is_none() => {
@@ -204,8 +227,8 @@ impl NodeChecks {
             }
             _ => "`kontiki doctor` checks the machine",
         };
-        let connected = select_ok(attempts).await.map(drop);
-        connected
+        connect(address)
+            .await
             .map_err(|_| format!("the Service kubernetes does not answer at {address}; {remedy}"))
     }
 

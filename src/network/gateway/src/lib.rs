@@ -26,6 +26,7 @@ pub mod ingress;
 mod node;
 // Read access to the cached API objects.
 pub mod objects;
+pub mod observations;
 pub mod ownership;
 pub mod plan;
 mod plan_updater;

@@ -140,6 +140,11 @@ impl Proxy {
         &self.shared.stats.metrics
     }
 
+    /// What it has seen of a source of routes, such as `Ingress shop/web`.
+    pub fn observations(&self, source: &str) -> crate::observations::Observations {
+        self.shared.stats.observations(source)
+    }
+
     /// Applies a change. Host changes take effect together at the next
     /// [`Proxy::commit_host_changes`]. `socket` is the socket of a new listener.
     ///

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use crate::config::{GatewayConfig, ProxyListener, SocketPort};
 use crate::gateway::ConfigReceiver;
+use crate::observations::Observations;
 use crate::proxy::TrustedProxies;
 use crate::proxy::changes::{ProxyConfigChange, difference};
 use process::{ProxyProcess, duplicate_listeners, pid_file};
@@ -99,30 +100,26 @@ impl GatewayProxyOptions {
 /// The proxy of a node. There is no process until there is something to serve.
 #[derive(Clone, Debug)]
 pub struct GatewayProxy {
-    requests: mpsc::Sender<ApplyRequest>,
+    requests: mpsc::Sender<SupervisorRequest>,
 }
 
 #[derive(Debug)]
-struct ApplyRequest {
-    config: GatewayConfig,
-    reply: oneshot::Sender<BTreeSet<SocketPort>>,
+enum SupervisorRequest {
+    Apply(GatewayConfig, oneshot::Sender<BTreeSet<SocketPort>>),
+    Observe(String, oneshot::Sender<Observations>),
 }
 
 impl GatewayProxy {
     /// Supervises the proxy in `tasks`. The process keeps running after the tasks stop.
     pub fn start(options: GatewayProxyOptions, tasks: &Tasks) -> GatewayProxy {
-        let (requests, mut received) = mpsc::channel::<ApplyRequest>(REQUESTS_MAX);
+        let (requests, mut received) = mpsc::channel(REQUESTS_MAX);
         let token = tasks.token().clone();
         let mut supervisor = Supervisor::new(options);
         tasks.spawn("gateway proxy", async move {
             loop {
                 tokio::select! {
                     () = token.cancelled() => return,
-                    Some(request) = received.recv() => {
-                        let unbound_ports = supervisor.apply(request.config);
-                        // The caller may have been cancelled.
-                        let _ = request.reply.send(unbound_ports);
-                    }
+                    Some(request) = received.recv() => supervisor.answer(request),
                     () = supervisor.handle_next_event() => {}
                 }
             }
@@ -135,8 +132,22 @@ impl GatewayProxy {
     pub async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
         let (reply, unbound_ports) = oneshot::channel();
         // Sending and receiving fail only when the tasks have stopped.
-        let _ = self.requests.send(ApplyRequest { config, reply }).await;
+        let _ = self
+            .requests
+            .send(SupervisorRequest::Apply(config, reply))
+            .await;
         unbound_ports.await.unwrap_or_default()
+    }
+
+    /// What the process has seen of a source of routes, such as `Ingress shop/web`; nothing if
+    /// none runs.
+    pub async fn observations(&self, source: String) -> Observations {
+        let (reply, observations) = oneshot::channel();
+        let _ = self
+            .requests
+            .send(SupervisorRequest::Observe(source, reply))
+            .await;
+        observations.await.unwrap_or_default()
     }
 
     /// Kills the proxy process of a run directory.
@@ -209,6 +220,27 @@ impl Supervisor {
             self.start_process();
         } else {
             std::future::pending::<()>().await;
+        }
+    }
+
+    /// The caller may have been cancelled, so a reply may find no receiver.
+    fn answer(&mut self, request: SupervisorRequest) {
+        match request {
+            SupervisorRequest::Apply(config, reply) => drop(reply.send(self.apply(config))),
+            SupervisorRequest::Observe(source, reply) => {
+                let Some(process) = &mut self.process else {
+                    return;
+                };
+                match kontiki_base::run_cpu_bound(|| process.observe(source)) {
+                    Ok(observations) => drop(reply.send(observations)),
+                    Err(error) => {
+                        let error = error_chain(&error);
+                        tracing::warn!(error, "the gateway process does not answer, restarting it");
+                        process.kill();
+                        self.schedule_restart();
+                    }
+                }
+            }
         }
     }
 

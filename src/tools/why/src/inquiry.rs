@@ -1,6 +1,7 @@
 //! [`Inquiry`]: reads objects for the rules, and records the chain that they follow.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ApiError, ObjectMeta, Resource};
 use kontiki_json::Value;
+use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -164,6 +166,10 @@ pub(crate) struct Inquiry {
     pub(crate) notes: Vec<String>,
     /// How many connections to pods were checked.
     pub(crate) connections: usize,
+    /// Whether a NetworkPolicy may apply to those connections.
+    pub(crate) has_policies: bool,
+    /// The addresses of Services that a node should reach, with that node.
+    pub(crate) service_addresses: Vec<(String, SocketAddr)>,
     /// A ready pod of each node on which the verdict relies.
     ready_pods: BTreeMap<String, Pod>,
     started_at: Instant,
@@ -176,6 +182,8 @@ impl Inquiry {
             chain: Vec::new(),
             notes: Vec::new(),
             connections: 0,
+            has_policies: false,
+            service_addresses: Vec::new(),
             ready_pods: BTreeMap::new(),
             started_at: Instant::now(),
         }
@@ -281,6 +289,52 @@ impl Inquiry {
         Ok(events)
     }
 
+    /// A part of a kubelet's diagnostics. Without an answer, a note says why.
+    pub(crate) async fn ask_node<T: DeserializeOwned>(
+        &mut self,
+        node: &str,
+        part: &str,
+    ) -> Option<T> {
+        let path = format!("/diagnostics/{part}");
+        let answer = match self.check_time() {
+            Ok(()) => self
+                .client
+                .api()
+                .get_from_kubelet(node, &path)
+                .await
+                .map_err(|e| e.to_string()),
+            Err(finding) => Err(finding.message),
+        };
+        let decoded =
+            answer.and_then(|body| serde_json::from_slice(&body).map_err(|e| e.to_string()));
+        decoded.map_err(|why| self.note_unasked(&why)).ok()
+    }
+
+    /// The answers of the first ready nodes, each with the node's name.
+    pub(crate) async fn ask_nodes<T: DeserializeOwned>(&mut self, part: &str) -> Vec<(String, T)> {
+        let nodes = self.list::<NodeView>(known::nodes(), "", "").await;
+        let mut nodes = nodes
+            .map_err(|f| self.note_unasked(&f.message))
+            .unwrap_or_default();
+        nodes.retain(NodeView::is_ready);
+        if nodes.len() > NODES_MAX {
+            self.note_unasked(&format!("at most {NODES_MAX} of {} are", nodes.len()));
+        }
+        let mut answers = Vec::new();
+        for node in nodes.into_iter().take(NODES_MAX) {
+            let answer = self.ask_node(&node.metadata.name, part).await;
+            answers.extend(answer.map(|answer| (node.metadata.name, answer)));
+        }
+        answers
+    }
+
+    fn note_unasked(&mut self, why: &str) {
+        const START: &str = "not all nodes were asked what they have seen";
+        if !self.notes.iter().any(|note| note.starts_with(START)) {
+            self.notes.push(format!("{START}: {why}"));
+        }
+    }
+
     /// Notes that the verdict relies on a pod's status, if that is ready.
     pub(crate) fn rely_on(&mut self, pod: &Pod) {
         if pod.is_ready() && self.ready_pods.len() < NODES_MAX {
@@ -317,16 +371,19 @@ impl Inquiry {
     pub(crate) async fn conclude(mut self, outcome: Outcome) -> Explanation {
         let no_fault = Finding {
             verdict: Verdict::NoFault,
-            ..Finding::cause(
-                "the checks have found nothing; they do not cover what programs do and answer",
-                "",
-            )
+            ..Finding::cause("no problems found. Check the application's logs next", "")
         };
         let finding = match outcome {
             Err(finding) if finding.is_cause() => finding,
             _ => {
                 let confirmed = self.confirm_ready_pods().await;
-                confirmed.and(outcome).err().unwrap_or(no_fault)
+                match confirmed.and(outcome) {
+                    Ok(()) => crate::proxy::connect(&mut self)
+                        .await
+                        .err()
+                        .unwrap_or(no_fault),
+                    Err(finding) => finding,
+                }
             }
         };
         if let Some(last) = self.chain.last().filter(|_| !finding.is_cause()) {

@@ -8,11 +8,15 @@
 //! about the present state, or what follows from objects that were read. Anything less is
 //! [`Verdict::Unknown`].
 
+mod autoscaler;
+mod gateway;
 mod inquiry;
+mod kinds;
 mod namespace;
 mod node;
 mod objects;
 mod pod;
+mod proxy;
 mod route;
 mod scheduling;
 mod service;
@@ -21,65 +25,14 @@ mod workload;
 
 use std::sync::Arc;
 
-use kontiki_api::{ApiError, Resource, catalogue, interned};
+use kontiki_api::{ApiError, Resource, catalogue};
 use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_networkpolicy::views::PodView;
-use kontiki_reconcile::{Api, OwnershipView};
+use kontiki_reconcile::Api;
 
 pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
 use inquiry::{Inquiry, Outcome};
-
-const SHORT_NAMES: [(&str, &str); 15] = [
-    ("cm", "configmaps"),
-    ("sa", "serviceaccounts"),
-    ("pv", "persistentvolumes"),
-    ("po", "pods"),
-    ("deploy", "deployments"),
-    ("rs", "replicasets"),
-    ("sts", "statefulsets"),
-    ("ds", "daemonsets"),
-    ("cj", "cronjobs"),
-    ("svc", "services"),
-    ("ing", "ingresses"),
-    ("pvc", "persistentvolumeclaims"),
-    ("claim", "persistentvolumeclaims"),
-    ("no", "nodes"),
-    ("ns", "namespaces"),
-];
-
-/// The resource and the name in a text such as `deploy/web` or `deployment.apps/web`.
-fn parse_object(text: &str) -> Result<(&'static Resource, &str), ApiError> {
-    let parts = text
-        .split_once('/')
-        .filter(|(_, name)| !name.is_empty() && !name.contains('/'));
-    let (kind, name) = parts.ok_or_else(|| {
-        ApiError::bad_request(format!("{text:?} is not KIND/NAME, as in deployment/web"))
-    })?;
-    let kind = kind.to_lowercase();
-    let (word, group) = kind
-        .split_once('.')
-        .map_or((&*kind, None), |(word, group)| (word, Some(group)));
-    let word = SHORT_NAMES
-        .iter()
-        .find(|(short, _)| *short == word)
-        .map_or(word, |(_, plural)| plural);
-    let routes = interned::custom_resource(
-        "gateway.networking.k8s.io/v1",
-        "httproutes",
-        "HTTPRoute",
-        true,
-    );
-    let machines = interned::custom_resource("kontiki.dev/v1", "machines", "Machine", false);
-    let is_meant = |r: &&Resource| {
-        (r.plural == word || r.kind.eq_ignore_ascii_case(word))
-            && group.is_none_or(|g| g == r.group)
-    };
-    let resource = catalogue::all().iter().chain([routes, machines]).find(is_meant).ok_or_else(|| {
-        ApiError::bad_request(format!("{kind:?} is no built-in kind; of the custom resources, only HTTPRoute and Machine are explained"))
-    })?;
-    Ok((resource, name))
-}
 
 /// The [`Explanation`] for a query with `object` (KIND/NAME), `namespace`, and optionally `from`: a
 /// pod, as NAME or NAMESPACE/NAME, whose connections to a Service or pod are in question.
@@ -93,12 +46,13 @@ pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<V
             .find(|(key, value)| key == name && !value.is_empty())
             .map(|(_, value)| value.as_str())
     };
-    let (resource, name) = parse_object(parameter("object").unwrap_or_default())?;
     let namespace = parameter("namespace").unwrap_or("default");
     let mut inquiry = Inquiry::new(api);
+    let (resource, name) =
+        kinds::parse_object(&inquiry, parameter("object").unwrap_or_default()).await?;
     let object: Value = inquiry.require(resource, namespace, name).await?;
     let client: Option<Value> = match parameter("from") {
-        Some(_) if !matches!(resource.kind, "Service" | "Pod") => {
+        Some(_) if !matches!((resource.group, resource.kind), ("", "Service" | "Pod")) => {
             return Err(ApiError::bad_request(
                 "--from applies to a Service or a pod",
             ));
@@ -113,6 +67,9 @@ pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<V
     };
     let outcome = match client {
         Some(client) => explain_from(&mut inquiry, resource, &object, &client).await,
+        None if resource == catalogue::known::namespaces() => {
+            namespace::explain(&mut inquiry, &object).await
+        }
         None => explain(&mut inquiry, resource, &object, ConnectionSource::Any).await,
     };
     Ok(kontiki_json::json!(inquiry.conclude(outcome).await))
@@ -135,7 +92,11 @@ async fn explain(
     object: &Value,
     source: ConnectionSource<'_>,
 ) -> Outcome {
-    match resource.kind {
+    // Other groups use the names of built-in kinds too.
+    let is_known = catalogue::by_name(resource.group, resource.version, resource.plural).is_some()
+        || matches!(resource.group, "gateway.networking.k8s.io" | "kontiki.dev");
+    match if is_known { resource.kind } else { "" } {
+        "HorizontalPodAutoscaler" => autoscaler::explain(inquiry, &inquiry::view(object)?).await,
         "Pod" => {
             let pod = inquiry::view(object)?;
             pod::explain(inquiry, &pod).await?;
@@ -168,14 +129,7 @@ async fn explain(
             let is_ready = node::is_machine_ready(&machine);
             node::confirm(inquiry, &machine.metadata.name, is_ready, reported).await
         }
-        "Namespace" => namespace::explain(inquiry, &inquiry::view(object)?).await,
-        kind => {
-            let other: OwnershipView = inquiry::view(object)?;
-            inquiry.enter(kind, &other.metadata, "exists")?;
-            Err(Finding::unknown(format!(
-                "only the finalizers of a {kind} are checked"
-            )))
-        }
+        _ => kinds::explain_conditions(inquiry, resource.kind, &inquiry::view(object)?),
     }
 }
 
@@ -262,16 +216,49 @@ mod tests {
         assert!(message.contains(r#"the class "fast""#), "{message}");
     }
 
-    #[test]
-    fn objects_are_named_as_in_kubectl() {
-        let kind = |text| parse_object(text).map(|(resource, _)| resource.kind).ok();
+    #[tokio::test]
+    async fn a_custom_resource_is_explained_by_its_conditions() {
+        let api = FakeApi::default();
+        let names = json!({"plural": "services", "kind": "Service", "shortNames": ["ksvc"]});
+        let versions = json!([{"name": "v1", "served": true}]);
+        let spec = json!({"group": "example.com", "scope": "Namespaced", "names": names, "versions": versions});
+        let definitions = inquiry::resource("apiextensions.k8s.io", "customresourcedefinitions");
+        api.put(
+            definitions,
+            json!({"metadata": {"name": "services.example.com"}, "spec": spec}),
+        );
+        let resource =
+            kontiki_api::interned::custom_resource("example.com/v1", "services", "Service", true);
+        let condition = json!({"type": "Ready", "status": "False", "reason": "NoQuota", "message": "it is full"});
+        api.put(
+            resource,
+            json!({"metadata": metadata("a"), "status": {"conditions": [condition]}}),
+        );
+        for object in ["ksvc/a", "service.example.com/a", "services.example.com/a"] {
+            assert_eq!(
+                why(&api, object).await,
+                "its controller reports Ready=False (NoQuota): it is full"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn objects_are_named_as_in_kubectl() {
+        let inquiry = Inquiry::new(FakeApi::default().api());
+        let kind = async |text| {
+            kinds::parse_object(&inquiry, text)
+                .await
+                .map(|(r, _)| r.kind)
+                .ok()
+        };
+        assert_eq!(kind("hpa/a").await, Some("HorizontalPodAutoscaler"));
         for text in [
             "deploy/a",
             "Deployment/a",
             "deployments/a",
             "deployment.apps/a",
         ] {
-            assert_eq!(kind(text), Some("Deployment"), "{text}");
+            assert_eq!(kind(text).await, Some("Deployment"), "{text}");
         }
         for text in [
             "pod",
@@ -280,7 +267,7 @@ mod tests {
             "widget/a",
             "service.serving.knative.dev/a",
         ] {
-            assert_eq!(kind(text), None, "{text}");
+            assert_eq!(kind(text).await, None, "{text}");
         }
     }
 }

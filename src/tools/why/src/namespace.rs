@@ -1,22 +1,39 @@
-//! Why a namespace does not finish terminating.
+//! Why a namespace does not finish terminating, or what in it does not work.
 
 use kontiki_api::catalogue::{self, known};
+use kontiki_api::conditions;
 use kontiki_api::core_v1::{ConditionStatus, NamespaceConditionType};
-use kontiki_api::{Resource, conditions, interned};
-use kontiki_model::apiextensions_v1::CustomResourceDefinition;
+use kontiki_json::Value;
+use kontiki_model::apps_v1::Deployment;
+use kontiki_model::batch_v1::Job;
+use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::views::NamespaceView;
 
-use crate::inquiry::{Finding, Inquiry, Outcome, resource};
+use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
-use crate::pod;
+use crate::{kinds, pod};
 
-pub(crate) async fn explain(inquiry: &mut Inquiry, namespace: &NamespaceView) -> Outcome {
+/// What is checked in an active namespace. The faults of earlier kinds cause those of later ones.
+const CONTENT: [(&str, &str, &str); 9] = [
+    ("apps", "v1", "deployments"),
+    ("apps", "v1", "statefulsets"),
+    ("apps", "v1", "daemonsets"),
+    ("batch", "v1", "cronjobs"),
+    ("batch", "v1", "jobs"),
+    ("", "v1", "pods"),
+    ("", "v1", "services"),
+    ("networking.k8s.io", "v1", "ingresses"),
+    ("autoscaling", "v2", "horizontalpodautoscalers"),
+];
+
+pub(crate) async fn explain(inquiry: &mut Inquiry, namespace: &Value) -> Outcome {
+    let namespace: NamespaceView = inquiry::view(namespace)?;
     let name = &namespace.metadata.name;
     // The content has to go before the namespace's own finalizers matter.
     let own_finalizer = inquiry.enter("Namespace", &namespace.metadata, "is active");
     if !namespace.metadata.is_deleting() {
-        return Ok(());
+        return explain_content(inquiry, name).await;
     }
     let message = |kind: NamespaceConditionType| {
         conditions::find(&namespace.status.conditions, kind)
@@ -30,7 +47,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, namespace: &NamespaceView) ->
         .flat_map(|(_, list)| list.split(", "))
         .filter_map(|part| part.split(' ').next())
     {
-        let Some(resource) = find_resource(inquiry, group_resource).await? else {
+        let Some(resource) = kinds::find(inquiry, group_resource).await? else {
             continue;
         };
         for object in inquiry.list::<OwnershipView>(resource, name, "").await? {
@@ -64,25 +81,41 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, namespace: &NamespaceView) ->
     }
 }
 
-/// The resource with a name such as `pods.` or `widgets.example.com`.
-async fn find_resource(inquiry: &Inquiry, name: &str) -> Outcome<Option<&'static Resource>> {
-    let (plural, group) = name.split_once('.').unwrap_or((name, ""));
-    if let Some(built_in) = catalogue::all()
-        .iter()
-        .find(|r| (r.plural, r.group) == (plural, group))
-    {
-        return Ok(Some(built_in));
+/// Explains the objects of a namespace until one has a cause; without one, returns the first other
+/// finding.
+async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
+    let (length, mut first) = (inquiry.chain.len(), None);
+    for (group, version, plural) in CONTENT {
+        let resource = catalogue::by_name(group, version, plural).expect("it is in the catalogue");
+        for object in inquiry.list::<Value>(resource, namespace, "").await? {
+            if !is_expected_to_work(&inquiry::view(&object)?) {
+                continue;
+            }
+            match crate::explain(inquiry, resource, &object, ConnectionSource::Any).await {
+                Err(finding) if finding.is_cause() => return Err(finding),
+                outcome => {
+                    let links = inquiry.chain.split_off(length);
+                    first = first.or(outcome.err().map(|finding| (links, finding)));
+                }
+            }
+        }
     }
-    let definitions = resource("apiextensions.k8s.io", "customresourcedefinitions");
-    let definition: Option<Object> = inquiry.get(definitions, "", name).await?;
-    Ok(definition.and_then(|definition| {
-        let spec = definition.read::<CustomResourceDefinition>().spec();
-        let version = spec.versions().find(|v| v.served().get()).present()?;
-        Some(interned::custom_resource(
-            &format!("{group}/{}", version.name().get()),
-            plural,
-            spec.names().kind().get(),
-            true,
-        ))
-    }))
+    first.map_or(Ok(()), |(links, finding)| {
+        inquiry.chain.extend(links);
+        Err(finding)
+    })
+}
+
+/// False for what a user has turned off, and for what is explained with its owner.
+fn is_expected_to_work(object: &Object) -> bool {
+    let owner = object.metadata.controller();
+    let has_workload = owner.is_some_and(|o| {
+        matches!(
+            &*o.kind,
+            "ReplicaSet" | "StatefulSet" | "DaemonSet" | "Job" | "CronJob"
+        )
+    });
+    !has_workload
+        && object.read::<Deployment>().spec().replicas().opt() != Some(0)
+        && !object.read::<Job>().spec().suspend().get()
 }

@@ -9,7 +9,7 @@ use kontiki_reconcile::views::NodeView;
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::Object;
 
-const ASK_DOCTOR: &str =
+pub(crate) const ASK_DOCTOR: &str =
     "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.";
 
 pub(crate) fn is_machine_ready(machine: &Object) -> bool {

@@ -4,6 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::pod::InitContainer;
+use kontiki_config::HealthCheck;
 use kontiki_model::core_v1::{
     ContainerStateTerminated, ContainerStatus, DNSPolicy, PodConditionType, PodPhase, RestartPolicy,
 };
@@ -12,7 +13,7 @@ use kontiki_reconcile::views::NodeView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Event, Pod};
-use crate::{node, scheduling, storage};
+use crate::{node, proxy, scheduling, storage};
 
 /// The time that the scheduler has to look at a pod.
 const SCHEDULER_TIME: SignedDuration = SignedDuration::from_secs(5);
@@ -247,6 +248,15 @@ async fn explain_container(
                 "`kubectl logs {} -c {name}` may say what it waits for.",
                 inquiry::arguments(&pod.metadata)
             ))),
+            // Failures before the pod became ready belong to its start.
+            Some(probe) if status.ready().get() && is_intermittent(pod, probe) => {
+                let message = format!(
+                    "the container {name} is ready, but a probe fails now and then: {}",
+                    probe.message.trim()
+                );
+                Err(Finding::unknown(message)
+                    .with_remedy("Requests may fail in the same way: check the container's log."))
+            }
             _ if status.ready().get() => Ok(()),
             Some(probe) => Err(failing_probe(name, probe)),
             None => Err(Finding::waiting(format!(
@@ -258,7 +268,15 @@ async fn explain_container(
     let message = waiting.message().get();
     Err(match (waiting.reason().get(), last_end) {
         ("CrashLoopBackOff", Some(end)) => explain_end(inquiry, pod, status, end, events).await,
-        ("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName", _) => {
+        ("ErrImageNeverPull", _) => Finding::cause(
+            format!(
+                "the node {} does not have the image {} of the container {name}, and its imagePullPolicy is Never",
+                pod.node_name(),
+                status.image().get()
+            ),
+            "Run `kontiki image import FILE` on that node. Or set imagePullPolicy: IfNotPresent, with which it gets the image from a registry or from `kontiki image push FILE`.",
+        ),
+        ("ErrImagePull" | "ImagePullBackOff" | "InvalidImageName", _) => {
             let secret = events
                 .iter()
                 .find(|e| e.reason == "FailedToRetrieveImagePullSecret");
@@ -296,6 +314,12 @@ async fn explain_container(
             )
         }
     })
+}
+
+fn is_intermittent(pod: &Pod, probe: &Event) -> bool {
+    let ready_since = pod.for_scheduler().ready_since;
+    ready_since.is_some_and(|since| probe.time > since)
+        && Timestamp::now().duration_since(probe.time) < RECOVERY_TIME
 }
 
 fn time(field: Field<'_, Time>) -> Timestamp {
@@ -472,6 +496,9 @@ pub(crate) async fn explain_client(inquiry: &mut Inquiry, client: &Pod, uses_dns
     let others = Vec::from_iter(inquiry.nodes().filter(|n| *n != from).map(str::to_owned));
     inquiry.rely_on(client);
     inquiry.confirm_ready_pods().await?;
+    if uses_dns {
+        proxy::run_check(inquiry, HealthCheck::Dns, Some(from)).await?;
+    }
     for to in others {
         let path = format!("/diagnostics/traffic-to-{to}");
         let answer = inquiry.client.api().get_from_kubelet(from, &path).await;

@@ -14,7 +14,7 @@ use kontiki_reconcile::views::{ServicePort, ServiceView};
 
 use crate::inquiry::{Finding, Inquiry, Outcome, resource, view};
 use crate::objects::Object;
-use crate::service;
+use crate::{gateway, service};
 
 fn namespace_of<'a>(reference: &'a Reference, route: &'a ObjectMeta) -> &'a str {
     reference.namespace.as_ref().unwrap_or(&route.namespace)
@@ -101,6 +101,15 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
             ));
         }
     }
+    if is_built_in {
+        let hosts = Vec::from_iter(
+            spec.rules()
+                .iter()
+                .map(|rule| rule.host().get())
+                .filter(|h| !h.is_empty()),
+        );
+        gateway::explain(inquiry, "Ingress", metadata, &hosts).await?;
+    }
     outcome?;
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
     match events.iter().find(|e| e.is_warning) {
@@ -179,7 +188,12 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &RouteView)
         .parents
         .iter()
         .all(|parent| parent["controllerName"] == GATEWAY_CONTROLLER_NAME);
-    explain_backends(inquiry, backends, is_built_in).await
+    let outcome = explain_backends(inquiry, backends, is_built_in).await;
+    if is_built_in && !outcome.as_ref().is_err_and(Finding::is_cause) {
+        let hosts = Vec::from_iter(spec.hostnames.iter().map(String::as_str));
+        gateway::explain(inquiry, "HTTPRoute", metadata, &hosts).await?;
+    }
+    outcome
 }
 
 /// Returns the first cause; without one, the first other finding.

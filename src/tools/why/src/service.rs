@@ -1,10 +1,12 @@
 //! Why connections to a Service or a pod fail.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::labels::Selector;
 use kontiki_api::networking_v1::PolicyType;
+use kontiki_config::HealthCheck;
 use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::apps_v1::Deployment;
@@ -15,7 +17,7 @@ use kontiki_reconcile::views::{EndpointSliceView, NamespaceView, ServicePort, Se
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
 use crate::objects::{Object, Pod, labels_text};
-use crate::{pod, workload};
+use crate::{pod, proxy, workload};
 
 /// So many of a Service's pods are connected to.
 const PODS_MAX: usize = 5;
@@ -30,6 +32,19 @@ pub(crate) async fn explain(
 ) -> Outcome {
     let (metadata, spec, status) = (&service.metadata, &service.spec, &service.status);
     let (namespace, selector) = (&metadata.namespace, labels_text(&spec.selector));
+    let built_in = match (&**namespace, &*metadata.name, &*selector) {
+        ("kube-system", "kube-dns", "") => Some(("is served by each node", HealthCheck::Dns)),
+        ("default", "kubernetes", "") => Some(("is served by the masters", HealthCheck::Services)),
+        _ => None,
+    };
+    if let Some((state, check)) = built_in {
+        inquiry.enter("Service", metadata, state)?;
+        let client_node = match source {
+            ConnectionSource::Pod(client) => Some(&*client.node_name),
+            _ => None,
+        };
+        return proxy::run_check(inquiry, check, client_node).await;
+    }
     let state = match &*selector {
         "" => "has no selector".to_owned(),
         _ => format!("selects {selector}"),
@@ -122,6 +137,18 @@ pub(crate) async fn explain(
                 Err(finding) if finding.is_cause() => cause = cause.or(Some(finding)),
                 Err(finding) => doubt = doubt.or(Some(finding)),
             }
+        }
+        let node = match source {
+            ConnectionSource::Pod(client) => Some(&*client.node_name),
+            ConnectionSource::Any => Some(ready[0].node_name()),
+            // It connects to the pods themselves.
+            ConnectionSource::Gateway => None,
+        };
+        if let (Some(node), Ok(ip), "TCP") = (node, spec.cluster_ip.parse(), port.protocol.as_str())
+        {
+            inquiry
+                .service_addresses
+                .push((node.to_owned(), SocketAddr::new(ip, port.port)));
         }
         if let Some(cause) = cause {
             inquiry.chain.truncate(length + 1);
@@ -305,7 +332,7 @@ async fn check_connection(
 }
 
 async fn check_policies(
-    inquiry: &Inquiry,
+    inquiry: &mut Inquiry,
     pod: &Pod,
     (protocol, port): (&str, u16),
     source: ConnectionSource<'_>,
@@ -323,6 +350,7 @@ async fn check_policies(
     if policies.is_empty() {
         return Ok(());
     }
+    inquiry.has_policies = true;
     let mut labels = HashMap::new();
     for namespace in namespaces {
         let found: Option<NamespaceView> = inquiry.get(known::namespaces(), "", namespace).await?;

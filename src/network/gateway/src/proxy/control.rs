@@ -15,6 +15,7 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use super::changes::ProxyConfigChange;
+use crate::observations::Observations;
 
 /// The longest line: a virtual host with some 100,000 routes.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 20;
@@ -31,6 +32,8 @@ pub(crate) enum ControlMessage {
     Commit,
     /// Serves metrics on the accompanying socket.
     ServeMetrics,
+    /// Asks for the observations of a source of routes. The process answers with a line of JSON.
+    Observe(String),
 }
 
 /// Sends a message, and a socket with it.
@@ -137,6 +140,13 @@ impl ControlReceiver {
             }
         }
         Ok(count)
+    }
+
+    /// Answers [`ControlMessage::Observe`].
+    pub(crate) fn answer(&mut self, observations: &Observations) -> Result<()> {
+        let mut line = serde_json::to_vec(observations)?;
+        line.push(b'\n');
+        self.connection.write_all(&line)
     }
 
     /// Confirms that the changes are active.

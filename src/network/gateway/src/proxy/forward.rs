@@ -89,7 +89,15 @@ pub(crate) async fn respond(
     let mut record = RequestRecord::new(&shared.stats, address, &head);
     let (host, route) = match find_route(shared, client, &head) {
         Ok(found) => found,
-        Err(status) => return local_response(status.into(), None, record),
+        Err(status) => {
+            if status == StatusCode::NOT_FOUND {
+                let host = host_of(&head);
+                let host = host.as_ref().and_then(|host| host.to_str().ok());
+                let name = hostname(host.unwrap_or_default());
+                shared.stats.record_unmatched(&name, head.uri.path());
+            }
+            return local_response(status.into(), None, record);
+        }
     };
     record.set_host(&host);
     record.set_object_stats(&route.route_object_stats);
@@ -167,6 +175,7 @@ fn local_response(
     mut record: RequestRecord,
 ) -> Response<ResponseBody> {
     record.set_status(local.status);
+    record.set_own_error("");
     let text = match filters {
         None if local.status == StatusCode::NOT_FOUND => NO_ROUTE_TEXT.to_owned(),
         _ if local.status == StatusCode::NO_CONTENT => String::new(),
@@ -254,8 +263,11 @@ impl RoutedRequest<'_> {
             timeout: self.route.backend_timeout,
         };
         let endpoints = target.backend.endpoints();
-        let (received, cookie) =
-            send(&endpoints, head, body, host, policy, &self.shared.tasks).await?;
+        let sent = send(&endpoints, head, body, host, policy, &self.shared.tasks).await;
+        let (received, cookie) = sent.map_err(|(status, reason)| {
+            record.set_own_error(&reason);
+            status
+        })?;
         record.set_endpoint(received.body().in_flight.endpoint.address);
         let origin = self.origin;
         let mut response = self.respond(received, cookie)?;

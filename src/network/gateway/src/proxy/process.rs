@@ -178,6 +178,7 @@ fn receive_changes(
                 proxy.commit_host_changes();
                 receiver.confirm_commit()?;
             }
+            ControlMessage::Observe(source) => receiver.answer(&proxy.observations(&source))?,
             ControlMessage::ServeMetrics => {
                 let socket = receiver
                     .take_socket()

@@ -141,7 +141,7 @@ impl OutgoingRequest {
 /// client to this endpoint, if one is needed.
 ///
 /// # Errors
-/// No endpoint has responded; the error is the status code for the client.
+/// No endpoint has responded; the error has the status code for the client, and the reason.
 pub(crate) async fn send(
     endpoints: &EndpointSet,
     head: Parts,
@@ -149,7 +149,7 @@ pub(crate) async fn send(
     host: HeaderValue,
     policy: RetryPolicy<'_>,
     tasks: &Tasks,
-) -> Result<(Response<ForwardedBody>, Option<HeaderValue>), StatusCode> {
+) -> Result<(Response<ForwardedBody>, Option<HeaderValue>), (StatusCode, String)> {
     let is_grpc = head
         .headers
         .get(CONTENT_TYPE)
@@ -168,13 +168,16 @@ pub(crate) async fn send(
     let is_idempotent = head.method.is_idempotent();
     let needs_copy = is_idempotent || policy.retries > 0;
     let outgoing = OutgoingRequest::new(head, body, host, with_http2, is_tls, needs_copy);
-    let mut outgoing = outgoing.ok_or(StatusCode::BAD_REQUEST)?;
+    let mut outgoing = outgoing.ok_or((StatusCode::BAD_REQUEST, String::new()))?;
     let mut tried: Vec<SocketAddr> = Vec::new();
     let (mut retries_left, mut unreached_count) = (policy.retries, 0);
     let mut retries_left_before = retries_left;
     loop {
         let Some(in_flight) = next.take() else {
-            return Err(StatusCode::SERVICE_UNAVAILABLE);
+            return Err((
+                StatusCode::SERVICE_UNAVAILABLE,
+                "there is no ready endpoint".into(),
+            ));
         };
         if let Some(backoff) = policy
             .backoff
@@ -218,8 +221,9 @@ pub(crate) async fn send(
             Err(failure) => failure,
         };
         let status = failure.status();
+        let give_up = || (status, format!("{address}: {failure}"));
         if status.is_client_error() {
-            return Err(status);
+            return Err(give_up());
         }
         tracing::debug!(%address, error = %failure, "an endpoint does not answer a request");
         let can_repeat = match &failure {
@@ -249,7 +253,7 @@ pub(crate) async fn send(
         };
         let is_unsent = outgoing.request.is_some();
         if !can_repeat || !(is_unsent || is_idempotent && outgoing.restore_for_retry()) {
-            return Err(status);
+            return Err(give_up());
         }
         if !matches!(
             failure,
@@ -265,7 +269,7 @@ pub(crate) async fn send(
             next = endpoints.choose_except(&[]);
         }
         if next.is_none() {
-            return Err(status);
+            return Err(give_up());
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Records the proxy's request metrics per source (an Ingress or a Gateway API route), and writes
 //! the access log.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io::{BufWriter, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 use http::header::{REFERER, USER_AGENT};
@@ -20,11 +21,16 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use serde::Serialize;
 
 use super::limits::ACCESS_LOG_QUEUED_LINES_MAX;
+use crate::observations::{Observations, ObservedResponse, UnmatchedRequest};
 
 /// The status that is recorded when a client disconnects before the response, as in nginx.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// The source label of requests that match no route.
 const NO_ROUTE: &str = "none";
+/// So many requests without a route are remembered; a further one replaces the oldest.
+const UNMATCHED_MAX: usize = 32;
+/// Longer hosts and paths are remembered only in part.
+const UNMATCHED_CHARS_MAX: usize = 253;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct GatewayRequestLabels {
@@ -43,13 +49,27 @@ pub(crate) struct GatewayStats {
     log: Option<SyncSender<String>>,
     sources: Mutex<HashMap<String, Arc<RouteObjectStats>>>,
     no_route: Arc<RouteObjectStats>,
+    /// Host, path and time.
+    unmatched: Mutex<VecDeque<(String, String, Instant)>>,
+    started: Instant,
 }
 
 /// The counters of an Ingress or a route.
 #[derive(Debug)]
 pub(crate) struct RouteObjectStats {
     name: String,
-    by_code: RwLock<Vec<(u16, Counter)>>,
+    by_code: RwLock<Vec<StatusStats>>,
+}
+
+/// The responses with one status code.
+#[derive(Debug)]
+struct StatusStats {
+    code: u16,
+    counter: Counter,
+    /// The end of the last one, since the start of the proxy.
+    last_ms: AtomicU64,
+    /// As in [`ObservedResponse`].
+    own_error: Mutex<Option<String>>,
 }
 
 impl RouteObjectStats {
@@ -90,6 +110,8 @@ impl GatewayStats {
             log: log.and_then(start_log),
             sources: Mutex::default(),
             no_route: RouteObjectStats::new(NO_ROUTE),
+            unmatched: Mutex::default(),
+            started: Instant::now(),
             metrics,
         }
     }
@@ -111,8 +133,8 @@ impl GatewayStats {
         self.sources.lock().retain(|_, source| {
             let is_used = Arc::strong_count(source) > 1;
             if !is_used {
-                for (code, _) in &*source.by_code.read() {
-                    self.requests.remove(&self.labels(source, *code));
+                for status in &*source.by_code.read() {
+                    self.requests.remove(&self.labels(source, status.code));
                 }
             }
             is_used
@@ -126,21 +148,84 @@ impl GatewayStats {
         }
     }
 
-    fn count_request(&self, source: &RouteObjectStats, code: u16) {
-        if let Some((_, counter)) = source.by_code.read().iter().find(|(c, _)| *c == code) {
-            counter.inc();
-            return;
+    fn since_start_ms(&self, time: Instant) -> u64 {
+        milliseconds(time.duration_since(self.started))
+    }
+
+    fn count_request(
+        &self,
+        source: &RouteObjectStats,
+        code: u16,
+        own_error: Option<String>,
+        end: Instant,
+    ) {
+        let record = |status: &StatusStats, own_error| {
+            status.counter.inc();
+            status
+                .last_ms
+                .store(self.since_start_ms(end), Ordering::Relaxed);
+            if code >= http::StatusCode::BAD_REQUEST.as_u16() {
+                *status.own_error.lock() = own_error;
+            }
+        };
+        if let Some(status) = source.by_code.read().iter().find(|s| s.code == code) {
+            return record(status, own_error);
         }
-        let counter = self
-            .requests
-            .get_or_create(&self.labels(source, code))
-            .clone();
-        counter.inc();
+        let status = StatusStats {
+            code,
+            counter: self
+                .requests
+                .get_or_create(&self.labels(source, code))
+                .clone(),
+            last_ms: AtomicU64::default(),
+            own_error: Mutex::default(),
+        };
+        record(&status, own_error);
         let mut by_code = source.by_code.write();
-        if by_code.iter().all(|(c, _)| *c != code) {
-            by_code.push((code, counter));
+        if by_code.iter().all(|s| s.code != code) {
+            by_code.push(status);
         }
     }
+
+    /// Remembers a request that has matched no route.
+    pub(crate) fn record_unmatched(&self, host: &str, path: &str) {
+        let [host, path] =
+            [host, path].map(|text| text.chars().take(UNMATCHED_CHARS_MAX).collect());
+        let mut all = self.unmatched.lock();
+        all.truncate(UNMATCHED_MAX - 1);
+        all.push_front((host, path, Instant::now()));
+    }
+
+    /// What was seen of a source.
+    pub(crate) fn observations(&self, source: &str) -> Observations {
+        let now_ms = self.since_start_ms(Instant::now());
+        let mut seen = Observations::default();
+        let source = self.sources.lock().get(source).cloned();
+        if let Some(source) = source {
+            seen.responses
+                .extend(source.by_code.read().iter().map(|status| ObservedResponse {
+                    status: status.code,
+                    age_ms: now_ms.saturating_sub(status.last_ms.load(Ordering::Relaxed)),
+                    own_error: status.own_error.lock().clone(),
+                }));
+        }
+        seen.unmatched
+            .extend(
+                self.unmatched
+                    .lock()
+                    .iter()
+                    .map(|(host, path, time)| UnmatchedRequest {
+                        host: host.clone(),
+                        path: path.clone(),
+                        age_ms: milliseconds(time.elapsed()),
+                    }),
+            );
+        seen
+    }
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Starts the thread that writes the access log.
@@ -194,6 +279,8 @@ pub(crate) struct RequestRecord {
     source: Option<Arc<RouteObjectStats>>,
     started: Instant,
     status: u16,
+    /// Why the proxy has answered by itself, if it has.
+    own_error: Option<String>,
     bytes_sent: u64,
     log_line: Option<Box<LogLine>>,
 }
@@ -230,6 +317,7 @@ impl RequestRecord {
             source: None,
             started: Instant::now(),
             status: CLIENT_CLOSED_REQUEST,
+            own_error: None,
             bytes_sent: 0,
             log_line: line,
         }
@@ -261,6 +349,11 @@ impl RequestRecord {
         self.status = status.as_u16();
     }
 
+    /// Records that the proxy answers by itself. The first reason stays.
+    pub(crate) fn set_own_error(&mut self, reason: &str) {
+        self.own_error.get_or_insert_with(|| reason.to_owned());
+    }
+
     pub(crate) fn add_bytes(&mut self, count: usize) {
         self.bytes_sent += count as u64;
     }
@@ -270,7 +363,9 @@ impl Drop for RequestRecord {
     fn drop(&mut self) {
         let elapsed = self.started.elapsed();
         let source = self.source.as_ref().unwrap_or(&self.stats.no_route);
-        self.stats.count_request(source, self.status);
+        let end = self.started + elapsed;
+        self.stats
+            .count_request(source, self.status, self.own_error.take(), end);
         self.stats.duration_seconds.observe(elapsed.as_secs_f64());
         let (Some(mut line), Some(log)) = (self.log_line.take(), &self.stats.log) else {
             return;

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::io::{Error, Read, Result};
+use std::io::{BufRead, BufReader, Error, Read, Result};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -21,11 +21,13 @@ use tokio::process::{Child, Command};
 use super::sockets::bind_metrics;
 use super::{GatewayProxyOptions, PROC_SELF_EXE};
 use crate::config::SocketPort;
+use crate::observations::Observations;
 use crate::proxy::changes::ProxyConfigChange;
 use crate::proxy::control::{self, ControlMessage};
 
 /// How long the process may take to confirm a configuration.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
+const OBSERVATIONS_BYTES_MAX: u64 = 1 << 20;
 
 /// A running proxy.
 pub(super) struct ProxyProcess {
@@ -111,6 +113,15 @@ impl ProxyProcess {
         }
         control::send(&self.connection, &ControlMessage::Commit, None)?;
         self.connection.read_exact(&mut [0])
+    }
+
+    /// Asks what the process has seen of a source of routes. After an error, the connection may
+    /// still deliver the answer, and is of no further use.
+    pub(super) fn observe(&self, source: String) -> Result<Observations> {
+        control::send(&self.connection, &ControlMessage::Observe(source), None)?;
+        let mut line = String::new();
+        BufReader::new((&self.connection).take(OBSERVATIONS_BYTES_MAX)).read_line(&mut line)?;
+        Ok(serde_json::from_str(&line)?)
     }
 
     /// Waits for the process to exit. Returns the exit status as text.

@@ -13,7 +13,7 @@ use crate::report::{ProblemFound, clean_text, printable};
 /// Finds the first cause why an object does not work, and names the remedy
 #[derive(Debug, clap::Parser)]
 pub(crate) struct WhyCommand {
-    /// A workload, pod, Service, Ingress, HTTPRoute, claim, node or namespace, as in deploy/web
+    /// An object of any kind, as in deploy/web, svc/web or namespace/shop
     #[arg(value_name = "KIND/NAME", num_args = 1..=2, required = true)]
     object: Vec<String>,
     /// Its namespace [default: that of the kubeconfig, else default]
@@ -30,7 +30,7 @@ impl Command for WhyCommand {
     const EXAMPLES: &str = "
         kontiki why deployment/web -n shop  # Why it lacks pods
         kontiki why service/database --from web-0  # Why a pod does not reach it
-        kontiki why namespace/shop  # Why it is still terminating";
+        kontiki why namespace/shop  # What in it does not work, or why it is still terminating";
 
     fn run(self, _: &Program) -> Result<()> {
         block_on(run(&self))

@@ -1,0 +1,55 @@
+//! [`Observations`]: what a node's proxy has last answered, for `kontiki why`.
+
+use serde::{Deserialize, Serialize};
+
+const PART: &str = "gateway";
+/// No name of an object contains it.
+const SEPARATOR: &str = "_";
+
+/// What a proxy has seen of one Ingress or route since it has started.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Observations {
+    /// The last response with each status code.
+    pub responses: Vec<ObservedResponse>,
+    /// The last requests that have matched no route at all.
+    pub unmatched: Vec<UnmatchedRequest>,
+}
+
+/// A response to a request that has matched a route.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ObservedResponse {
+    /// The status code.
+    pub status: u16,
+    /// The time since its end.
+    pub age_ms: u64,
+    /// Set for an error of the proxy itself, and not of the backend: its reason, which is empty if
+    /// the status code says all.
+    pub own_error: Option<String>,
+}
+
+/// A request that the proxy has answered with 404.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UnmatchedRequest {
+    /// In lower case, and without the port.
+    pub host: String,
+    /// Its start, without the query.
+    pub path: String,
+    /// The time since the request.
+    pub age_ms: u64,
+}
+
+impl Observations {
+    /// The part of a kubelet's diagnostics with the observations of an object.
+    pub fn part(kind: &str, namespace: &str, name: &str) -> String {
+        [PART, kind, namespace, name].join(SEPARATOR)
+    }
+
+    /// The source of the routes that a part names, as in `Ingress shop/web`; `None` for another
+    /// part.
+    pub fn source_in(part: &str) -> Option<String> {
+        match Vec::from_iter(part.split(SEPARATOR))[..] {
+            [PART, kind, namespace, name] => Some(format!("{kind} {namespace}/{name}")),
+            _ => None,
+        }
+    }
+}

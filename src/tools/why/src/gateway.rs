@@ -1,0 +1,187 @@
+//! What the gateways of the nodes have answered to the requests of an Ingress or an HTTPRoute.
+
+use kontiki_api::ObjectMeta;
+use kontiki_gateway::observations::{Observations, ObservedResponse};
+
+use crate::inquiry::{Finding, Inquiry, Outcome};
+
+/// Older requests say nothing about the present.
+const RECENT_MS: u64 = 5 * 60_000;
+/// An error of this age still counts although a later request has succeeded, as one pod of several
+/// may be at fault.
+const INTERMITTENT_MS: u64 = 20_000;
+/// The status of a request whose client has not waited for the response.
+const CLIENT_CLOSED: u16 = 499;
+
+const PROTOCOL: &str = "If the backend speaks TLS or gRPC, say so: with the Ingress annotation nginx.ingress.kubernetes.io/backend-protocol (HTTPS or GRPC), or for a route with a BackendTLSPolicy or the appProtocol of the Service's port.";
+
+/// `hosts` are those that the object names.
+pub(crate) async fn explain(
+    inquiry: &mut Inquiry,
+    kind: &str,
+    route: &ObjectMeta,
+    hosts: &[&str],
+) -> Outcome {
+    let part = Observations::part(kind, &route.namespace, &route.name);
+    let mut all = Observations::default();
+    for (_, seen) in inquiry.ask_nodes::<Observations>(&part).await {
+        all.responses.extend(seen.responses);
+        all.unmatched.extend(seen.unmatched);
+    }
+    judge(all, hosts)
+}
+
+fn judge(mut seen: Observations, hosts: &[&str]) -> Outcome {
+    seen.responses.retain(|r| r.age_ms < RECENT_MS);
+    seen.responses.sort_by_key(|r| r.age_ms);
+    seen.unmatched.retain(|r| r.age_ms < RECENT_MS);
+    seen.unmatched.sort_by_key(|r| r.age_ms);
+    let success = seen.responses.iter().find(|r| r.status < 400);
+    let is_current = |age_ms| success.is_none_or(|success| age_ms < success.age_ms);
+    let failure = seen.responses.iter().find_map(|r| Some((r, remedy(r)?)));
+    match failure {
+        Some((response, remedy)) if is_current(response.age_ms) => {
+            return Err(Finding::cause(
+                describe(response),
+                format!("{remedy} Then send a request again."),
+            ));
+        }
+        Some((response, remedy)) if response.age_ms < INTERMITTENT_MS => {
+            let message = format!("the last request has succeeded, but {}", describe(response));
+            return Err(Finding::unknown(message).with_remedy(remedy));
+        }
+        _ => {}
+    }
+    let is_own = |host: &str| {
+        let covers = |own: &&str| {
+            own.strip_prefix('*')
+                .map_or(*own == host, |suffix| host.ends_with(suffix))
+        };
+        hosts.iter().any(covers)
+    };
+    let mut unmatched = seen.unmatched.iter().filter(|r| is_current(r.age_ms));
+    if let Some(request) = unmatched.clone().find(|r| is_own(&r.host)) {
+        // Scanners ask a public host for all kinds of paths.
+        let message = format!(
+            "{} s ago, a request for {}{} has matched no rule and got 404",
+            request.age_ms / 1000,
+            request.host,
+            request.path
+        );
+        let remedy = "Add a rule for that path, or correct the path and its type.";
+        return Err(match success {
+            None => Finding::cause(message, remedy),
+            Some(_) => Finding::unknown(message).with_remedy(remedy),
+        });
+    }
+    match (seen.responses.first(), unmatched.next()) {
+        (Some(last), _) if success.is_none() && last.own_error.is_none() => {
+            let remedy = match last.status {
+                400 => PROTOCOL,
+                404 => {
+                    "The backend gets the whole path. If it expects it without the rule's prefix, add the annotation rewrite-target or a URLRewrite filter."
+                }
+                CLIENT_CLOSED => "The backend may be slow, or may not speak HTTP: check its logs.",
+                _ => "Check the logs of its pods.",
+            };
+            let message = format!("no recent request has succeeded: {}", describe(last));
+            Err(Finding::unknown(message).with_remedy(remedy))
+        }
+        (None, Some(request)) if !hosts.is_empty() => Err(Finding::unknown(format!(
+            "no recent request has reached it; {} s ago, one for the host {:?} has matched no rule",
+            request.age_ms / 1000,
+            request.host
+        ))
+        .with_remedy(format!("Clients have to ask for {}.", hosts.join(" or ")))),
+        _ => Ok(()),
+    }
+}
+
+fn describe(response: &ObservedResponse) -> String {
+    let (status, seconds) = (response.status, response.age_ms / 1000);
+    match response.own_error.as_deref() {
+        None if status == CLIENT_CLOSED => {
+            format!("{seconds} s ago, a client has given up before the response")
+        }
+        None => format!("{seconds} s ago, the backend has answered a request with {status}"),
+        Some("") => format!("{seconds} s ago, the gateway has answered a request with {status}"),
+        Some(reason) => {
+            format!("{seconds} s ago, the gateway has answered a request with {status}: {reason}")
+        }
+    }
+}
+
+/// `None` for a response that is no fault of the route or its backend.
+fn remedy(response: &ObservedResponse) -> Option<&'static str> {
+    Some(match (response.own_error.is_some(), response.status) {
+        (true, 413) => {
+            "Raise or remove the annotation nginx.ingress.kubernetes.io/proxy-body-size."
+        }
+        (true, 502) => PROTOCOL,
+        (true, 503) => "Check that the Service has ready pods all the time.",
+        (true, 504) => {
+            "Raise the annotation nginx.ingress.kubernetes.io/proxy-read-timeout or the route's timeouts, or find out why the backend is slow. If it cannot be reached, run `kontiki doctor`."
+        }
+        (true, 500..) => {
+            "Check the rule's backends and filters, and the warnings in `kubectl describe`."
+        }
+        (false, 500..) => "Check the logs of its pods.",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_gateway::observations::UnmatchedRequest;
+
+    use super::*;
+    use crate::Verdict::{self, Cause, NoFault, Unknown};
+
+    /// Responses are status, age in seconds, and whether the gateway has made them.
+    fn verdict(responses: &[(u16, u64, bool)], unmatched_host: Option<&str>) -> Verdict {
+        let responses = responses
+            .iter()
+            .map(|&(status, age, is_own)| ObservedResponse {
+                status,
+                age_ms: age * 1000,
+                own_error: is_own.then(String::new),
+            });
+        let unmatched = unmatched_host.map(|host| UnmatchedRequest {
+            host: host.into(),
+            path: "/".into(),
+            age_ms: 0,
+        });
+        let seen = Observations {
+            responses: responses.collect(),
+            unmatched: Vec::from_iter(unmatched),
+        };
+        judge(seen, &["*.example"])
+            .err()
+            .map_or(NoFault, |finding| finding.verdict)
+    }
+
+    #[test]
+    fn only_an_error_without_a_later_success_is_a_cause() {
+        for (responses, unmatched_host, want) in [
+            (&[][..], None, NoFault),
+            (&[(502, 9, true), (200, 60, false)], None, Cause),
+            (&[(500, 9, false)], None, Cause),
+            (&[(502, 9, true), (200, 1, false)], None, Unknown),
+            (&[(502, 60, true), (200, 1, false)], None, NoFault),
+            (&[(502, 900, true)], None, NoFault),
+            (&[(401, 1, true)], None, NoFault),
+            (&[(404, 1, false)], None, Unknown),
+            (&[(404, 1, false), (200, 9, false)], None, NoFault),
+            (&[], Some("a.example"), Cause),
+            (&[(200, 9, false)], Some("a.example"), Unknown),
+            (&[], Some("192.0.2.1"), Unknown),
+            (&[(200, 9, false)], Some("192.0.2.1"), NoFault),
+        ] {
+            assert_eq!(
+                verdict(responses, unmatched_host),
+                want,
+                "{responses:?} {unmatched_host:?}"
+            );
+        }
+    }
+}
