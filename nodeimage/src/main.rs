@@ -44,8 +44,8 @@ enum NodeImageArgs {
         #[arg(value_name = "FILE")]
         document: PathBuf,
         /// Output file
-        #[arg(long, short, value_name = "FILE", default_value = "seed.img")]
-        output: PathBuf,
+        #[arg(long, value_name = "FILE", default_value = "seed.img")]
+        out: PathBuf,
     },
     /// Updates the lock files to the newest versions of the packages
     Lock {
@@ -180,11 +180,11 @@ fn run(args: NodeImageArgs) -> Result<()> {
             }
             Ok(())
         }
-        NodeImageArgs::Seed { document, output } => {
+        NodeImageArgs::Seed { document, out } => {
             let text = std::fs::read_to_string(&document)
                 .with_context(|| format!("cannot read {}", document.display()))?;
-            std::fs::write(&output, nocloud_volume(&text)?)
-                .with_context(|| format!("cannot write {}", output.display()))
+            std::fs::write(&out, nocloud_volume(&text)?)
+                .with_context(|| format!("cannot write {}", out.display()))
         }
         NodeImageArgs::Lock { cache } => {
             for architecture in Architecture::ALL {

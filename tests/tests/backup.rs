@@ -171,7 +171,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
 
     let output = run_admin_command(&old, &address(1), &["snapshot", "save"])?;
     ensure!(output.contains("taken and checked"), "{output}");
-    run_admin_command(&old, &address(1), &["snapshot", "save", "--output", &file])?;
+    run_admin_command(&old, &address(1), &["snapshot", "save", &file])?;
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file)?.permissions());
     ensure!(mode & 0o777 == 0o600, "{mode:o}");
     let listed = run_admin_command(&old, &address(1), &["snapshot", "list"])?;
@@ -197,13 +197,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     run_admin_command(
         &old,
         &address(1),
-        &[
-            "snapshot",
-            "save",
-            "--offline",
-            "--output",
-            &format!("{file}.offline"),
-        ],
+        &["snapshot", "save", "--offline", &format!("{file}.offline")],
     )?;
     let e = expect_refusal(&old, &address(1), &["snapshot", "restore", &file])?;
     ensure!(e.contains("holds member"), "{e}");
@@ -491,11 +485,7 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
         "{e}"
     );
     let file = first.path("saved.snapshot").display().to_string();
-    run_admin_command(
-        &first,
-        &address(1),
-        &["snapshot", "save", "--output", &file],
-    )?;
+    run_admin_command(&first, &address(1), &["snapshot", "save", &file])?;
     let restore = ["snapshot", "restore", "--replace-store", &file];
     let e = expect_refusal(&third, &address(3), &restore)?;
     ensure!(e.contains("with a quorum, and a restore"), "{e}");

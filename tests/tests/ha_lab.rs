@@ -8,6 +8,7 @@
 mod accidents;
 mod alerts;
 mod clock;
+mod command_line;
 mod dashboard;
 // ClusterConfig, Machine, Addon and Revocation.
 mod declared;

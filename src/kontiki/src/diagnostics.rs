@@ -40,6 +40,7 @@ pub(crate) struct MachineDiagnostics {
 #[async_trait]
 impl kontiki_kubelet::config::Diagnostics for MachineDiagnostics {
     /// `checks` is a list of checks; `files` has the texts for a support bundle by their names;
+    /// `snapshots` lists those in a master's destination;
     /// `traffic-to-NODE` is the problem of the pod network's path to that node, or null.
     async fn part(&self, name: &str) -> Result<Value, ApiError> {
         if let Some(node) = name.strip_prefix("traffic-to-") {
@@ -53,6 +54,14 @@ impl kontiki_kubelet::config::Diagnostics for MachineDiagnostics {
                     peers::check(self.role, &self.config, &self.masters)
                 );
                 Ok(json!([own, with_others].concat()))
+            }
+            "snapshots" if self.role.is_master() => {
+                let destination = self.config.snapshots().open_destination();
+                let destination = destination.map_err(ApiError::internal)?;
+                let listed = kontiki_cli::ListedSnapshot::read_all(&destination).await;
+                Ok(json!(
+                    listed.map_err(|e| ApiError::internal(format!("{e:#}")))?
+                ))
             }
             "files" => Ok(self.files().await),
             _ => Err(ApiError::new(

@@ -220,3 +220,15 @@ fn completions_exist_for_all_shells() {
         assert!(out.status.success() && text.contains("snapshot"), "{shell}");
     }
 }
+
+#[test]
+fn help_is_a_command_as_in_kubectl() {
+    for (arguments, wanted) in [
+        (&["help"][..], "Exit codes:"),
+        (&["help", "token", "create"], "--print-join-command"),
+    ] {
+        let out = kontiki(arguments);
+        let text = String::from_utf8_lossy(&out.stdout);
+        assert!(out.status.success() && text.contains(wanted), "{text}");
+    }
+}

@@ -21,7 +21,7 @@ pub(super) fn save(cluster: &Cluster<'_>, choice: usize) -> Result<()> {
         let writes = cluster.expected.lock().writes.clone();
         let version_before = version()?;
         let key = cluster.kontiki(RECOVERY_FILE)?;
-        let script = format!("kontiki snapshot save --output {}", path.display());
+        let script = format!("kontiki snapshot save {}", path.display());
         cluster.trace(&cluster.on_node(cluster.master(choice), &script)?);
         ensure!(
             key == cluster.kontiki(RECOVERY_FILE)?,

@@ -24,7 +24,7 @@ fn while_stopped(lab: &TestLab, admin: &Administrator<'_>, script: &str) -> Resu
 }
 
 pub(super) fn save(lab: &TestLab, file: &str) -> Result<()> {
-    on_master(lab, &format!("kontiki snapshot save --output {file}")).map(drop)
+    on_master(lab, &format!("kontiki snapshot save {file}")).map(drop)
 }
 
 pub(super) fn restore(lab: &TestLab, admin: &Administrator<'_>, snapshot: &str) -> Result<()> {

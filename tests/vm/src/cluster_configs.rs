@@ -22,7 +22,7 @@ impl ClusterConfigs {
     pub fn new(kontiki: &Path, arguments: &[&str]) -> Result<ClusterConfigs> {
         let dir = tempfile::tempdir()?;
         let mut init = Command::new(kontiki);
-        init.args(["machine", "init", "--output"]).arg(dir.path());
+        init.args(["machine", "init", "--dir"]).arg(dir.path());
         command::run(init.args(arguments))?;
         Ok(ClusterConfigs {
             kontiki: kontiki.into(),

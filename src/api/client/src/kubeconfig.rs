@@ -55,8 +55,6 @@ struct NamedContext {
 
 #[view(unchecked)]
 struct KubeconfigContext {
-    #[serde(default)]
-    namespace: Option<String>,
     cluster: String,
     user: String,
 }
@@ -111,17 +109,6 @@ pub enum KubeconfigError {
 }
 
 impl Kubeconfig {
-    /// The namespace of the current context, if the file can be read and names one.
-    pub fn read_namespace(path: &Path) -> Option<String> {
-        let view: KubeconfigView =
-            yaml::decode_leniently(&std::fs::read_to_string(path).ok()?).ok()?;
-        view.contexts
-            .into_iter()
-            .find(|c| c.name == view.current_context)?
-            .context
-            .namespace
-    }
-
     /// Reads a kubeconfig file.
     ///
     /// # Errors

@@ -2,14 +2,18 @@
 //! client from it.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig, SetupError};
 use kontiki_config::{Config, Layers};
 use kontiki_installation::certificates::{ADMIN_KUBECONFIG, LOCAL_KUBECONFIG};
 use kontiki_reconcile::CallError;
 
+use crate::kubeconfig_files::KubeconfigFiles;
+use crate::node::NodeArgs;
 use crate::raw;
 use crate::report::OutputFormat;
 
@@ -19,10 +23,35 @@ pub(crate) struct ClusterAccess {
     /// Where keys, certificates and kubeconfigs are kept [default: /etc/kontiki]
     #[arg(long, value_name = "DIR")]
     pub(crate) config_dir: Option<PathBuf>,
-    /// Kubeconfig to use [default: that of the environment variable KUBECONFIG, or admin.kubeconfig
-    /// in the configuration directory]
+    #[command(flatten)]
+    pub(crate) kubeconfig: KubeconfigArgs,
+}
+
+/// The options of kubectl that select a cluster.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct KubeconfigArgs {
+    /// Kubeconfig to use [default: $KUBECONFIG, else admin.kubeconfig of a master on this machine,
+    /// else ~/.kube/config]
     #[arg(long, value_name = "FILE")]
-    pub(crate) kubeconfig: Option<PathBuf>,
+    kubeconfig: Option<PathBuf>,
+    /// Context of the kubeconfig to use [default: its current one]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+impl KubeconfigArgs {
+    /// Whether the command line selects a cluster.
+    pub(crate) fn is_given(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
+    }
+
+    /// The access of a command that takes its directories from the options of a node.
+    pub(crate) fn for_node(&self, node: &NodeArgs) -> ClusterAccess {
+        ClusterAccess {
+            config_dir: node.settings.get(Config::config_dir),
+            kubeconfig: self.clone(),
+        }
+    }
 }
 
 /// Options of the commands that report on a cluster.
@@ -35,16 +64,76 @@ pub(crate) struct ReportArgs {
 }
 
 impl ClusterAccess {
-    /// The path of the kubeconfig.
-    pub(crate) fn kubeconfig_path(&self) -> PathBuf {
-        kubeconfig(self.kubeconfig.as_deref(), self.config_dir.as_deref())
+    /// The files of the kubeconfig; there is at least one.
+    fn paths(&self) -> Vec<PathBuf> {
+        let defaults = DefaultPaths {
+            environment: std::env::var_os("KUBECONFIG"),
+            of_master: (Layers::default().get(Config::config_dir)).join(ADMIN_KUBECONFIG),
+            of_user: std::env::home_dir().map(|home| home.join(".kube/config")),
+        };
+        self.select_paths(defaults)
+    }
+
+    fn select_paths(&self, defaults: DefaultPaths) -> Vec<PathBuf> {
+        let in_dir = self.config_dir.as_ref().map(|d| d.join(ADMIN_KUBECONFIG));
+        if let Some(path) = self.kubeconfig.kubeconfig.clone().or(in_dir) {
+            return vec![path];
+        }
+        let environment = defaults.environment.unwrap_or_default();
+        let listed = std::env::split_paths(&environment).filter(|p| !p.as_os_str().is_empty());
+        let mut listed = Vec::from_iter(listed);
+        // kubectl ignores files that do not exist.
+        if listed.iter().any(|path| path.exists()) {
+            listed.retain(|path| path.exists());
+        }
+        if !listed.is_empty() {
+            return listed;
+        }
+        // As in k3s, a command on a master means its own cluster. A user's file can be that of a
+        // former one.
+        let is_master_meant =
+            self.kubeconfig.context.is_none() && File::open(&defaults.of_master).is_ok();
+        let of_user = defaults.of_user.filter(|p| !is_master_meant && p.exists());
+        vec![of_user.unwrap_or(defaults.of_master)]
+    }
+
+    /// Whether there is a kubeconfig, or the command line names one.
+    pub(crate) fn has_kubeconfig(&self) -> bool {
+        self.kubeconfig.is_given() || self.paths()[0].exists()
+    }
+
+    /// The files of the kubeconfig, with the selected context.
+    ///
+    /// # Errors
+    /// They cannot be read, or lack the context.
+    pub(crate) fn files(&self) -> Result<KubeconfigFiles> {
+        let paths = self.paths();
+        if let Err(e) = File::open(&paths[0]) {
+            let remedy = match e.kind() {
+                ErrorKind::PermissionDenied => "use sudo, or name another one",
+                _ => "if no master runs on this machine, put one at ~/.kube/config, or name it",
+            };
+            bail!(
+                "cannot read the kubeconfig {}: {e}; {remedy} with --kubeconfig or KUBECONFIG",
+                paths[0].display()
+            );
+        }
+        KubeconfigFiles::read(&paths, self.kubeconfig.context.as_deref())
+    }
+
+    /// The server and the credentials.
+    ///
+    /// # Errors
+    /// The kubeconfig cannot be used.
+    pub(crate) fn read(&self) -> Result<Kubeconfig> {
+        self.files()?.resolve()
     }
 
     /// The namespace of a command: that of its option, else that of the kubeconfig's context.
     pub(crate) fn namespace(&self, option: Option<&str>) -> Option<String> {
         option
             .map(str::to_owned)
-            .or_else(|| Kubeconfig::read_namespace(&self.kubeconfig_path()))
+            .or_else(|| self.files().ok()?.namespace())
     }
 
     /// A client for the cluster's API.
@@ -52,13 +141,7 @@ impl ClusterAccess {
     /// # Errors
     /// The kubeconfig cannot be used.
     pub(crate) fn connect(&self) -> Result<RestClient> {
-        let path = self.kubeconfig_path();
-        client(&path).with_context(|| {
-            format!(
-                "cannot use {}; if no master runs on this machine, specify a kubeconfig with --kubeconfig or KUBECONFIG",
-                path.display()
-            )
-        })
+        Ok(client_with_fallback(self.read()?, &self.paths()[0])?)
     }
 
     /// A client for the first master that answers. It waits for a slow response, instead of turning
@@ -71,62 +154,39 @@ impl ClusterAccess {
         if let Err(e @ CallError::Unavailable { .. }) = raw::get(&any, "/version").await {
             return Err(e).context("no master answers");
         }
-        let mut kubeconfig = Kubeconfig::read(&self.kubeconfig_path())?;
+        let mut kubeconfig = self.read()?;
         kubeconfig.server = any.current_master();
         Ok(RestClient::new(&kubeconfig.into())?)
     }
 
     /// Whether the kubeconfig's place is the configuration directory of a node on this machine.
     pub(crate) fn is_on_node(&self) -> bool {
-        self.kubeconfig_path()
-            .with_file_name("pki")
-            .read_dir()
-            .is_ok()
+        self.paths()[0].with_file_name("pki").read_dir().is_ok()
     }
+}
+
+/// Where a kubeconfig is if no option names one.
+struct DefaultPaths {
+    /// The value of `KUBECONFIG`.
+    environment: Option<OsString>,
+    of_master: PathBuf,
+    of_user: Option<PathBuf>,
 }
 
 /// A client for the server of a kubeconfig. If the masters share a virtual IP, a client on a master
 /// falls back to that master's own address, because the virtual IP is briefly unassigned after a
 /// failure.
 pub(crate) fn client(path: &Path) -> Result<RestClient, SetupError> {
-    let mut remote = RestClientConfig::from(Kubeconfig::read(path)?);
+    client_with_fallback(Kubeconfig::read(path)?, path)
+}
+
+fn client_with_fallback(kubeconfig: Kubeconfig, path: &Path) -> Result<RestClient, SetupError> {
+    let mut remote = RestClientConfig::from(kubeconfig);
     let local = path.with_file_name(LOCAL_KUBECONFIG);
     if path.ends_with(ADMIN_KUBECONFIG) && local.exists() {
         remote.masters.push(Kubeconfig::read(&local)?.server);
     }
     RestClient::new(&remote)
-}
-
-/// The kubeconfig of a command, by precedence: `--kubeconfig`, `--config-dir`, `KUBECONFIG`, the
-/// default configuration directory.
-pub(crate) fn kubeconfig(flag: Option<&Path>, config_dir: Option<&Path>) -> PathBuf {
-    select_kubeconfig_path(flag, config_dir, std::env::var_os("KUBECONFIG"))
-}
-
-fn select_kubeconfig_path(
-    flag: Option<&Path>,
-    config_dir: Option<&Path>,
-    environment: Option<OsString>,
-) -> PathBuf {
-    if let Some(path) = flag {
-        return path.to_owned();
-    }
-    if let Some(dir) = config_dir {
-        return dir.join(ADMIN_KUBECONFIG);
-    }
-    // KUBECONFIG is a list; kubectl ignores files that do not exist.
-    let listed: Vec<PathBuf> = std::env::split_paths(&environment.unwrap_or_default())
-        .filter(|p| !p.as_os_str().is_empty())
-        .collect();
-    let existing = listed.iter().find(|p| p.exists()).or(listed.first());
-    existing.map_or_else(
-        || {
-            Layers::default()
-                .get(Config::config_dir)
-                .join(ADMIN_KUBECONFIG)
-        },
-        PathBuf::clone,
-    )
 }
 
 #[cfg(test)]
@@ -154,34 +214,50 @@ mod tests {
     }
 
     #[test]
-    fn options_precede_the_environment_and_the_default_directory() {
+    fn options_precede_the_environment_a_master_and_the_home_directory() {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            access: ClusterAccess,
+        }
         let dir = tempfile::tempdir().expect("a directory");
-        let existing = dir.path().join("config");
-        std::fs::write(&existing, "").expect("written");
-        let list = |paths: &[&Path]| Some(std::env::join_paths(paths).expect("a list"));
-        let (option, config_dir) = (Path::new("/a/kubeconfig"), Path::new("/b"));
-        let environment = || list(&[Path::new("/nowhere"), &existing]);
-        for (option, config_dir, environment, want) in [
+        for file in ["a", "b", "master", "home"] {
+            std::fs::write(dir.path().join(file), "").expect("written");
+        }
+        let in_dir = |name: &str| dir.path().join(name);
+        for (options, environment, master, home, want) in [
             (
-                Some(option),
-                Some(config_dir),
-                environment(),
-                "/a/kubeconfig",
+                "--kubeconfig /x --config-dir /y",
+                "a",
+                "master",
+                "home",
+                "/x",
             ),
-            (None, Some(config_dir), environment(), "/b/admin.kubeconfig"),
-            (None, None, environment(), existing.to_str().expect("text")),
-            (None, None, list(&[Path::new("/nowhere")]), "/nowhere"),
             (
-                None,
-                None,
-                Some(OsString::new()),
-                "/etc/kontiki/admin.kubeconfig",
+                "--config-dir /y",
+                "a",
+                "master",
+                "home",
+                "/y/admin.kubeconfig",
             ),
-            (None, None, None, "/etc/kontiki/admin.kubeconfig"),
+            ("", "missing a b", "master", "home", "a b"),
+            ("", "missing", "master", "home", "missing"),
+            ("", "", "master", "home", "master"),
+            ("--context work", "", "master", "home", "home"),
+            ("", "", "missing", "home", "home"),
+            ("", "", "missing", "no-home", "missing"),
         ] {
+            let words = std::iter::once("kontiki").chain(options.split_whitespace());
+            let line: Line = clap::Parser::parse_from(words);
+            let paths = line.access.select_paths(DefaultPaths {
+                environment: std::env::join_paths(environment.split_whitespace().map(in_dir)).ok(),
+                of_master: in_dir(master),
+                of_user: Some(in_dir(home)),
+            });
             assert_eq!(
-                select_kubeconfig_path(option, config_dir, environment),
-                Path::new(want)
+                paths,
+                Vec::from_iter(want.split(' ').map(in_dir)),
+                "{options} {environment}"
             );
         }
     }

@@ -82,9 +82,8 @@ pub(crate) fn command_line(only: Option<&Entry>) -> Command {
     let commands = entries.map(|e| with_examples((e.arguments)().name(e.name), e.examples, e.name));
     Command::new("kontiki")
         .bin_name("kontiki")
-        .about("Kubernetes on a raft: a whole cluster in one program")
+        .about("Kubernetes on a raft: a whole cluster in one binary")
         .version(*VERSION)
-        .disable_help_subcommand(true)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .after_help(EXIT_CODES)
@@ -128,6 +127,13 @@ mod tests {
                 command_line(None)
                     .try_get_matches_from(words)
                     .unwrap_or_else(|e| panic!("{line}: {e}"));
+            }
+            for option in leaf.get_arguments() {
+                assert!(
+                    option.get_long() != Some("output") && option.get_short() != Some('o')
+                        || !option.get_possible_values().is_empty(),
+                    "in {path}, -o or --output is not a format"
+                );
             }
             let shown = leaf
                 .get_arguments()

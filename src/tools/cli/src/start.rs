@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
+use kontiki_api::KUBERNETES_VERSION;
+use kontiki_base::Architecture;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_config::machine::MachineRole;
 use kontiki_config::{KubeletSettings, Layers, Settings};
@@ -295,6 +297,23 @@ impl NodeStart<'_> {
             "For kubectl:      export KUBECONFIG={}",
             kubeconfig.display()
         )?;
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        if kontiki_containerd::config::find_program("kubectl", &path).is_none() {
+            let url = format!(
+                "https://dl.k8s.io/release/{KUBERNETES_VERSION}/bin/linux/{}/kubectl",
+                Architecture::CURRENT
+            );
+            writeln!(
+                out,
+                "To get kubectl:   curl -fLO {url} && sudo install kubectl /usr/local/bin"
+            )?;
+        }
+        if !self.role.runs_pods() {
+            writeln!(
+                out,
+                "To list masters:  kubectl get machines (those without pods are not nodes)"
+            )?;
+        }
         let create = "kontiki token create --print-join-command";
         let also_worker = if self.role.runs_pods() { ",worker" } else { "" };
         writeln!(out, "To add a master:  {create} --role server{also_worker}")?;

@@ -59,7 +59,9 @@ fn a_destroyed_cluster_is_restored_from_s3_and_the_recovery_file_alone() -> Resu
     until(
         "curl -sf -X PUT --aws-sigv4 aws:amz:us-east-1:s3 -u id:secret -H x-amz-content-sha256:UNSIGNED-PAYLOAD http://192.0.2.254:8333/backups",
     )?;
-    shell("kontiki machine init --endpoint 192.0.2.1:6443 -o cluster; cp cluster/recovery.key .")?;
+    shell(
+        "kontiki machine init --endpoint 192.0.2.1:6443 --dir cluster; cp cluster/recovery.key .",
+    )?;
     let mut first = boot(1, "master.yaml", BACKUPS)?;
     node_vm::wait_for_line(&mut first.0, "starting the node", &mut print_line)?;
     let bootstrap = "kontiki machine bootstrap -f cluster/bootstrap.yaml --wait-for-masters";
@@ -74,7 +76,7 @@ fn a_destroyed_cluster_is_restored_from_s3_and_the_recovery_file_alone() -> Resu
 
     // As terraform does it: through the port of the API server, which a waiting master forwards.
     print_line(&shell(&format!(
-        "kontiki machine init --endpoint 192.0.2.2:6443 -o cluster --from-snapshot s3://backups/prod {S3}"
+        "kontiki machine init --endpoint 192.0.2.2:6443 --dir cluster --from-snapshot s3://backups/prod {S3}"
     ))?);
     let (second, mut third) = (boot(2, "master.yaml", "")?, boot(3, "master.yaml", "")?);
     print_line(&shell(&format!("{bootstrap} 2"))?);

@@ -1,8 +1,6 @@
 //! `kontiki kubeconfig`: client certificates for users, through CertificateSigningRequests.
 
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -10,8 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::by_name;
 use kontiki_api::user::MASTERS;
-use kontiki_base::files;
-use kontiki_client::{Kubeconfig, discovery};
+use kontiki_client::discovery;
 use kontiki_join::certificate;
 use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateSummary, Identity, kubeconfig};
@@ -19,9 +16,11 @@ use kontiki_schema::yaml;
 
 use super::upgrade;
 use crate::cluster_access::ClusterAccess;
+use crate::kubeconfig_files::Part;
 use crate::program::{Command, Program, block_on};
 use crate::{output, raw};
 
+const NO_CERTIFICATE: &str = "the user of this kubeconfig has no client certificate";
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The shortest lifetime that a CertificateSigningRequest can ask for.
 const TTL_SECONDS_MIN: u64 = 600;
@@ -111,10 +110,9 @@ async fn print(access: &ClusterAccess, server: Option<&str>, waits: bool) -> Res
     if waits {
         wait_until_ready(access).await?;
     }
-    let path = access.kubeconfig_path();
-    let own = Kubeconfig::read(&path)?;
-    let (identity, summary) = (own.identity.zip(own_certificate(access)?))
-        .with_context(|| format!("{} has no client certificate", path.display()))?;
+    let own = access.read()?;
+    let (identity, summary) =
+        (own.identity.zip(own_certificate(access)?)).context(NO_CERTIFICATE)?;
     let server = server.unwrap_or(&own.server);
     let text = kubeconfig::with_identity("kontiki", server, &own.ca_pem, &summary.user, &identity);
     let config: Value = serde_json::from_str(&text)?;
@@ -210,10 +208,7 @@ async fn create(args: &CreateArgs) -> Result<()> {
     } else if args.group.is_empty() {
         notes.push("It has only the rights that are bound to this user; --role binds some.".into());
     }
-    let server = args
-        .server
-        .clone()
-        .unwrap_or(Kubeconfig::read(&access.kubeconfig_path())?.server);
+    let server = args.server.clone().unwrap_or(access.read()?.server);
     let mut config: Value = serde_json::from_str(&kubeconfig::with_identity(
         "kontiki", &server, &cas, user, &identity,
     ))?;
@@ -227,7 +222,7 @@ async fn create(args: &CreateArgs) -> Result<()> {
 
 /// The certificate of the kubeconfig that a command uses, if it has one.
 pub(crate) fn own_certificate(access: &ClusterAccess) -> Result<Option<CertificateSummary>> {
-    let identity = Kubeconfig::read(&access.kubeconfig_path())?.identity;
+    let identity = access.read()?.identity;
     Ok(identity.and_then(|identity| CertificateSummary::from_pem(&identity.cert_pem)))
 }
 
@@ -236,9 +231,7 @@ pub(crate) async fn renew(
     ttl: Option<&str>,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let path = access.kubeconfig_path();
-    let own = own_certificate(access)?
-        .with_context(|| format!("{} has no client certificate", path.display()))?;
+    let own = own_certificate(access)?.context(NO_CERTIFICATE)?;
     ensure!(
         own.groups.iter().all(|group| group != MASTERS),
         "only masters issue certificates of {MASTERS}: copy /etc/kontiki/super-admin.kubeconfig from one again"
@@ -252,47 +245,26 @@ pub(crate) async fn renew(
     let ttl = ttl.map_or(same, str::to_owned);
     let issued = issue(access, &own.user, &own.groups, &ttl).await;
     let (identity, not_after, cas) = issued.context("cannot renew it; only administrators can, and other users get a new kubeconfig from `kontiki kubeconfig create`")?;
-    replace_credentials(&path, &identity, &cas)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    let files = access.files()?;
+    let path = files.path_of(Part::User)?.to_owned();
+    let key = kubeconfig::client_key(&identity.key_pem);
+    files.update(&[
+        (
+            Part::Cluster,
+            "certificate-authority-data",
+            STANDARD.encode(cas),
+        ),
+        (
+            Part::User,
+            "client-certificate-data",
+            STANDARD.encode(&identity.cert_pem),
+        ),
+        (Part::User, "client-key-data", STANDARD.encode(&*key)),
+    ])?;
     Ok(writeln!(
         out,
         "{} has a new certificate of {}, which is valid until {not_after}",
         path.display(),
         own.user
-    )?)
-}
-
-/// Changes the user and the cluster of the current context, and keeps all else.
-fn replace_credentials(path: &Path, identity: &Identity, cas: &str) -> Result<()> {
-    let path = path.canonicalize()?;
-    let mut config: Value = yaml::decode_leniently(&std::fs::read_to_string(&path)?)?;
-    let position = |config: &Value, list: &str, name: &Value| {
-        let mut entries = kontiki_api::object::list(config, &[list]).iter();
-        entries
-            .position(|entry| entry["name"] == *name)
-            .with_context(|| format!("{list} has no {name}"))
-    };
-    let context =
-        config["contexts"][position(&config, "contexts", &config["current-context"])?]["context"]
-            .clone();
-    for (part, field, pem) in [
-        ("cluster", "certificate-authority", cas),
-        ("user", "client-certificate", &identity.cert_pem),
-        (
-            "user",
-            "client-key",
-            &kubeconfig::client_key(&identity.key_pem),
-        ),
-    ] {
-        let list = format!("{part}s");
-        let index = position(&config, &list, &context[part])?;
-        let fields = kontiki_api::object::map_mut(&mut config[&list][index], &[part]);
-        fields.remove(field);
-        fields.insert(format!("{field}-data"), STANDARD.encode(pem).into());
-    }
-    Ok(files::replace(
-        &path,
-        yaml::encode(&config),
-        path.metadata()?.permissions().mode(),
     )?)
 }

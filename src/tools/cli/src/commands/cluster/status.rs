@@ -237,8 +237,7 @@ async fn check_nodes(api: &Client, out: &mut Lines) -> Result<()> {
         not_ready.extend(failed_components(node).map(|c| format!("{}: {c}", node.metadata.name)));
     }
     let pods: Vec<Pod> = api.list(known::pods(), ListParams::default()).await?;
-    let running = pods.iter().filter(|p| p.phase == PodPhase::Running).count();
-    out.push(("pods", format!("{running} running of {}", pods.len())));
+    out.push(("pods", count_pods(&pods)));
     if nodes.is_empty() {
         bail!("no node has registered yet");
     }
@@ -246,6 +245,31 @@ async fn check_nodes(api: &Client, out: &mut Lines) -> Result<()> {
         bail!("not ready: {}", not_ready.join("; "));
     }
     Ok(())
+}
+
+/// A pod whose container crashes has the phase `Running`, so readiness decides.
+fn count_pods(pods: &[Pod]) -> String {
+    let count = |phase| pods.iter().filter(|p| p.phase == phase).count();
+    let (completed, failed) = (count(PodPhase::Succeeded), count(PodPhase::Failed));
+    let active = pods.len() - completed - failed;
+    let is_ready = |p: &&Pod| p.ready && p.phase == PodPhase::Running;
+    let ready = pods.iter().filter(is_ready).count();
+    let mut text = format!("{ready} ready of {active}");
+    for (count, state) in [(completed, "completed"), (failed, "failed")] {
+        if count > 0 {
+            text = format!("{text}, {count} {state}");
+        }
+    }
+    let troubled = pods
+        .iter()
+        .find(|p| !is_ready(p) && p.phase != PodPhase::Succeeded);
+    match troubled.map(|p| &p.metadata) {
+        Some(pod) => format!(
+            "{text}; see `kontiki why pod/{} -n {}`",
+            pod.name, pod.namespace
+        ),
+        None => text,
+    }
 }
 
 /// Checks `/readyz`, and returns the time of the server.
@@ -356,6 +380,26 @@ mod tests {
     use kontiki_api::ApiError;
 
     use super::*;
+
+    #[test]
+    fn a_crashing_pod_is_not_counted_as_ready() {
+        let pod = |name: &str, phase: &str, ready: &str| -> Pod {
+            let status =
+                json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]});
+            let pod = json!({"metadata": {"name": name, "namespace": "shop"}, "spec": {}, "status": status});
+            kontiki_json::from_value(pod).expect("a pod")
+        };
+        let pods = [
+            pod("web", "Running", "True"),
+            pod("job", "Succeeded", "False"),
+            pod("db", "Running", "False"),
+        ];
+        assert_eq!(count_pods(&pods[..2]), "1 ready of 1, 1 completed");
+        assert_eq!(
+            count_pods(&pods),
+            "1 ready of 2, 1 completed; see `kontiki why pod/db -n shop`"
+        );
+    }
 
     #[test]
     fn failed_checks_are_parsed() {

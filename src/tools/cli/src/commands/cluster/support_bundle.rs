@@ -187,7 +187,13 @@ async fn collect_objects(client: &RestClient, contents: &mut Contents) -> Result
 /// Needs one master, and no quorum.
 async fn collect_cluster(client: &RestClient, contents: &mut Contents) -> Result<()> {
     let mut nodes = collect_objects(client, contents).await?;
-    match doctor::ask_machines::<BTreeMap<String, String>>(client, "files", ANSWER_BYTES_MAX).await
+    match doctor::ask_machines::<BTreeMap<String, String>>(
+        client,
+        |_| true,
+        "files",
+        ANSWER_BYTES_MAX,
+    )
+    .await
     {
         Ok(machines) => {
             for (machine, answer) in machines {

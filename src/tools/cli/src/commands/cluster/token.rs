@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::{Reason, names};
-use kontiki_client::{Kubeconfig, RestClient};
+use kontiki_client::RestClient;
 use kontiki_config::parse_duration;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::Secret;
@@ -51,6 +51,7 @@ pub(crate) enum TokenCommand {
 
 /// Options of `token create`.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("command").args(["print_join_command", "output"]).multiple(true))]
 pub(crate) struct TokenCreateArgs {
     #[command(flatten)]
     access: ClusterAccess,
@@ -68,15 +69,18 @@ pub(crate) struct TokenCreateArgs {
     #[arg(long)]
     print_join_command: bool,
     /// Prints the command for a machine in another network than the masters, which gets this name
-    #[arg(long, value_name = "NAME", requires = "print_join_command")]
+    #[arg(long, value_name = "NAME", requires = "command")]
     site: Option<String>,
+    #[command(flatten)]
+    format: OutputFormat,
 }
 
 impl Command for TokenCommand {
     const EXAMPLES: &str = "
         kontiki token create --print-join-command  # The command for a new worker
         kontiki token create --print-join-command --site home  # For one in another network
-        kontiki token list -o json  # For a script
+        kontiki token create -o json  # For a script: the token, the CA's hash and the command
+        kontiki token list  # With their expiry
         kontiki token delete abcdef  # By its id";
 
     fn run(self, _: &Program) -> Result<()> {
@@ -98,10 +102,7 @@ async fn run(command: &TokenCommand) -> Result<()> {
                 description: create.description.clone(),
             };
             let client = create.access.connect()?;
-            if !create.print_join_command {
-                return create_and_print(&client, &spec, out).await;
-            }
-            let kubeconfig = Kubeconfig::read(&create.access.kubeconfig_path())?;
+            let kubeconfig = create.access.read()?;
             let pin = kontiki_pki::ca::public_key_pin(&kubeconfig.ca_pem)
                 .context("the kubeconfig's CA is not usable")?;
             let (mut public, mut options) = (None, String::new());
@@ -115,13 +116,19 @@ async fn run(command: &TokenCommand) -> Result<()> {
                 public = Some(master_for_site(&client, site).await?);
                 options = format!("{options} --node-site {site}");
             }
+            let now = Timestamp::now();
             let token = create_token(&client, &spec).await?;
             let master = public.map_or_else(|| client.current_master(), |a| a.to_string());
-            Ok(writeln!(
-                out,
-                "{}{options}",
-                join_command(&master, spec.role, &token, &pin)
-            )?)
+            let command = join_command(&master, spec.role, &token, &pin) + &options;
+            let data = json!({
+                "token": token.text(), "role": create.role, "expires": spec.expires_at(now),
+                "server": host_of(&master), "caCertHash": pin, "joinCommand": command,
+            });
+            let text = || match create.print_join_command {
+                true => format!("{command}\n"),
+                false => format!("{}\n", token.text()),
+            };
+            create.format.print(&data, text, out)
         }
         TokenCommand::List(l) => list(&l.access.connect()?, l.format, out).await,
         TokenCommand::Delete { access, tokens } => delete(&access.connect()?, tokens, out).await,
@@ -148,6 +155,15 @@ pub struct TokenSpec {
     pub description: String,
 }
 
+impl TokenSpec {
+    /// When a token that is created now expires, in RFC 3339.
+    fn expires_at(&self, now: Timestamp) -> Option<String> {
+        let ttl = SignedDuration::try_from(self.ttl?).unwrap_or(SignedDuration::MAX);
+        let end = now.saturating_add(ttl).unwrap_or(Timestamp::MAX);
+        Some(kontiki_api::object::time_text(end))
+    }
+}
+
 /// The token's group in addition to `system:bootstrappers`. Workers use kubeadm's group.
 fn extra_group(role: JoinRole) -> &'static str {
     match role {
@@ -167,20 +183,6 @@ pub(crate) fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
         )
     })?;
     Ok((!ttl.is_zero()).then_some(ttl))
-}
-
-/// Creates a token and prints it.
-///
-/// # Errors
-/// The server refuses.
-pub(crate) async fn create_and_print(
-    rest_client: &RestClient,
-    spec: &TokenSpec,
-    out: &mut dyn Write,
-) -> Result<()> {
-    let token = create_token(rest_client, spec).await?;
-    writeln!(out, "{}", token.text())?;
-    Ok(())
 }
 
 /// The address at which machines of a site reach a master.
@@ -204,9 +206,14 @@ async fn master_for_site(rest_client: &RestClient, site: &str) -> Result<SocketA
     )
 }
 
+/// `https://HOST:PORT/` as `HOST:PORT`.
+fn host_of(master: &str) -> &str {
+    master.trim_start_matches("https://").trim_end_matches('/')
+}
+
 /// The command with which a machine joins. `pin` is the hash of the CA's public key.
 fn join_command(master: &str, role: JoinRole, token: &BootstrapToken, pin: &str) -> String {
-    let host = master.trim_start_matches("https://").trim_end_matches('/');
+    let host = host_of(master);
     let role = match role {
         JoinRole::Server => " --server",
         JoinRole::Worker => "",
@@ -278,10 +285,8 @@ pub fn token_secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) ->
     if !spec.description.is_empty() {
         data["description"] = spec.description.as_str().into();
     }
-    if let Some(ttl) = spec.ttl {
-        let ttl = SignedDuration::try_from(ttl).unwrap_or(SignedDuration::MAX);
-        let end = now.saturating_add(ttl).unwrap_or(Timestamp::MAX);
-        data["expiration"] = kontiki_api::object::time_text(end).into();
+    if let Some(end) = spec.expires_at(now) {
+        data["expiration"] = end.into();
     }
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE,

@@ -1,7 +1,6 @@
 //! `kontiki doctor`: runs the checks of this host, or lets all machines of a cluster run theirs.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,12 +10,12 @@ use kontiki_client::{RestClient, percent_encode};
 use kontiki_cluster::{ClusterConfig, Machine, cluster_configs, machines, some_of};
 use kontiki_config::flags::show;
 use kontiki_config::machine::MachineRole;
-use kontiki_config::{Config, NetworkSettings, NodeSettings, Setting};
+use kontiki_config::{NetworkSettings, NodeSettings, Setting};
 use kontiki_installation::checks::{Check, Severity, failure, host, warning};
 use kontiki_membership::MembershipRecord;
 use serde::de::DeserializeOwned;
 
-use crate::cluster_access::ClusterAccess;
+use crate::cluster_access::KubeconfigArgs;
 use crate::commands::cluster::members;
 use crate::node::{self, NodeArgs};
 use crate::program::{Command, Program, block_on};
@@ -32,12 +31,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 #[command(mut_args = show(is_shown))]
 pub(crate) struct DoctorCommand {
     /// Checks this host for a role, and no cluster [default without a kubeconfig: server,worker]
-    #[arg(long, value_name = "ROLE", value_parser = ["server", "worker", "server,worker"], num_args = 0..=1, default_missing_value = "server,worker")]
+    #[arg(long, value_name = "ROLE", value_parser = ["server", "worker", "server,worker"], num_args = 0..=1, default_missing_value = "server,worker", conflicts_with = "KubeconfigArgs")]
     host: Option<String>,
-    /// Kubeconfig to use [default: that of the environment variable KUBECONFIG, or admin.kubeconfig
-    /// in the configuration directory]
-    #[arg(long, value_name = "FILE", conflicts_with = "host")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
     #[command(flatten)]
     format: OutputFormat,
     #[command(flatten)]
@@ -98,17 +95,19 @@ async fn read_bounded(
     }
 }
 
-/// Asks each machine for a part of its diagnostics.
+/// Asks each selected machine for a part of its diagnostics.
 ///
 /// # Errors
 /// The Machines cannot be listed.
 pub(crate) async fn ask_machines<T: DeserializeOwned>(
     client: &RestClient,
+    is_selected: fn(&Machine) -> bool,
     part: &str,
     bytes_max: usize,
 ) -> Result<BTreeMap<String, Result<T>>> {
     let all = raw::list_cached::<Machine>(client, machines()).await;
-    let all = all.context("cannot list the machines")?;
+    let mut all = all.context("cannot list the machines")?;
+    all.retain(is_selected);
     let progress = output::progress(&format!("asking {} machines for their {part}", all.len()));
     let answers = futures::stream::iter(all).map(async |machine| {
         let name = percent_encode(&machine.metadata.name);
@@ -137,7 +136,7 @@ pub(crate) async fn ask_machines<T: DeserializeOwned>(
 /// The Machines cannot be listed.
 pub(crate) async fn check_cluster(client: &RestClient) -> Result<Checks> {
     let silent = |e| vec![Check::new("answer", failure(format!("{e:#}")))];
-    let answers = ask_machines(client, "checks", CHECKS_BYTES_MAX).await?;
+    let answers = ask_machines(client, |_| true, "checks", CHECKS_BYTES_MAX).await?;
     let mut checks: Checks = answers
         .into_iter()
         .map(|(name, answer)| (name, answer.unwrap_or_else(silent)))
@@ -202,12 +201,8 @@ pub(crate) fn table(checks: &Checks) -> String {
 }
 
 async fn run(args: DoctorCommand) -> Result<()> {
-    let is_named = args.kubeconfig.is_some();
-    let access = ClusterAccess {
-        config_dir: args.node.settings.get(Config::config_dir),
-        kubeconfig: args.kubeconfig,
-    };
-    let connection = if args.host.is_none() && (is_named || access.kubeconfig_path().exists()) {
+    let access = args.kubeconfig.for_node(&args.node);
+    let connection = if args.host.is_none() && access.has_kubeconfig() {
         match access.connect_to_one_master().await {
             Err(e) if !access.is_on_node() => return Err(e),
             connection => Some(connection),

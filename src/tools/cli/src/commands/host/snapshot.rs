@@ -1,6 +1,7 @@
 //! `kontiki snapshot`: takes, lists, verifies, restores and exports snapshots of the cluster's
 //! state.
 
+pub(crate) mod list;
 pub(crate) mod restore;
 
 use std::io::{self, Write};
@@ -12,9 +13,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use kontiki_backup::{BackupDestination, Upload};
-use kontiki_client::RestClient;
 use kontiki_config::flags::show;
-use kontiki_config::{ApiSettings, BackupSettings, Config, Setting};
+use kontiki_config::{ApiSettings, BackupSettings, Setting};
 use kontiki_installation::{KontikiConfig, RunDirLock, version};
 use kontiki_json::json;
 use kontiki_membership::DiskState;
@@ -26,9 +26,9 @@ use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::{self, VerifiedSnapshot, format_size, snapshot_name};
 use kontiki_snapshot::{KeysAndSettingsSection, RecoveryKeys, source};
 
-use crate::cluster_access::{self, ClusterAccess};
+use crate::cluster_access::{ClusterAccess, KubeconfigArgs};
 use crate::commands::cluster::secrets;
-use crate::node::{self, NodeArgs, NodeReportArgs};
+use crate::node::{self, NodeArgs};
 use crate::output::{self, Confirmation};
 use crate::program::{Command, Program, block_on};
 use crate::report::OutputFormat;
@@ -39,9 +39,9 @@ pub(crate) enum SnapshotCommand {
     /// Takes a snapshot, and verifies it
     #[command(mut_args = show(locates_snapshots))]
     Save(SnapshotSaveArgs),
-    /// Lists the snapshots in the destination
+    /// Lists the snapshots in this master's destination or, on another machine, those of all masters
     #[command(mut_args = show(locates_snapshots))]
-    List(NodeReportArgs),
+    List(list::SnapshotListArgs),
     /// Reads a snapshot, and verifies with its key that it is whole and unchanged
     #[command(mut_args = show(locates_snapshots))]
     Verify {
@@ -65,15 +65,12 @@ pub(crate) enum SnapshotCommand {
 pub(crate) struct SnapshotSaveArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Writes the snapshot to this file [default: a new name in the snapshot destination]
-    #[arg(long, value_name = "FILE")]
-    output: Option<PathBuf>,
-    /// Kubeconfig to use [default: that of the environment variable KUBECONFIG, or admin.kubeconfig
-    /// in the configuration directory]
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    /// The file to write [default: a new name in the snapshot destination]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
     /// Takes the snapshot from the disk of this master, which must be stopped
-    #[arg(long, conflicts_with = "kubeconfig")]
+    #[arg(long, conflicts_with = "KubeconfigArgs")]
     offline: bool,
 }
 
@@ -155,7 +152,8 @@ fn is_used_by_restore(setting: &Setting) -> bool {
 
 impl Command for SnapshotCommand {
     const EXAMPLES: &str = "
-        kontiki snapshot save --output cluster.snapshot  # Into a file
+        kontiki snapshot save cluster.snapshot  # Into a file
+        kontiki snapshot list --context production  # Those of a cluster's masters
         kontiki snapshot list --backups-destination s3://backups/cluster  # Those in a bucket
         kontiki snapshot verify cluster.snapshot --recovery-file recovery.key  # On any machine
         kontiki snapshot restore s3://backups/cluster --recovery-file recovery.key  # The newest one, on a new machine
@@ -169,14 +167,8 @@ impl Command for SnapshotCommand {
 
 async fn run(command: SnapshotCommand) -> Result<()> {
     match command {
-        SnapshotCommand::Save(save) => {
-            let config_dir = save.node.settings.get(Config::config_dir);
-            let kubeconfig =
-                cluster_access::kubeconfig(save.kubeconfig.as_deref(), config_dir.as_deref());
-            let config = save.node.config().await?;
-            self::save(&save, &kubeconfig, &config).await
-        }
-        SnapshotCommand::List(list) => self::list(&list.node.config().await?, list.format).await,
+        SnapshotCommand::Save(save) => self::save(&save, &save.node.config().await?).await,
+        SnapshotCommand::List(args) => list::list(&args).await,
         SnapshotCommand::Verify { source, format } => {
             let config = source.node().config().await?;
             verify(&source, &config, format).await
@@ -210,23 +202,26 @@ type Chunks = BoxStream<'static, io::Result<Bytes>>;
 ///
 /// # Errors
 /// The snapshot cannot be taken or written; no partial snapshot remains.
-async fn save(args: &SnapshotSaveArgs, kubeconfig: &Path, config: &KontikiConfig) -> Result<()> {
-    let destination = match args.output {
+async fn save(args: &SnapshotSaveArgs, config: &KontikiConfig) -> Result<()> {
+    let destination = match args.file {
         Some(_) => config.snapshots().open_destination()?,
-        None => open_destination(config, "name a file with --output")?,
+        None => open_destination(
+            config,
+            "name a file, as in `kontiki snapshot save cluster.snapshot`",
+        )?,
     };
     let started_at = Instant::now();
     let (header, chunks) = if args.offline {
         snapshot_from_disk(config).await?
     } else {
-        snapshot_from_api(kubeconfig).await?
+        snapshot_from_api(&args.kubeconfig.for_node(&args.node)).await?
     };
     let name = snapshot_name(&header);
-    let location = args.output.as_ref().map_or_else(
+    let location = args.file.as_ref().map_or_else(
         || format!("{destination}/{name}"),
         |f| f.display().to_string(),
     );
-    let upload = match &args.output {
+    let upload = match &args.file {
         Some(file) => Upload::to_file(file).await?,
         None => destination.begin_upload(&name).await?,
     };
@@ -238,7 +233,7 @@ async fn save(args: &SnapshotSaveArgs, kubeconfig: &Path, config: &KontikiConfig
     .await?;
     drop(progress);
     // The snapshot is read back and verified before success is reported.
-    let chunks = match &args.output {
+    let chunks = match &args.file {
         Some(file) => SnapshotLocation::of_file(file)?.read().await?,
         None => destination.read(&name.to_string()).await?,
     };
@@ -294,11 +289,12 @@ async fn find_snapshot(
 }
 
 /// A snapshot of the running cluster through its API.
-async fn snapshot_from_api(kubeconfig: &Path) -> Result<(BackupHeader, Chunks)> {
+async fn snapshot_from_api(access: &ClusterAccess) -> Result<(BackupHeader, Chunks)> {
     let hint =
         "if this cluster does not run, --offline takes a snapshot from the disk of this master";
-    let remote = RestClient::from_kubeconfig(kubeconfig)
-        .with_context(|| format!("cannot use {}; {hint}", kubeconfig.display()))?;
+    let remote = access
+        .connect()
+        .map_err(|e| anyhow::anyhow!("{e:#}; {hint}"))?;
     let mut chunks = remote
         .get_stream(kontiki_endpoints::SNAPSHOT_PATH)
         .await
@@ -344,32 +340,6 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
         header.context("the disk could not be read; see the log")?,
         snapshot.chunks.boxed(),
     ))
-}
-
-/// `kontiki snapshot list`.
-///
-/// # Errors
-/// The destination cannot be read.
-async fn list(config: &KontikiConfig, format: OutputFormat) -> Result<()> {
-    let remedy = "name a directory or bucket with --backups-destination";
-    let destination = open_destination(config, remedy)?;
-    let entries = destination.list().await?;
-    let now = jiff::Timestamp::now();
-    let data = entries.iter().map(|e| json!({"name": e.name.to_string(), "bytes": e.bytes, "time": e.name.time, "revision": e.name.revision}));
-    let rows = entries.iter().map(|e| {
-        let age = format_age(now.as_second() - e.name.time.as_second());
-        [
-            e.name.to_string(),
-            format_size(e.bytes),
-            age,
-            e.name.revision.to_string(),
-        ]
-    });
-    let text = || match entries.is_empty() {
-        true => format!("there are no snapshots in {destination}\n"),
-        false => crate::report::render_table(["NAME", "SIZE", "AGE", "REVISION"], rows),
-    };
-    format.print(&Vec::from_iter(data), text, &mut output::stdout())
 }
 
 /// `kontiki snapshot verify`.
@@ -468,39 +438,4 @@ async fn export(args: SnapshotExportArgs, config: &KontikiConfig) -> Result<()> 
         exported.unreadable.join(", ")
     );
     Ok(())
-}
-
-/// Formats an age as kubectl does.
-fn format_age(seconds: i64) -> String {
-    match seconds {
-        s if s < 120 => format!("{}s", s.max(0)),
-        s if s < 120 * 60 => format!("{}m", s / 60),
-        s if s < 48 * 3600 => format!("{}h", s / 3600),
-        s => format!("{}d", s / 86_400),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_and_ages_are_formatted() {
-        assert_eq!(
-            (
-                format_size(1023).as_str(),
-                format_size(1536).as_str(),
-                format_size(3 << 30).as_str()
-            ),
-            ("1023 B", "1.5 KiB", "3.0 GiB")
-        );
-        assert_eq!(
-            (
-                format_age(-5).as_str(),
-                format_age(119).as_str(),
-                format_age(7200).as_str()
-            ),
-            ("0s", "119s", "2h")
-        );
-    }
 }

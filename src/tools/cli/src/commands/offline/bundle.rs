@@ -44,8 +44,8 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DIR")]
     release: PathBuf,
     /// The file to write
-    #[arg(long, short, value_name = "FILE", default_value = "kontiki-bundle.tar")]
-    output: PathBuf,
+    #[arg(long, value_name = "FILE", default_value = "kontiki-bundle.tar")]
+    file: PathBuf,
     /// Archives of images, as for `kontiki image push`
     #[arg(value_name = "IMAGE-ARCHIVE")]
     images: Vec<PathBuf>,
@@ -117,7 +117,7 @@ fn create(args: &CreateArgs) -> Result<String> {
         );
         files.push((path.clone(), Path::new("images").join(name)));
     }
-    let output = std::path::absolute(&args.output)?;
+    let output = std::path::absolute(&args.file)?;
     let unwritable = || format!("cannot write {}", output.display());
     let file = tempfile::NamedTempFile::new_in(output.parent().unwrap_or(&output))
         .with_context(unwritable)?;
@@ -173,7 +173,7 @@ Fkhj5qHliVPef9Hr62E3mmx50V94nVBGidQJPMTByT5C4oE1PFnLwj5jbabVhSGQBFSSu0H8yKY9yWy2
         };
         let args = CreateArgs {
             release: dir.path().into(),
-            output: dir.path().join("bundle.tar"),
+            file: dir.path().join("bundle.tar"),
             images: Vec::new(),
         };
         let refusal = || format!("{:#}", create(&args).expect_err("refused"));
@@ -195,7 +195,7 @@ Fkhj5qHliVPef9Hr62E3mmx50V94nVBGidQJPMTByT5C4oE1PFnLwj5jbabVhSGQBFSSu0H8yKY9yWy2
         fs::rename(&dir, top.path().join("amd64")).expect("moved");
         let args = CreateArgs {
             release: top.path().into(),
-            output: top.path().join("bundle.tar"),
+            file: top.path().join("bundle.tar"),
             images: Vec::new(),
         };
         let text = create(&args).expect("packed");
@@ -219,7 +219,7 @@ Fkhj5qHliVPef9Hr62E3mmx50V94nVBGidQJPMTByT5C4oE1PFnLwj5jbabVhSGQBFSSu0H8yKY9yWy2
         );
         let mut args = CreateArgs {
             release: dir.path().into(),
-            output: path("bundle.tar"),
+            file: path("bundle.tar"),
             images: vec![path("kontiki.deb")],
         };
         let refusal = |args: &CreateArgs| format!("{:#}", create(args).expect_err("refused"));
@@ -230,14 +230,14 @@ Fkhj5qHliVPef9Hr62E3mmx50V94nVBGidQJPMTByT5C4oE1PFnLwj5jbabVhSGQBFSSu0H8yKY9yWy2
         assert!(refusal(&args).contains(SIGNATURE_FILE));
         write(SIGNATURE_FILE, SIGNATURE);
         assert!(refusal(&args).starts_with("cannot read"), "it is no image");
-        assert!(!args.output.exists());
+        assert!(!args.file.exists());
         args.images.clear();
         assert!(
             create(&args)
                 .expect("packed")
                 .contains("without kontiki.iso")
         );
-        let mut archive = tar::Archive::new(File::open(&args.output).expect("there"));
+        let mut archive = tar::Archive::new(File::open(&args.file).expect("there"));
         let last = archive
             .entries()
             .expect("an archive")

@@ -27,7 +27,7 @@ fn print(format: OutputFormat) -> Result<()> {
     let build = version::build();
     let (commit, state, date) = (build.commit, build.tree_state, build.date);
     let data = kontiki_json::json!({
-        "version": *VERSION, "platform": format!("linux/{}", std::env::consts::ARCH),
+        "version": *VERSION, "platform": format!("linux/{}", kontiki_base::Architecture::CURRENT),
         "gitCommit": commit, "gitTreeState": state, "buildDate": date,
     });
     let text = || {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_client::{Kubeconfig, RestClient};
+use kontiki_client::RestClient;
 use kontiki_os::api::{ClientError, MachineClient};
 use kontiki_pki::files::{self, ReadableBy};
 use kontiki_reconcile::CallError;
@@ -17,6 +17,7 @@ use super::init::{BOOTSTRAP_FILE, snapshot_beside};
 use super::restore::{PreparedRestore, SnapshotAccess, renew_tokens};
 use super::wait::{MACHINES_TIMEOUT, POLL_INTERVAL, wait_for_machines};
 use crate::cluster_access::ClusterAccess;
+use crate::kubeconfig_files::Part;
 use crate::output::WaitNotice;
 
 /// How long the first master may take until its API server answers.
@@ -94,17 +95,12 @@ async fn create_cluster(
             args.filename.display()
         )
     })?;
-    let path = args.access.kubeconfig_path();
-    let mut kubeconfig = Kubeconfig::read(&path)?;
-    let identity = super::remote::client_identity(&kubeconfig, &path)?;
+    let mut kubeconfig = args.access.read()?;
+    let identity = super::remote::client_identity(&kubeconfig)?;
     if let Some(server) = &args.server {
-        let old = std::mem::replace(&mut kubeconfig.server, format!("https://{server}"));
-        let text = files::read(&path)?.unwrap_or_default();
-        files::write(
-            &path,
-            &text.replacen(&old, &kubeconfig.server, 1),
-            ReadableBy::Owner,
-        )?;
+        kubeconfig.server = format!("https://{server}");
+        let change = (Part::Cluster, "server", kubeconfig.server.clone());
+        args.access.files()?.update(&[change])?;
     }
     let remote = RestClient::new(&kubeconfig.clone().into())?;
     let dir = args.filename.parent().unwrap_or(Path::new("."));

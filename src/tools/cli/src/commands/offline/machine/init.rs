@@ -39,8 +39,8 @@ pub(crate) struct MachineInit {
     #[arg(long, conflicts_with = "endpoint")]
     terraform: bool,
     /// The directory to write to; existing files are not overwritten
-    #[arg(long, short, value_name = "DIR", default_value = ".")]
-    output: PathBuf,
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
     /// Writes the configs for new machines of this snapshot's cluster, on which `kontiki machine
     /// bootstrap` restores it. A directory or s3://BUCKET/PREFIX stands for its newest whole
     /// snapshot
@@ -166,9 +166,9 @@ pub(super) async fn run(args: &MachineInit) -> Result<String> {
     };
     let found = args.access.find(snapshot, Path::new(".")).await?;
     // The snapshot comes first, so that no crash leaves configs that bootstrap an empty cluster.
-    let file = snapshot_beside(&args.output.join(BOOTSTRAP_FILE));
-    refuse_existing(&args.output.join(BOOTSTRAP_FILE))?;
-    std::fs::create_dir_all(&args.output)?;
+    let file = snapshot_beside(&args.dir.join(BOOTSTRAP_FILE));
+    refuse_existing(&args.dir.join(BOOTSTRAP_FILE))?;
+    std::fs::create_dir_all(&args.dir)?;
     let upload = Upload::to_file(&file).await?;
     transfer::copy(found.location.read().await?, upload, drop).await?;
     let mut out = write_files(args, Some(&found))?;
@@ -179,7 +179,7 @@ pub(super) async fn run(args: &MachineInit) -> Result<String> {
         transfer::snapshot_name(&found.verified.summary.header).time
     )?;
     if !args.pods_on_masters && !args.terraform {
-        out += "These masters run no pods. If the former ones did, repeat this with --pods-on-masters and another --output.\n";
+        out += "These masters run no pods. If the former ones did, repeat this with --pods-on-masters and another --dir.\n";
     }
     Ok(out)
 }
@@ -187,7 +187,7 @@ pub(super) async fn run(args: &MachineInit) -> Result<String> {
 fn refuse_existing(file: &Path) -> Result<()> {
     if file.exists() {
         bail!(
-            "{} already exists; a cluster may depend on it, so choose another directory with --output",
+            "{} already exists; a cluster may depend on it, so choose another directory with --dir",
             file.display()
         );
     }
@@ -200,7 +200,7 @@ fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<S
         let ca = Ca::from_pem(&keys.ca_cert_pem, &keys.ca_key_pem)?;
         (ca, found.keys.file_text())
     } else {
-        refuse_existing(&snapshot_beside(&args.output.join(BOOTSTRAP_FILE)))?;
+        refuse_existing(&snapshot_beside(&args.dir.join(BOOTSTRAP_FILE)))?;
         // The argument is the common name of the CA.
         let ca = Ca::create("kubernetes")?;
         let key = EncryptionKey::first_recovery_key(ca.key_pem())?;
@@ -248,7 +248,7 @@ fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<S
         ),
     ]);
     for (name, _, text) in &outputs {
-        let path = args.output.join(name);
+        let path = args.dir.join(name);
         // The recovery file may be the one that has opened the snapshot.
         if files::read(&path)?.as_ref() != Some(text) {
             refuse_existing(&path)?;
@@ -256,7 +256,7 @@ fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<S
     }
     let mut out = String::new();
     for (name, purpose, text) in outputs {
-        let path = args.output.join(name);
+        let path = args.dir.join(name);
         files::write(&path, &text, ReadableBy::Owner)?;
         writeln!(out, "{}: {purpose}", path.display())?;
     }
@@ -277,7 +277,7 @@ pub(super) mod tests {
             endpoint,
             pods_on_masters: true,
             terraform,
-            output: dir.to_owned(),
+            dir: dir.to_owned(),
             from_snapshot: None,
             access: SnapshotAccess::default(),
         };

@@ -1,7 +1,7 @@
 //! The subcommands of `kontiki machine` that call the machine API of remote machines.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -239,9 +239,8 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
     let (ca_pem, identity) = if let Some(code) = maintenance_code {
         code.credentials(EMERGENCY_GROUP)?
     } else {
-        let path = machines.access.kubeconfig_path();
-        let kubeconfig = Kubeconfig::read(&path)?;
-        let identity = client_identity(&kubeconfig, &path)?;
+        let kubeconfig = machines.access.read()?;
+        let identity = client_identity(&kubeconfig)?;
         (kubeconfig.ca_pem, identity)
     };
     let mut failed = Vec::new();
@@ -267,13 +266,10 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
 ///
 /// # Errors
 /// The kubeconfig has no client certificate.
-pub(super) fn client_identity(kubeconfig: &Kubeconfig, path: &Path) -> Result<Identity> {
-    kubeconfig.identity.clone().with_context(|| {
-        format!(
-            "{} has no client certificate, which machines require",
-            path.display()
-        )
-    })
+pub(super) fn client_identity(kubeconfig: &Kubeconfig) -> Result<Identity> {
+    let identity = kubeconfig.identity.clone();
+    identity
+        .context("the user of this kubeconfig has no client certificate, which machines require")
 }
 
 async fn run_on(
@@ -377,7 +373,7 @@ async fn run_on(
             if !r.confirmation.yes && machine.status().await?.role.contains("master") {
                 r.confirmation.ask(
                     "a reset deletes this master's store, its keys and its snapshots. Save a snapshot first with \
-                     `kontiki snapshot save --output FILE`, and run `kontiki members remove` if there are others",
+                     `kontiki snapshot save FILE`, and run `kontiki members remove` if there are others",
                 )?;
             }
             machine.start_action(MachineAction::Reset).await?;
