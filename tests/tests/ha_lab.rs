@@ -242,6 +242,29 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
 }
 
 #[test]
+fn the_leader_is_removed_through_the_virtual_ip_that_it_holds() -> Result<()> {
+    const ADDRESS: &str = "192.0.2.100";
+    let lab = TestLab::start_with_masters(3, &["--api-virtual-ip", ADDRESS])?;
+    let leader = wait::until("the leader has the virtual IP", ELECTION_DEADLINE, || {
+        let leader = lab.leader()?;
+        ensure!(masters_with_address(&lab, ADDRESS)? == [leader.as_str()]);
+        Ok(leader)
+    })?;
+    let client = if leader == "master-1" {
+        "master-2"
+    } else {
+        "master-1"
+    };
+    let remove = [
+        client, "--", "kontiki", "members", "remove", "--yes", &leader,
+    ];
+    let output = lab.run_subcommand("exec", &remove)?;
+    ensure!(output.contains("is no longer a member"), "{output}");
+    ensure!(lab.node(&leader)?.vote == "removed");
+    Ok(())
+}
+
+#[test]
 fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--disk-size", "512"])?;
     let write = |name: &str| {

@@ -1,12 +1,14 @@
 //! `kontiki members`: lists the masters with their Raft state, and removes one.
 
 use std::io::Write;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_api::Reason;
 use kontiki_client::{RestClient, percent_encode};
 use kontiki_reconcile::CallError;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster_access::ClusterAccess;
 use crate::endpoint;
@@ -16,6 +18,9 @@ use crate::report::{OutputFormat, ProblemFound};
 
 /// The endpoint for the members of the Raft cluster.
 const PATH: &str = "/kontiki/v1/members";
+/// How long the members are watched after a removal whose response was lost.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Lists the masters of the cluster, or removes one
 #[derive(Debug, clap::Parser)]
@@ -123,10 +128,27 @@ pub(crate) async fn summarize(client: &RestClient) -> Result<MembersSummary> {
 /// # Errors
 /// The masters cannot be listed.
 pub async fn peer_address(client: &RestClient, name: &str) -> Result<Option<String>> {
+    Ok(find(client, name).await?.map(|m| m.address))
+}
+
+/// The member with this name or id.
+async fn find(client: &RestClient, member: &str) -> Result<Option<MemberView>> {
     let response = crate::raw::get(client, PATH).await?;
     let list: MemberList = serde_json::from_slice(&response.body)?;
-    let found = list.members.into_iter().find(|m| m.name == name);
-    Ok(found.map(|m| m.address))
+    let mut members = list.members.into_iter();
+    Ok(members.find(|m| m.name == member || m.id == member))
+}
+
+/// Whether the member with this id is gone within [`REMOVAL_TIMEOUT`].
+async fn is_gone(client: &RestClient, id: &str) -> bool {
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    while Instant::now() < deadline {
+        if matches!(find(client, id).await, Ok(None)) {
+            return true;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    false
 }
 
 /// A master, as the endpoint returns it.
@@ -171,8 +193,15 @@ pub(crate) async fn remove(client: &RestClient, member: &str, out: &mut dyn Writ
     }
     let path = format!("{PATH}/{}", percent_encode(member));
     let failure = format!("removing {member}");
-    let body = endpoint::request(client, http::Method::DELETE, &path, failure).await?;
-    let Removed { removed: m } = serde_json::from_slice(&body)?;
+    let before = find(client, member).await.ok().flatten();
+    let m = match endpoint::request(client, http::Method::DELETE, &path, failure).await {
+        Ok(body) => serde_json::from_slice::<Removed>(&body)?.removed,
+        // A leader that is removed gives up the virtual IP, which resets this connection.
+        Err(error) => match (before, error.downcast_ref()) {
+            (Some(m), Some(CallError::Unavailable { .. })) if is_gone(client, &m.id).await => m,
+            _ => return Err(error),
+        },
+    };
     writeln!(
         out,
         "{} ({}) at {} is no longer a member",
