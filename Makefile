@@ -72,7 +72,7 @@ build-image-tool: release
 test: preflight-test build-programs ## Runs the tests that need neither a virtual machine nor a release build, and boots the node image once
 	@cargo xtask test
 
-test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,host,kernel,lifecycle,image,arm64,container,package,terraform] [RESUME=1]
+test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,host,pages,kernel,lifecycle,image,arm64,container,package,terraform] [RESUME=1]
 	@cargo xtask test-all '$(ONLY)' $(if $(filter-out 0,$(RESUME)),--resume)
 
 # Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.
@@ -117,7 +117,7 @@ faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED
 conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended|image|gateway] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
 	$(if $(filter image,$(SET)),$(MAKE) build-image-tool)
 	cargo build --locked -p kontiki-tests --bin conformance
-	KONTIKI_BIN=$(if $(filter image,$(SET)),$(RELEASE_BIN),$(BIN)) $(DEBUG_DIR)/conformance --e2e "$(E2E)" --document docs/conformance.md $(call option,--images,$(IMAGES)) \
+	KONTIKI_BIN=$(if $(filter image,$(SET)),$(RELEASE_BIN),$(BIN)) $(DEBUG_DIR)/conformance --e2e "$(E2E)" --document docs/$(if $(filter extended image,$(SET)),internals/extended-specs,conformance).md $(call option,--images,$(IMAGES)) \
 	  $(call option,--masters,$(MASTERS)) $(call option,--only,$(ONLY)) $(call option,--set,$(SET)) $(call option,--skip,$(SKIP)) $(call option,--jobs,$(JOBS)) \
 	  $(call option,--resume,$(RESUME)) $(call option,--manifests,$(MANIFESTS))
 

@@ -12,5 +12,6 @@ mod kubelet;
 mod kubelet_server;
 mod network;
 mod operator;
+mod pages;
 mod settings;
 mod whole_node;

@@ -1,4 +1,4 @@
-# The ports of the machines and who needs access, as in docs/operate/node.md. `machines` includes masters.
+# The ports of the machines and who needs access, as in docs/install/requirements.md. `machines` includes masters.
 
 variable "clients" {
   description = "Address ranges from which the machines get connections to the API, the machine API, Ingresses and node ports"

@@ -72,7 +72,7 @@ pub(super) fn run_conditions(masters: usize, cores: usize) -> String {
         "with {} and {} on {}",
         count_with_noun(masters, "master"),
         count_with_noun(WORKERS.len(), "worker"),
-        count_with_noun(cores, "processor core"),
+        count_with_noun(cores, "CPU core"),
     )
 }
 
@@ -208,7 +208,7 @@ mod tests {
             "a\n<!-- conformance -->\nold\n<!-- end -->\nb\n<!-- extended -->\nc\n<!-- end -->\n";
         let page = update(old, &results).unwrap();
         for expected in [
-            "a\n<!-- conformance -->\n\nKubernetes v1.36.2, in one run of 2 min with 3 masters and 2 workers on 1 processor core:",
+            "a\n<!-- conformance -->\n\nKubernetes v1.36.2, in one run of 2 min with 3 masters and 2 workers on 1 CPU core:",
             "| auth | 2 | 1 | 1 | 0 |\n| node | 2 | 1 | 0 | 1 |\n| all | 4 | 2 | 1 | 1 |",
             "**Not run: 2 further specs of the set** (`SKIP='CSI'`)",
             "**Not explained.** (1 failure)\n\n- Pods \\[Serial\\] should end\n\n<!-- end -->\nb\n<!-- extended -->\nc\n",

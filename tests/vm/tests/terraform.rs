@@ -215,11 +215,11 @@ fn the_firewalls_open_the_ports_that_the_documentation_names() -> Result<()> {
     let open: BTreeSet<&str> = rules
         .filter_map(|(_, rule)| rule["ports"].as_str())
         .collect();
-    let page = std::fs::read_to_string(xtask::repository().join("docs/operate/node.md"))?;
-    // Ports on loopback and on Service addresses need no firewall rule.
+    let page = std::fs::read_to_string(xtask::repository().join("docs/install/requirements.md"))?;
+    // Ports on loopback need no firewall rule.
     let documented: BTreeSet<&str> = page
         .lines()
-        .filter(|l| !l.contains("loopback") && !l.contains("10.96.0.10 only"))
+        .filter(|l| !l.contains("loopback"))
         .filter_map(|l| l.strip_prefix("| ")?.split([' ', '/']).next())
         .filter(|p| p.starts_with(|c: char| c.is_ascii_digit()))
         .collect();

@@ -11,9 +11,10 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 9] = [
+const PARTS: [&str; 10] = [
     "doc",
     "host",
+    "pages",
     "kernel",
     "lifecycle",
     "image",
@@ -123,7 +124,7 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
         return outcome;
     }
     let binary = match part {
-        "host" | "kernel" => None,
+        "host" | "pages" | "kernel" => None,
         "arm64" => {
             let emulator = "qemu-system-aarch64:qemu-system-arm aavmf:qemu-efi-aarch64";
             command("tests/scripts/setup", "").arg(emulator).run()?;

@@ -38,6 +38,15 @@ impl Lab {
         self.dir.kubeconfig()
     }
 
+    /// The cgroup below which the lab's pods run, and which [`down`](crate::down) removes.
+    ///
+    /// # Errors
+    /// The lab was removed.
+    pub fn cgroup_root(&self) -> Result<String, Error> {
+        let config = self.dir.config()?.ok_or_else(|| self.not_running())?;
+        Ok(config.cgroup_root())
+    }
+
     /// The state of all nodes.
     ///
     /// # Errors

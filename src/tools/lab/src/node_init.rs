@@ -13,6 +13,7 @@ use ipnet::IpNet;
 use kontiki_base::{DualStack, IpFamily};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::mount::{MountFlags, mount, mount_bind};
+use rustix::process::WaitOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::MOUNT_POINT;
@@ -22,7 +23,10 @@ use crate::{Error, clock, damage};
 
 /// The name that the program is started with. No other process in a node has this name.
 pub(crate) const PROGRAM_NAME: &str = "kontiki";
+/// While a node has this file, its program is not started again, as for a restore of its store.
+pub const HOLD_FILE: &str = "/run/hold";
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Mounting is retried because the kernel may still be releasing the loop device of the previous
 /// run.
 const MOUNT_ATTEMPTS_MAX: u32 = 50;
@@ -102,6 +106,10 @@ pub fn run_node() -> Result<(), Error> {
         };
         run_program_once(args).map_err(step("run the program"))?;
         std::thread::park_timeout(RESTART_DELAY);
+        while Path::new(HOLD_FILE).exists() {
+            while let Ok(Some(_orphan)) = rustix::process::wait(WaitOptions::NOHANG) {}
+            std::thread::park_timeout(HOLD_POLL_INTERVAL);
+        }
     }
 }
 
@@ -252,7 +260,7 @@ fn configure_links(spec: &LabNodeSpec) -> Result<(), Error> {
 fn reap_orphans_forever() -> std::io::Result<()> {
     use rustix::io::Errno;
     loop {
-        match rustix::process::wait(rustix::process::WaitOptions::empty()) {
+        match rustix::process::wait(WaitOptions::empty()) {
             Ok(_) | Err(Errno::INTR) => {}
             // `kontiki lab exec` can still start processes.
             Err(Errno::CHILD) => std::thread::park_timeout(RESTART_DELAY),
@@ -274,7 +282,7 @@ fn run_program_once(args: &[String]) -> std::io::Result<()> {
         .spawn()?;
     let pid = i32::try_from(child.id()).ok();
     loop {
-        match rustix::process::wait(rustix::process::WaitOptions::empty()) {
+        match rustix::process::wait(WaitOptions::empty()) {
             Ok(Some((ended, status))) if Some(ended.as_raw_nonzero().get()) == pid => {
                 let cause = status.exit_status().map_or_else(
                     || format!("signal {}", status.terminating_signal().unwrap_or(0)),
@@ -282,7 +290,7 @@ fn run_program_once(args: &[String]) -> std::io::Result<()> {
                 );
                 return writeln!(
                     std::io::stderr(),
-                    "kontiki lab: the program ended with {cause}; restarting it"
+                    "kontiki lab: the process ended with {cause}; restarting it"
                 );
             }
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
