@@ -1,74 +1,72 @@
-// Scale, restart, roll back, cordon, drain and delete. Each asks first, and does what kubectl does.
+// Scale, restart, cordon, drain and delete, for one object or for many. Each says what it affects
+// first, and does what kubectl does.
 
-import { useEffect, useRef, useState } from "preact/hooks";
-import { ApiError, call, patch, sleep, withQuery, type KubeObject } from "./api";
-import { Dialog, Problem } from "./parts";
-import { apiPath, byId, may, selectorText, type Resource } from "./resources";
-import { navigate } from "./router";
+import { useEffect, useState } from "preact/hooks";
+import { ApiError, call, ignoring, patch, post, sleep, type KubeObject } from "./api";
+import { Confirm, Field, type Confirmed } from "./forms";
+import { hasEnded, qualifiedName } from "./objects";
+import { counted } from "./parts";
+import { apiPath, byId, list, may, ROLLED_OUT, selectorText, WORKLOADS, type Resource } from "./resources";
 
-const REVISION = "deployment.kubernetes.io/revision";
 const DRAIN_INTERVAL_MS = 2000;
+const MACHINES = "machines.kontiki.dev";
+/** The consequences are looked up for so many objects, and name so many others. */
+const IMPACTS_MAX = 20;
+const NAMES_MAX = 8;
+/** What the deletion of a namespace counts. */
+const CONTENTS = [...ROLLED_OUT, "cronjobs.batch", "pods", "services", "persistentvolumeclaims", "configmaps", "secrets"];
 
-interface Run {
-  replicas: number;
-  report: (progress: string) => void;
-  /** Set when the dialog is closed. */
-  signal: AbortSignal;
-}
-
+/** The objects of an action may be rows of a table, which have only their metadata. */
 interface Action {
   title: string;
   effect: string;
-  run: (run: Run) => Promise<unknown>;
+  isDanger?: boolean;
+  /** What else it affects. */
+  impact?: (object: KubeObject) => Promise<string>;
+  /** Runs for all objects before `run` does for any. */
+  prepare?: (object: KubeObject) => Promise<unknown>;
+  run: (object: KubeObject, confirmed: Confirmed) => Promise<unknown>;
 }
 
-async function rollBack(path: string, deployment: KubeObject) {
-  const { metadata, spec } = deployment;
-  const sets: KubeObject[] = (
-    await call(withQuery(apiPath(byId("replicasets.apps")!, metadata.namespace), { labelSelector: selectorText(spec.selector) }))
-  ).items;
-  const revision = (set: KubeObject) => Number(set.metadata.annotations?.[REVISION]);
-  const [, previous] = sets
-    .filter((set) => set.metadata.ownerReferences?.some((o) => o.uid === metadata.uid))
-    .sort((a, b) => revision(b) - revision(a));
-  if (spec.paused) throw new Error("Its rollout is paused.");
-  if (!previous) throw new Error("It has no earlier revision.");
-  delete previous.spec.template.metadata.labels["pod-template-hash"];
-  await patch(path, [{ op: "replace", path: "/spec/template", value: previous.spec.template }], "json");
+function names(objects: KubeObject[]): string {
+  const more = objects.length - NAMES_MAX;
+  return objects.slice(0, NAMES_MAX).map(qualifiedName).join(", ") + (more > 0 ? ` and ${more} more` : "");
 }
 
-async function drain(path: string, node: string, { report, signal }: Run) {
-  const pods = byId("pods")!;
+const hasController = ({ metadata }: KubeObject) => !!metadata.ownerReferences?.some((o) => o.controller);
+
+/** The pods that a drain evicts. */
+async function evictable(node: string): Promise<KubeObject[]> {
   const staysOnNode = ({ metadata }: KubeObject) =>
     metadata.ownerReferences?.some((o) => o.kind === "DaemonSet") || metadata.annotations?.["kubernetes.io/config.mirror"];
-  await patch(path, { spec: { unschedulable: true } });
+  return (await list("pods", "", { fieldSelector: `spec.nodeName=${node}` })).filter((pod) => !staysOnNode(pod));
+}
+
+async function podsOnNode({ metadata }: KubeObject, verb: string): Promise<string> {
+  const pods = await evictable(metadata.name);
+  return pods.length ? `${verb} ${counted(pods.length, "pod")}: ${names(pods)}` : "has no pods that would move";
+}
+
+async function drain(path: string, node: string, { report, signal }: Confirmed) {
   for (;;) {
     if (!(await call(path, { signal })).spec.unschedulable) throw new Error("The node was uncordoned.");
-    const all: KubeObject[] = (await call(withQuery(apiPath(pods), { fieldSelector: `spec.nodeName=${node}` }), { signal })).items;
-    const left = all.filter((pod) => !staysOnNode(pod));
+    const left = await evictable(node);
     if (!left.length) return;
-    const unmanaged = left.filter(
-      (pod) =>
-        !pod.metadata.ownerReferences?.some((o) => o.controller) &&
-        !pod.metadata.deletionTimestamp &&
-        !/Succeeded|Failed/.test(pod.status.phase),
-    );
-    if (unmanaged.length) {
-      throw new Error(
-        `The node is cordoned. No controller would replace these pods, so delete them yourself: ${unmanaged.map((p) => `${p.metadata.namespace}/${p.metadata.name}`).join(", ")}`,
-      );
-    }
+    const running = left.filter((pod) => !pod.metadata.deletionTimestamp);
+    const unmanaged = running.filter((pod) => !hasController(pod) && !hasEnded(pod));
+    if (unmanaged.length)
+      throw new Error(`The node is cordoned. No controller would replace these pods, so delete them yourself: ${names(unmanaged)}`);
     let obstacle = "";
-    for (const {
-      metadata: { namespace, name },
-    } of left.filter((pod) => !pod.metadata.deletionTimestamp)) {
-      const body = { apiVersion: "policy/v1", kind: "Eviction", metadata: { namespace, name } };
-      await call(`${apiPath(pods, namespace, name)}/eviction`, { method: "POST", body, signal }).catch((error) => {
-        if (!(error instanceof ApiError && [404, 429].includes(error.code))) throw error;
-        if (error.code === 429) obstacle = `${namespace}/${name}: ${error.message}`;
+    for (const pod of running) {
+      signal.throwIfAborted();
+      const { namespace, name } = pod.metadata;
+      const eviction = { apiVersion: "policy/v1", kind: "Eviction", metadata: { namespace, name } };
+      await post(`${apiPath(byId("pods")!, namespace, name)}/eviction`, eviction).catch((error) => {
+        ignoring(404, 429)(error);
+        if (error.code === 429) obstacle = `${qualifiedName(pod)}: ${error.message}`;
       });
     }
-    report(`Pods left: ${left.length}. ${obstacle}`);
+    report(`Pods left on ${node}: ${left.length}. ${obstacle}`);
     await sleep(DRAIN_INTERVAL_MS);
   }
 }
@@ -83,106 +81,188 @@ async function removeMachine(path: string, uid: string, remove: () => Promise<un
   });
 }
 
-function actionsFor(resource: Resource, object: KubeObject): Action[] {
+async function podCount(path: string): Promise<string> {
+  const { metadata, spec } = await call(path);
+  return `has ${counted((await list("pods", metadata.namespace, { labelSelector: selectorText(spec.selector) })).length, "pod")}`;
+}
+
+/** What is lost with an object. */
+async function losses(id: string, path: string, object: KubeObject): Promise<string> {
+  const count = async (path: string) => {
+    const headers = { Accept: "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io" };
+    return (await call(path, { headers })).items?.length ?? 0;
+  };
+  if (WORKLOADS.includes(id)) return podCount(path);
+  if (id === MACHINES || id === "nodes") return podsOnNode(object, "loses");
+  if (id === "pods") return hasController(object) ? "" : "has no controller, and will not be replaced";
+  if (id === "namespaces") {
+    const kinds = CONTENTS.map((id) => byId(id)!);
+    const counts = await Promise.all(kinds.map((kind) => count(apiPath(kind, object.metadata.name))));
+    const found = kinds.flatMap(({ kind }, index) => (counts[index] ? [counted(counts[index], kind)] : []));
+    return found.length ? `contains ${found.join(", ")}` : "";
+  }
+  if (id === "customresourcedefinitions.apiextensions.k8s.io") {
+    const defined = byId(object.metadata.name);
+    return defined ? `deletes ${counted(await count(apiPath(defined)), "object")} of its kind` : "";
+  }
+  if (id === "persistentvolumeclaims") {
+    const { volumeName } = (await call(path)).spec;
+    if (!volumeName) return "";
+    const volume = await call(apiPath(byId("persistentvolumes")!, "", volumeName)).catch(ignoring(403, 404));
+    const policy = volume?.spec.persistentVolumeReclaimPolicy;
+    return policy === "Retain" ? "its volume is kept" : `the data in its volume ${policy ? "is" : "may be"} deleted`;
+  }
+  return "";
+}
+
+function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
   const { id } = resource;
-  const { namespace, name, uid } = object.metadata;
-  const path = apiPath(resource, namespace, name);
+  const path = ({ metadata }: KubeObject) => apiPath(resource, metadata.namespace, metadata.name);
   const mayPatch = (...ids: string[]) => ids.includes(id) && may("patch", id);
-  const isCordoned = object.spec?.unschedulable;
+  const cordon = (unschedulable: boolean) => (node: KubeObject) => patch(path(node), { spec: { unschedulable } });
+  const pods = WORKLOADS.includes(id) ? (object: KubeObject) => podCount(path(object)) : undefined;
   const all: (Action | false)[] = [
     resource.subresources.includes("scale") &&
       may("patch", id, "scale") && {
         title: "Scale",
         effect: "An autoscaler or a GitOps tool may change the number again.",
-        run: ({ replicas }) => patch(`${path}/scale`, { spec: { replicas } }),
+        impact: pods,
+        run: (object, { values }) => patch(`${path(object)}/scale`, { spec: { replicas: Number(values.replicas) } }),
       },
-    mayPatch("deployments.apps", "statefulsets.apps", "daemonsets.apps") && {
+    mayPatch(...ROLLED_OUT) && {
       title: "Restart",
-      effect: "Its pods are replaced, as in a rollout.",
-      run: () =>
-        patch(path, {
+      effect: "The pods are replaced, as in a rollout.",
+      impact: pods,
+      run: (object) =>
+        patch(path(object), {
           spec: { template: { metadata: { annotations: { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() } } } },
         }),
     },
-    mayPatch("deployments.apps") && {
-      title: "Roll back",
-      effect: "It gets the template of its previous revision.",
-      run: () => rollBack(path, object),
-    },
-    mayPatch("nodes") && {
-      title: isCordoned ? "Uncordon" : "Cordon",
-      effect: isCordoned ? "It gets new pods again." : "It gets no new pods; its present ones stay.",
-      run: () => patch(path, { spec: { unschedulable: !isCordoned } }),
-    },
+    mayPatch("nodes") &&
+      objects.some((node) => !node.spec?.unschedulable) && {
+        title: "Cordon",
+        effect: "A cordoned node gets no new pods; its present ones stay.",
+        run: cordon(true),
+      },
+    mayPatch("nodes") &&
+      objects.some((node) => !node.spec || node.spec.unschedulable) && {
+        title: "Uncordon",
+        effect: "The scheduler can place pods there again.",
+        run: cordon(false),
+      },
     mayPatch("nodes") && {
       title: "Drain",
-      effect: "It is cordoned, and its pods are evicted as their budgets allow. Their emptyDir volumes are lost.",
-      run: (run) => drain(path, name, run),
+      effect: "A drain cordons the node, and evicts its pods as their budgets allow. Their emptyDir volumes are lost.",
+      isDanger: true,
+      impact: (node) => podsOnNode(node, "evicts"),
+      // Otherwise pods would move to a node that is drained next.
+      prepare: cordon(true),
+      run: (node, confirmed) => drain(path(node), node.metadata.name, confirmed),
     },
     resource.verbs.includes("delete") &&
-      may("delete", id) && {
+      may("delete", id) &&
+      // Each removal changes the quorum and the capacity on which the next one depends.
+      (id !== MACHINES || objects.length === 1) && {
         title: "Delete",
         effect:
-          id === "machines.kontiki.dev"
+          id === MACHINES
             ? "The machine is drained, leaves the cluster and is revoked. Pods without a controller are lost, and its local volumes become unreachable. A master no longer counts for the quorum."
-            : "This cannot be undone. What it owns or contains is deleted too.",
-        run: async () => {
-          const remove = () => call(path, { method: "DELETE", body: { propagationPolicy: "Background", preconditions: { uid } } });
-          await (id === "machines.kontiki.dev" ? removeMachine(path, uid, remove) : remove());
-          navigate({ path: [id] });
+            : "This cannot be undone. What an object owns or contains is deleted with it.",
+        isDanger: true,
+        impact: (object) => losses(id, path(object), object),
+        run: (object) => {
+          const { uid } = object.metadata;
+          const body = { propagationPolicy: "Background", preconditions: { uid } };
+          const remove = () => call(path(object), { method: "DELETE", body }).catch(ignoring(404));
+          return id === MACHINES ? removeMachine(path(object), uid, remove) : remove();
         },
       },
   ];
   return all.filter((action) => action !== false);
 }
 
-function ActionDialog({ action, object, onClose }: { action: Action; object: KubeObject; onClose: () => void }) {
-  const [state, setState] = useState<{ progress?: string; error?: string }>({});
-  const abort = useRef(new AbortController()).current;
-  useEffect(() => () => abort.abort(), []);
-  const submit = (event: Event) => {
-    event.preventDefault();
-    const replicas = Number(new FormData(event.target as HTMLFormElement).get("replicas"));
-    setState({ progress: "Working…" });
-    action
-      .run({ replicas, report: (progress) => setState({ progress }), signal: abort.signal })
-      .then(onClose, (error) => setState({ error: error.message }));
+interface DialogProps {
+  action: Action;
+  resource: Resource;
+  objects: KubeObject[];
+  onDone: () => void;
+  onClose: () => void;
+}
+
+function ActionDialog({ action, resource, objects, onDone, onClose }: DialogProps) {
+  const [impacts, setImpacts] = useState<string[]>();
+  /** A second try leaves out what has succeeded. */
+  const [done] = useState(new Set<KubeObject>());
+  useEffect(() => {
+    const impact = (object: KubeObject) => action.impact?.(object).catch((error) => `what it affects is not known: ${error.message}`) ?? "";
+    Promise.all(objects.slice(0, IMPACTS_MAX).map(impact)).then(setImpacts);
+  }, []);
+  const run = async (confirmed: Confirmed) => {
+    const [left, failures] = [objects.filter((object) => !done.has(object)), [] as string[]];
+    for (const object of left) await action.prepare?.(object);
+    for (const object of left) {
+      confirmed.signal.throwIfAborted();
+      if (objects.length > 1) confirmed.report(`${done.size} of ${objects.length} done…`);
+      await action.run(object, confirmed).then(
+        () => done.add(object),
+        (error) => failures.push(objects.length > 1 ? `${qualifiedName(object)}: ${error.message}` : error.message),
+      );
+    }
+    if (!failures.length) return onDone();
+    const summary = objects.length > 1 ? [`${failures.length} of ${objects.length} failed.`] : [];
+    throw new Error([...summary, ...failures.slice(0, NAMES_MAX)].join("\n"));
   };
+  const [{ metadata, spec }] = objects;
+  const target =
+    objects.length > 1
+      ? `${objects.length} ${resource.plural}`
+      : `${resource.kind} ${metadata.name}${metadata.namespace ? ` in ${metadata.namespace}` : ""}`;
   return (
-    <Dialog
-      title={`${action.title} ${object.kind} ${object.metadata.name}${object.metadata.namespace ? ` in ${object.metadata.namespace}` : ""}?`}
-      onClose={onClose}
+    <Confirm
+      title={`${action.title} ${target}?`}
+      button={action.title}
+      isDanger={action.isDanger}
+      isWaiting={!impacts}
+      {...{ run, onClose }}
     >
-      <form onSubmit={submit}>
-        {action.title === "Scale" && (
-          <label>
-            Replicas <input name="replicas" type="number" min={0} required defaultValue={object.spec?.replicas} />
-          </label>
-        )}
-        <p>{action.effect}</p>
-        <p role="status">{state.progress}</p>
-        <Problem text={state.error} />
-        <div class="buttons">
-          <button type="button" onClick={onClose}>
-            Cancel
-          </button>
-          <button class={/Delete|Drain/.test(action.title) ? "danger" : "primary"} disabled={!!state.progress}>
-            {action.title}
-          </button>
-        </div>
-      </form>
-    </Dialog>
+      {action.title === "Scale" && (
+        <Field label="Replicas">
+          <input name="replicas" type="number" min={0} required defaultValue={spec?.replicas} />
+        </Field>
+      )}
+      <p>{action.effect}</p>
+      {(objects.length > 1 || impacts?.[0]) && (
+        <ul class="affected" tabIndex={0} aria-label="Affected objects">
+          {objects.map((object, index) => (
+            <li>
+              <strong>{qualifiedName(object)}</strong> {impacts?.[index]}
+            </li>
+          ))}
+        </ul>
+      )}
+      {action.impact && objects.length > IMPACTS_MAX && <small>Details are shown for the first {IMPACTS_MAX}.</small>}
+    </Confirm>
   );
 }
 
-export function Actions({ resource, object }: { resource: Resource; object: KubeObject }) {
-  const [action, setAction] = useState<Action>();
+export const hasActions = (resource: Resource) => actionsFor(resource, [{ metadata: { name: "", uid: "" } }]).length > 0;
+
+export function Actions({ resource, objects, onDone }: { resource: Resource; objects: KubeObject[]; onDone: (action: string) => void }) {
+  // The dialog keeps the objects that it has shown, while their list changes.
+  const [asked, setAsked] = useState<{ action: Action; objects: KubeObject[] }>();
   return (
     <div class="buttons">
-      {actionsFor(resource, object).map((offered) => (
-        <button onClick={() => setAction(offered)}>{offered.title}</button>
-      ))}
-      {action && <ActionDialog action={action} object={object} onClose={() => setAction(undefined)} />}
+      {objects.length > 0 &&
+        actionsFor(resource, objects).map((action) => <button onClick={() => setAsked({ action, objects })}>{action.title}</button>)}
+      {asked && (
+        <ActionDialog
+          key="dialog"
+          {...asked}
+          resource={resource}
+          onDone={() => onDone(asked.action.title)}
+          onClose={() => setAsked(undefined)}
+        />
+      )}
     </div>
   );
 }

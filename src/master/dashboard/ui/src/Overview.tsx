@@ -2,29 +2,36 @@
 // that the user may read.
 
 import type { Condition, KubeObject } from "./api";
+import { readiness } from "./cells";
 import { Chart } from "./Chart";
+import { TaskLink } from "./cluster/pages";
 import { useList, usePoll } from "./live";
-import { age, Badge, Card, Events, Prose, Table, toneOf, type Tone } from "./parts";
-import { listPath, may, objectHref } from "./resources";
+import { condition } from "./objects";
+import { age, Badge, Card, Events, Prose, sentence, Table, toneOf, type Tone } from "./parts";
+import { byId, listPath, may, objectHref, ROLLED_OUT } from "./resources";
 import { href, namespace } from "./router";
 import { hasQuorum, isOffline } from "./session";
+import { quantity } from "./usage";
 
 const ROWS_MAX = 10;
 const GIB = 2 ** 30;
 const EXPIRY_WARNING_MS = 30 * 86400 * 1000;
-const UNITS: Record<string, number> = { m: 1e-3, Ki: 2 ** 10, Mi: 2 ** 20, Gi: GIB, Ti: 2 ** 40 };
 /** What to do about a condition of the ClusterConfig that is false, by its reason. */
 const REMEDIES: Record<string, string> = {
   Unhealthy: "`kontiki doctor` checks all machines.",
   ChecksFailed: "`kontiki doctor` checks all machines.",
-  TooFewMasters: "`kontiki token create --role server --print-join-command` prints the command for another master.",
   MastersDown: "Bring the others back before you restart one.",
-  Failing: "Correct `spec.backups` of the ClusterConfig.",
-  Outdated: "`kontiki snapshot save` takes one now.",
   Blocked: "Remove the obstacle, or take the change back.",
-  RolledBack: "Correct the ClusterConfig, or try again with `kontiki upgrade resume`.",
-  Paused: "`kontiki upgrade resume` goes on.",
   Ignored: "Remove these flags from the machines.",
+};
+/** The pages on which the other reasons are resolved. */
+const TASK_LINKS: Record<string, { to: string; text: string; query?: Record<string, string> }> = {
+  TooFewMasters: { to: "add-machine", text: "Add a master", query: { role: "master" } },
+  Failing: { to: "settings", text: "Check the backup settings", query: { q: "backups" } },
+  Outdated: { to: "backups", text: "Take a backup" },
+  Blocked: { to: "upgrade", text: "Show the change" },
+  RolledBack: { to: "upgrade", text: "Show the change" },
+  Paused: { to: "upgrade", text: "Resume it" },
 };
 /** These reasons describe a choice or a passing state. */
 const HARMLESS = ["TooFewMasters", "NoSnapshotYet", "Disabled", "Progressing"];
@@ -34,11 +41,6 @@ interface Members {
   hasQuorum?: boolean;
   problems: string[];
 }
-
-const condition = (object: KubeObject | undefined, type: string): Condition | undefined =>
-  object?.status?.conditions?.find((c: Condition) => c.type === type);
-const quantity = (text = "0") => parseFloat(text) * (UNITS[text.replace(/^[\d.]+/, "")] ?? 1);
-const sentence = (text = "") => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
 function Health({ config, problems, isCurrent }: { config: KubeObject; problems: string[]; isCurrent: boolean }) {
   const open: Condition[] = (config.status?.conditions ?? []).filter((c: Condition) => isCurrent && c.status !== "True");
@@ -66,6 +68,7 @@ function Health({ config, problems, isCurrent }: { config: KubeObject; problems:
           .map((c) => (
             <li>
               <Prose text={`${sentence(c.message)} ${REMEDIES[c.reason!] ?? ""}`} />
+              {c.reason! in TASK_LINKS && <TaskLink {...TASK_LINKS[c.reason!]} />}
             </li>
           ))}
       </ul>
@@ -81,6 +84,7 @@ function Rollout({ config, machines }: { config: KubeObject; machines: KubeObjec
   return (
     <Card
       wide
+      action={<TaskLink to="upgrade" text="Follow it" />}
       title={targetVersion ? `Upgrade from ${version} to ${targetVersion}` : ca?.isRotating ? "Rotation of the CA" : "Change of settings"}
     >
       <progress aria-label="Machines that have changed" value={done} max={machines.length} />
@@ -106,8 +110,8 @@ function Masters({ members }: Members) {
       <Badge tone={m.healthy ? "good" : "bad"}>{m.healthy ? "healthy" : "unhealthy"}</Badge>,
     ]);
   return (
-    <Card title="Masters">
-      <Table titles={["Name", "Role", "Lag", "Health"]} rows={rows} />
+    <Card title="Control plane">
+      <Table titles={["Master", "Role", "Lag", "Health"]} rows={rows} />
       <p class="quiet">Elections in the last hour: {elections.length ? `${elections.length}, the last ${age(last)} ago` : "none"}</p>
     </Card>
   );
@@ -128,7 +132,7 @@ function Machines({ machines, isCurrent }: { machines: KubeObject[]; isCurrent: 
       ];
     });
   return (
-    <Card title="Machines">
+    <Card title="Machines" action={<TaskLink to="add-machine" text="Add a machine" />}>
       <Table titles={["Name", "Version", "Disk", "State"]} rows={rows} />
       {machines.length > ROWS_MAX && <a href={href({ path: ["machines.kontiki.dev"] })}>All {machines.length} machines</a>}
     </Card>
@@ -162,7 +166,7 @@ function Certificates({ config, machines }: { config: KubeObject; machines: Kube
 function Backups({ config }: { config: KubeObject }) {
   const state = condition(config, "BackedUp");
   return (
-    <Card title="Backups">
+    <Card title="Backups" action={<TaskLink to="backups" text="Take a backup" />}>
       <p>
         <Badge tone={state?.status === "True" ? "good" : state?.reason === "Failing" ? "bad" : "warn"}>{state?.reason}</Badge>
       </p>
@@ -204,6 +208,27 @@ function TroubledPods() {
   );
 }
 
+/** The workloads that lack replicas. Some have no pod at all, as when a quota refuses it. */
+function TroubledWorkloads() {
+  const rows = ROLLED_OUT.flatMap((id) => {
+    const { items, columns } = useList(listPath(id, namespace()), {}, true);
+    const cell = (row: KubeObject, name: string) => row.cells[columns.findIndex((column) => column.name === name)];
+    return items
+      .filter((row) => /warn|bad/.test(readiness(row, columns)))
+      .map((row) => [
+        <a href={objectHref(id, row.metadata)}>{row.metadata.name}</a>,
+        row.metadata.namespace,
+        byId(id)!.kind,
+        <Badge tone={readiness(row, columns)}>{[cell(row, "Ready"), cell(row, "Desired") ?? []].flat().join("/")}</Badge>,
+      ]);
+  });
+  return rows.length ? (
+    <Card wide title={rows.length === 1 ? "1 workload is not ready" : `${rows.length} workloads are not ready`}>
+      <Table titles={["Workload", "Namespace", "Kind", "Ready"]} rows={rows.slice(0, ROWS_MAX)} />
+    </Card>
+  ) : null;
+}
+
 export function Overview() {
   const [config] = useList(listPath("clusterconfigs.kontiki.dev")).items;
   const machines = useList(listPath("machines.kontiki.dev")).items;
@@ -226,10 +251,13 @@ export function Overview() {
             {sentence(text)}
           </p>
         ))}
-      {!isAllowed && <p>You may not list pods {namespace() ? "in this namespace" : "in all namespaces"}. Enter one of yours above.</p>}
+      {!isAllowed && (
+        <p>You do not have permission to list pods {namespace() ? "in this namespace" : "in all namespaces"}. Enter one of yours above.</p>
+      )}
       <div class="cards">
         {isCurrent && config?.status && <Rollout config={config} machines={machines} />}
         {may("list", "nodes") && <Usage />}
+        {isCurrent && <TroubledWorkloads />}
         {members.data && !isOffline.value && <Masters {...members.data} />}
         {machines.length > 0 && <Machines machines={machines} isCurrent={isCurrent} />}
         {config?.status && <Certificates config={config} machines={machines} />}

@@ -1,64 +1,114 @@
 // The objects of any kind, with the columns that the API server gives it. Only the rows in view
 // are in the document.
 
+import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { Actions, hasActions } from "./Actions";
 import type { KubeObject } from "./api";
+import { Cell, cellTime } from "./cells";
 import { useList } from "./live";
-import { age, Badge, Problem, toneOf } from "./parts";
-import { apiPath, objectHref, type Resource } from "./resources";
-import { route, namespace, navigate } from "./router";
+import { qualifiedName } from "./objects";
+import { Problem } from "./parts";
+import { apiPath, may, objectHref, type Resource } from "./resources";
+import { href, route, namespace, navigate } from "./router";
+import { amountText, boundsText, MEASURES, Meter, podAmount, podBounds, quantity, useUsage } from "./usage";
 
 /** The height of a row in style.css. */
 const ROW_PX = 36;
+/** The average width of a letter, in widths of a digit. */
+const LETTER_CH = 0.9;
 const SPARE_ROWS = 10;
+/** Up to this length a list also reads whole objects, to show their usage against their limits. */
+const BOUNDED_ROWS_MAX = 1000;
 const collator = new Intl.Collator(undefined, { numeric: true });
 
 interface Field {
   name: string;
   text: (row: KubeObject) => string;
+  /** For a field that is sorted as a number. The filter ignores it. */
+  rank?: (row: KubeObject) => number;
+  /** In characters; otherwise it follows the longest text. */
+  width?: number;
+  show?: (row: KubeObject) => ComponentChildren;
+}
+
+/** The columns CPU and Memory of pods and nodes. */
+function useUsageFields(resource: Resource, labelSelector: string, rowCount: number): Field[] {
+  const of = resource.id === "pods" || resource.id === "nodes" ? resource.id : null;
+  const { usage, problem } = useUsage(of, resource.namespaced ? namespace() : "", { labelSelector });
+  const hasBounds = of && rowCount > 0 && rowCount <= BOUNDED_ROWS_MAX;
+  const { items } = useList(hasBounds ? apiPath(resource, namespace()) : null, { labelSelector });
+  return useMemo(() => {
+    const objects = new Map(items.map((object) => [object.metadata.uid, object]));
+    return (of && !problem ? MEASURES : []).map(([measure, name]) => {
+      const used = (row: KubeObject) => usage.get(qualifiedName(row))?.[measure];
+      const bounds = (row: KubeObject) => {
+        const object = objects.get(row.metadata.uid);
+        return (
+          object && (of === "pods" ? podBounds(object, measure) : { request: 0, limit: quantity(object.status?.allocatable?.[measure]) })
+        );
+      };
+      const text = (row: KubeObject) => {
+        const found = bounds(row);
+        return !found ? "" : of === "pods" ? boundsText(measure, found) : `${amountText(measure, found.limit)} allocatable`;
+      };
+      return {
+        name,
+        text,
+        width: of === "nodes" ? 22 : (measure === "cpu" ? 8 : 11) + (items.some((pod) => podAmount(pod, "requests", measure)) ? 9 : 0),
+        rank: (row) => used(row) ?? -1,
+        show: (row) => <Meter measure={measure} used={used(row)} {...bounds(row)} />,
+      };
+    });
+  }, [usage, problem, items]);
 }
 
 export function ResourceList({ resource }: { resource: Resource }) {
   const { q = "", sort = "" } = route.value.query;
   const isSelector = /^[\w./-]+!?=[\w.-]+(,[\w./-]+!?=[\w.-]+)*$/.test(q);
   const { items, columns, isLoaded, error } = useList(apiPath(resource, namespace()), { labelSelector: isSelector ? q : "" }, true);
+  const usageFields = useUsageFields(resource, isSelector ? q : "", items.length);
   const fields = useMemo(() => {
     const isShown = ({ name, priority }: { name: string; priority: number }) => !priority || (resource.id === "pods" && name === "Node");
-    const all: Field[] = columns.flatMap((column, index) =>
-      isShown(column) ? [{ name: column.name, text: (row: KubeObject) => String(row.cells[index] ?? "") }] : [],
-    );
-    // The cells of the server are as old as the last change.
-    for (const field of all.filter((f) => f.name === "Age")) field.text = (row) => row.metadata.creationTimestamp ?? "";
+    const all = columns.flatMap(({ name, type }, index): Field[] => {
+      const text = (row: KubeObject) => String(row.cells[index] ?? "");
+      const show = (row: KubeObject) => <Cell row={row} columns={columns} index={index} />;
+      const isAge = type === "date" || /^(Age|Last Seen|Last Schedule)$/.test(name);
+      const rank = (row: KubeObject) => -(cellTime(row, columns, index) ?? 0);
+      if (!isShown(columns[index])) return [];
+      return [isAge ? { name, text: () => "", show, rank, width: Math.max(7, name.length + 2) } : { name, text, show }];
+    });
     if (all.length && resource.kind !== "Event" && !all.some((f) => f.name === "Name"))
       all.push({ name: "Name", text: (row) => row.metadata.name });
+    if (all.length) all.splice(all.findIndex((f) => f.name === "Age") + 1, 0, ...usageFields);
     if (resource.namespaced && !namespace())
       all.splice(matchMedia("(max-width: 800px)").matches ? all.length : 1, 0, {
         name: "Namespace",
         text: (row) => row.metadata.namespace!,
       });
     return all;
-  }, [columns]);
+  }, [columns, usageFields]);
   const rows = useMemo(() => {
     const words = isSelector ? [] : q.toLowerCase().split(" ").filter(Boolean);
-    const matches = (row: KubeObject) =>
-      words.every((word) => fields.some((f) => f.name !== "Age" && f.text(row).toLowerCase().includes(word)));
+    const matches = (row: KubeObject) => words.every((word) => fields.some((f) => !f.rank && f.text(row).toLowerCase().includes(word)));
     const by = fields.find((f) => f.name === sort.replace(/^-/, ""));
-    const sign = sort.startsWith("-") === (by?.name === "Age") ? 1 : -1;
+    const sign = sort.startsWith("-") ? -1 : 1;
     const found = items.filter(matches);
     if (!by && resource.kind === "Event")
       return found.sort((a, b) => Number(b.metadata.resourceVersion) - Number(a.metadata.resourceVersion));
-    return by ? found.sort((a, b) => sign * collator.compare(by.text(a), by.text(b))) : found;
+    if (!by) return found;
+    return found.sort((a, b) => sign * (by.rank ? by.rank(a) - by.rank(b) : collator.compare(by.text(a), by.text(b))));
   }, [items, fields, q, sort]);
   // Widths that followed the rows in view would jump while scrolling.
   const widths = useMemo(
     () =>
-      fields.map((f) =>
-        f.name === "Age"
-          ? 8
-          : Math.min(
-              f.name === "Message" ? 120 : Math.min(40, innerWidth / 18),
-              items.reduce((most, row) => Math.max(most, f.text(row).length), f.name.length) + 6,
-            ),
+      fields.map(
+        (f) =>
+          f.width ??
+          Math.min(
+            f.name === "Message" ? 120 : Math.min(f.name === "Object" ? 28 : 40, innerWidth / 18),
+            LETTER_CH * items.reduce((most, row) => Math.max(most, f.text(row).length), f.name.length - 1) + 4,
+          ),
       ),
     [items, fields],
   );
@@ -69,18 +119,30 @@ export function ResourceList({ resource }: { resource: Resource }) {
   const first = Math.max(0, Math.min(top, rows.length) - SPARE_ROWS);
   const shown = rows.slice(first, top + Math.ceil(screen.height / ROW_PX) + SPARE_ROWS);
   const spacer = (count: number) => count > 0 && <tr aria-hidden="true" style={{ height: `${count * ROW_PX}px` }} />;
-  const cell = (row: KubeObject, { name, text }: Field) => {
-    if (name === (resource.kind === "Event" ? "Reason" : "Name")) return <a href={objectHref(resource.id, row.metadata)}>{text(row)}</a>;
-    if (name === "Age") return age(text(row));
-    return /^(Status|Ready|Type)$/.test(name) && toneOf(text(row)) ? <Badge tone={toneOf(text(row))}>{text(row)}</Badge> : text(row);
-  };
+  const cell = (row: KubeObject, { name, text, show = text }: Field) =>
+    name === (resource.kind === "Event" ? "Reason" : "Name") ? <a href={objectHref(resource.id, row.metadata)}>{text(row)}</a> : show(row);
+
+  // An action never reaches a row that the filter hides.
+  const [checked, setChecked] = useState(new Set<string>());
+  const selected = checked.size ? rows.filter((row) => checked.has(row.metadata.uid)) : [];
+  const isSelectable = resource.kind !== "Event" && hasActions(resource);
+  const select = (all: KubeObject[]) => setChecked(new Set(all.map((row) => row.metadata.uid)));
+  const toggle = (row: KubeObject) => select(selected.includes(row) ? selected.filter((other) => other !== row) : [...selected, row]);
+  const offersJoin = ["nodes", "machines.kontiki.dev"].includes(resource.id) && may("administer", "clusterconfigs.kontiki.dev");
   return (
     <>
       <div class="title">
         <h1>{resource.kind}</h1>
         <span class="quiet" role="status">
           {isLoaded && !error && (rows.length === items.length ? rows.length : `${rows.length} of ${items.length}`)}
+          {selected.length > 0 && ` · ${selected.length} selected`}
         </span>
+        <Actions resource={resource} objects={selected} onDone={() => select([])} />
+        {offersJoin && (
+          <a class="button" href={href({ path: ["add-machine"] })}>
+            Add a machine
+          </a>
+        )}
         <input
           type="search"
           aria-label="Filter"
@@ -102,6 +164,17 @@ export function ResourceList({ resource }: { resource: Resource }) {
         <table aria-rowcount={rows.length + 1}>
           <thead>
             <tr>
+              {isSelectable && (
+                <td class="select">
+                  <input
+                    type="checkbox"
+                    aria-label="Select all"
+                    checked={selected.length === rows.length}
+                    indeterminate={selected.length > 0 && selected.length < rows.length}
+                    onChange={() => select(selected.length ? [] : rows)}
+                  />
+                </td>
+              )}
               {fields.map(({ name }, index) => (
                 <th
                   scope="col"
@@ -117,6 +190,16 @@ export function ResourceList({ resource }: { resource: Resource }) {
             {spacer(first)}
             {shown.map((row, index) => (
               <tr key={row.metadata.uid} aria-rowindex={first + index + 2}>
+                {isSelectable && (
+                  <td class="select">
+                    <input
+                      type="checkbox"
+                      aria-label={`Select ${row.metadata.name}`}
+                      checked={checked.has(row.metadata.uid)}
+                      onChange={() => toggle(row)}
+                    />
+                  </td>
+                )}
                 {fields.map((field) => (
                   <td title={field.text(row)}>{cell(row, field)}</td>
                 ))}

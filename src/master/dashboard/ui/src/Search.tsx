@@ -1,11 +1,13 @@
-// Finds kinds, and objects of the common kinds in the selected namespace, by name.
+// Finds pages, kinds, and objects in the selected namespace. `svc web` searches one kind, which can be any.
 
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { call, type KubeObject } from "./api";
-import { Dialog } from "./parts";
-import { listPath, may, objectHref, resources } from "./resources";
+import { offeredTasks } from "./cluster/pages";
+import { Dialog, Problem } from "./parts";
+import { byId, listPath, may, objectHref, resources } from "./resources";
 import { href, namespace } from "./router";
 
+/** The kinds that are searched without being named. */
 const SEARCHED = [
   "deployments.apps",
   "statefulsets.apps",
@@ -13,8 +15,14 @@ const SEARCHED = [
   "cronjobs.batch",
   "services",
   "ingresses.networking.k8s.io",
+  "httproutes.gateway.networking.k8s.io",
+  "configmaps",
+  "secrets",
   "persistentvolumeclaims",
+  "namespaces",
   "nodes",
+  "machines.kontiki.dev",
+  "jobs.batch",
   "pods",
 ];
 const METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
@@ -24,30 +32,49 @@ interface Entry {
   name: string;
   detail: string;
   href: string;
+  /** The names of its kind. */
+  aliases: string[];
 }
 
 export function Search({ onClose }: { onClose: () => void }) {
   const [text, setText] = useState("");
   const [index, setIndex] = useState(0);
   const [objects, setObjects] = useState<Record<string, Entry[]>>({});
+  const [problem, setProblem] = useState("");
+  const words = text.toLowerCase().split(/[ /]/).filter(Boolean);
+  const listable = resources.value.filter((r) => may("list", r.id));
+  const named = listable.filter((r) => words.some((word) => r.aliases.includes(word)));
+  const searched = [...new Set([...SEARCHED.filter((id) => may("list", id)), ...named.map((r) => r.id)])];
+  const requested = useRef(new Set<string>()).current;
   useEffect(() => {
-    for (const id of SEARCHED.filter((id) => may("list", id))) {
+    for (const id of searched.filter((id) => !requested.has(id))) {
+      requested.add(id);
+      const { kind, aliases } = byId(id)!;
       const entry = ({ metadata }: KubeObject) => ({
         name: metadata.name,
-        detail: `${id.split(".")[0]} ${metadata.namespace ?? ""}`,
+        detail: metadata.namespace ? `${kind} in ${metadata.namespace}` : kind,
         href: objectHref(id, metadata),
+        aliases,
       });
       const add = ({ items }: { items: KubeObject[] | null }) => setObjects((all) => ({ ...all, [id]: (items ?? []).map(entry) }));
-      call(listPath(id, namespace())!, { headers: { Accept: METADATA } }).then(add, () => {});
+      call(listPath(id, namespace())!, { headers: { Accept: METADATA } }).then(add, (error) =>
+        setProblem(`${id} are not searched: ${error.message}`),
+      );
     }
-  }, []);
-  const kinds = resources.value.filter((r) => may("list", r.id)).map((r) => ({ name: r.kind, detail: r.id, href: href({ path: [r.id] }) }));
-  const words = text.toLowerCase().split(" ");
-  const matches = (entry: Entry) => words.every((word) => `${entry.name} ${entry.detail}`.toLowerCase().includes(word));
-  const isExact = (entry: Entry) => Number(entry.name.toLowerCase() === words[0]);
-  const found = [...kinds, ...SEARCHED.flatMap((id) => objects[id] ?? [])]
+  }, [String(searched)]);
+  const kinds = listable.map((r) => ({ name: r.kind, detail: r.id, href: href({ path: [r.id] }), aliases: r.aliases }));
+  const tasks = offeredTasks().map(([id, { title, summary }]) => ({
+    name: title,
+    detail: summary,
+    href: href({ path: [id] }),
+    aliases: [],
+  }));
+  const matches = ({ name, detail, aliases }: Entry) =>
+    words.every((word) => aliases.includes(word) || `${name} ${detail}`.toLowerCase().includes(word));
+  const score = ({ name, aliases }: Entry) => words.filter((word) => aliases.includes(word) || name.toLowerCase() === word).length;
+  const found = [...tasks, ...kinds, ...searched.flatMap((id) => objects[id] ?? [])]
     .filter(matches)
-    .sort((a, b) => isExact(b) - isExact(a))
+    .sort((a, b) => score(b) - score(a))
     .slice(0, RESULTS_MAX);
   const open = (entry: Entry) => {
     location.hash = entry.href;
@@ -69,6 +96,7 @@ export function Search({ onClose }: { onClose: () => void }) {
       <input
         role="combobox"
         aria-label="Kind or name"
+        placeholder="A name, a kind, or both: svc web"
         aria-expanded
         aria-controls="results"
         aria-activedescendant={found[index] && `result-${index}`}
@@ -82,7 +110,8 @@ export function Search({ onClose }: { onClose: () => void }) {
           </li>
         ))}
       </ul>
-      {!found.length && <p class="quiet">No kind, workload, pod, Service, Ingress, claim or node has this name.</p>}
+      {!found.length && <p class="quiet">Nothing found. To search a less common kind, put it before the name, as in “hpa web”.</p>}
+      <Problem text={problem} />
     </Dialog>
   );
 }

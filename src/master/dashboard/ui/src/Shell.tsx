@@ -2,15 +2,18 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { token } from "./api";
+import { offeredTasks, TASKS } from "./cluster/pages";
 import { useList } from "./live";
-import { ObjectPage, YamlEditor } from "./ObjectPage";
+import { ObjectPage } from "./object/ObjectPage";
 import { Overview } from "./Overview";
-import { Problem } from "./parts";
+import { lazy, Problem } from "./parts";
 import { ResourceList } from "./ResourceList";
 import { byId, listPath, loadResources, may, resources } from "./resources";
 import { href, route, namespace, navigate } from "./router";
 import { Search } from "./Search";
 import { connectionEpoch, hasQuorum, isOffline, logOut, session } from "./session";
+
+const Create = lazy(() => import("./Create"));
 
 const SECTIONS: Record<string, Record<string, string>> = {
   Workloads: {
@@ -32,8 +35,15 @@ const SECTIONS: Record<string, Record<string, string>> = {
     events: "Events",
     nodes: "Nodes",
     namespaces: "Namespaces",
+    kinds: "All kinds",
+  },
+  Administration: {
     "machines.kontiki.dev": "Machines",
     "addons.kontiki.dev": "Addons",
+    upgrade: "Upgrade",
+    backups: "Backups",
+    settings: "Settings",
+    access: "Access",
   },
 };
 
@@ -44,16 +54,15 @@ function Navigation() {
     </a>
   );
   const section = ([title, links]: [string, Record<string, string>]) => {
-    const allowed = Object.entries(links).filter(([id]) => may("list", id));
+    const allowed = Object.entries(links).filter(
+      ([id]) => id === "kinds" || may("list", id) || offeredTasks().some(([task]) => task === id),
+    );
     return allowed.length > 0 && [<span class="section">{title}</span>, allowed.map(([id, text]) => link(id, text))];
   };
   return (
     <nav aria-label="Pages">
       {link("", "Overview")}
       {Object.entries(SECTIONS).map(section)}
-      <span class="section">More</span>
-      {link("kinds", "All kinds")}
-      {resources.value.some((r) => may("patch", r.id)) && link("create", "Create")}
     </nav>
   );
 }
@@ -101,13 +110,16 @@ function Page() {
   const resource = byId(id);
   if (!id) return <Overview />;
   if (id === "kinds") return <Kinds />;
-  if (id === "create")
+  if (id === "create") return <Create />;
+  if (Object.hasOwn(TASKS, id)) {
+    const { title, Page } = TASKS[id];
     return (
       <>
-        <h1>Create</h1>
-        <YamlEditor mayWrite />
+        <h1>{title}</h1>
+        <Page key={id} />
       </>
     );
+  }
   if (!resource) return <h1>The cluster has no resource {id}</h1>;
   if (!rest.length) return <ResourceList key={id} resource={resource} />;
   if (rest.length !== (resource.namespaced ? 2 : 1)) return <h1>This is not the address of a {resource.kind}</h1>;
@@ -181,6 +193,11 @@ export function Shell() {
         <button class="search" onClick={() => setSearching(true)}>
           Search <kbd>Ctrl K</kbd>
         </button>
+        {resources.value.some((r) => may("patch", r.id)) && (
+          <a class="button" href={href({ path: ["create"] })}>
+            Create
+          </a>
+        )}
         <span class="user">{session.value!.user}</span>
         <button onClick={toggleTheme}>Theme</button>
         <button onClick={logOut}>Log out</button>

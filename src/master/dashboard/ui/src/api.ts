@@ -10,6 +10,7 @@ export interface Metadata {
   namespace?: string;
   uid: string;
   resourceVersion?: string;
+  generation?: number;
   creationTimestamp?: string;
   deletionTimestamp?: string;
   labels?: Record<string, string>;
@@ -23,6 +24,7 @@ export interface Condition {
   status: string;
   reason?: string;
   message?: string;
+  observedGeneration?: number;
 }
 
 /** The refusal of a request. */
@@ -73,8 +75,24 @@ export async function call<T = any>(path: string, options?: Options): Promise<T>
   return (await send(path, options)).json();
 }
 
-export function patch(path: string, body: unknown, type: "merge" | "json" = "merge") {
+export function patch(path: string, body: unknown, type: "merge" | "json" | "strategic-merge" = "merge") {
   return call<KubeObject>(path, { method: "PATCH", body, headers: { "Content-Type": `application/${type}-patch+json` } });
+}
+
+export const post = (path: string, body: unknown) => call<KubeObject>(path, { method: "POST", body });
+
+/** For `catch`: treats refusals with these codes as a result of `undefined`. */
+export const ignoring =
+  (...codes: number[]) =>
+  (error: unknown) => {
+    if (!(error instanceof ApiError && codes.includes(error.code))) throw error;
+    return undefined;
+  };
+
+/** The warnings of the API server about a request. */
+export function warningsOf(response: Response): string[] {
+  const quoted = (response.headers.get("Warning") ?? "").matchAll(/299 - "((?:[^"\\]|\\.)*)"/g);
+  return [...quoted].map(([, text]) => text.replace(/\\(.)/g, "$1"));
 }
 
 /** A path with the parameters that have a value. */

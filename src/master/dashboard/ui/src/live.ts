@@ -12,11 +12,12 @@ const TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
 export interface Column {
   name: string;
+  type: string;
   priority: number;
 }
 
 export interface LiveList {
-  /** In the order of namespace and name. The rows of a table have their metadata and `cells`. */
+  /** In the order of namespace and name. The rows of a table have their metadata, `cells` and the time `receivedAt`. */
   items: KubeObject[];
   columns: Column[];
   isLoaded: boolean;
@@ -25,7 +26,8 @@ export interface LiveList {
 
 const EMPTY: LiveList = { items: [], columns: [], isLoaded: false };
 const keyOf = ({ metadata }: KubeObject) => `${metadata.namespace ?? ""} ${metadata.name}`;
-const rowsOf = (table: any): KubeObject[] => (table.rows ?? []).map(({ object, cells }: any) => ({ metadata: object.metadata, cells }));
+const rowsOf = (table: any): KubeObject[] =>
+  (table.rows ?? []).map(({ object, cells }: any) => ({ metadata: object.metadata, cells, receivedAt: Date.now() }));
 
 function withoutManagedFields(object: KubeObject) {
   delete object.metadata.managedFields;

@@ -7,6 +7,7 @@ import { route } from "./router";
 import { checkSession, isOffline, keepSession, logInFromAddress, session } from "./session";
 import { Shell } from "./Shell";
 import "./style.css";
+import "./forms.css";
 
 function App() {
   const [isStarted, setStarted] = useState(false);

@@ -8,34 +8,56 @@ import { byKind, objectHref } from "./resources";
 
 export type Tone = "good" | "warn" | "bad" | "";
 
-const now = signal(Date.now());
+export const now = signal(Date.now());
 setInterval(() => (now.value = Date.now()), 5000);
 
-/** The time since or until a moment, as in `5m`. */
-export function age(time?: string): string {
-  const seconds = Math.abs(Math.max(now.value, Date.now()) - Date.parse(time ?? "")) / 1000;
+/** As in `5m`. */
+export function duration(ms: number): string {
+  const seconds = Math.abs(ms) / 1000;
   const [unit, length] = Object.entries({ y: 31536000, d: 86400, h: 3600, m: 60 }).find(([, s]) => seconds >= 2 * s) ?? ["s", 1];
-  return time ? `${Math.floor(seconds / length)}${unit}` : "";
+  return `${Math.floor(seconds / length)}${unit}`;
 }
+
+/** The time since or until a moment. */
+export const age = (time?: string) => (time ? duration(Math.max(now.value, Date.now()) - Date.parse(time)) : "");
+
+export const sentence = (text = "") => text && `${text.charAt(0).toUpperCase()}${text.slice(1).replace(/\.$/, "")}.`;
+
+/** As in `1 pod` and `2 pods`. */
+export const counted = (count: number, one: string, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;
 
 /** The tone of a word in a column with a status. */
 export function toneOf(word: string): Tone {
   if (/Err|BackOff|Fail|Invalid|OOM|Evicted|NotReady|Unreachable|Unknown|Lost|Warning|False/.test(word)) return "bad";
   if (/^(Running|Ready|Active|Bound|Complete|Completed|Succeeded|Available|True|UpToDate)$/.test(word)) return "good";
-  return /Pending|Creating|Init|Terminating|Disabled|Suspended|Staging|Changing|Draining/.test(word) ? "warn" : "";
+  return /Pending|Creating|Init|Terminating|Disabled|Suspended|Staging|Changing|Draining|Progressing/.test(word) ? "warn" : "";
 }
 
 export function Badge({ tone, children }: { tone: Tone; children: ComponentChildren }) {
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
-export function Card({ title, wide, children }: { title: string; wide?: boolean; children: ComponentChildren }) {
+interface CardProps {
+  title: string;
+  wide?: boolean;
+  /** A link or button beside the title. */
+  action?: ComponentChildren;
+  children: ComponentChildren;
+}
+
+export function Card({ title, wide, action, children }: CardProps) {
   return (
     <section class={wide ? "card wide" : "card"}>
+      {action && <div class="action">{action}</div>}
       <h2>{title}</h2>
       {children}
     </section>
   );
+}
+
+/** Names with their values; those without a value are left out. */
+export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
+  return <dl>{Object.entries(facts).map(([name, value]) => !!value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>;
 }
 
 export function Problem({ text }: { text?: string }) {

@@ -1,7 +1,7 @@
 // The resources that the cluster serves, and what the user may do with them.
 
 import { signal } from "@preact/signals";
-import { ApiError, call, type Metadata } from "./api";
+import { ApiError, call, withQuery, type KubeObject, type Metadata } from "./api";
 import { href } from "./router";
 
 export interface Resource {
@@ -11,6 +11,8 @@ export interface Resource {
   apiVersion: string;
   plural: string;
   kind: string;
+  /** What kubectl accepts for it, as in `svc`, `service` and `services`. */
+  aliases: string[];
   namespaced: boolean;
   verbs: string[];
   subresources: string[];
@@ -35,7 +37,7 @@ async function discover(): Promise<Resource[]> {
     const group: string = metadata?.name ?? "";
     // The preferred version comes first.
     for (const { version, resources = [] } of versions ?? []) {
-      for (const { resource: plural, responseKind, scope, verbs = [], subresources = [] } of resources) {
+      for (const { resource: plural, responseKind, scope, shortNames = [], verbs = [], subresources = [] } of resources) {
         const id = group ? `${plural}.${group}` : plural;
         if (found.has(id) || !verbs.includes("watch")) continue;
         const apiVersion = group ? `${group}/${version}` : version;
@@ -46,6 +48,7 @@ async function discover(): Promise<Resource[]> {
           apiVersion,
           plural,
           kind: responseKind.kind,
+          aliases: [...shortNames, responseKind.kind.toLowerCase(), plural, id],
           namespaced: scope === "Namespaced",
           verbs,
           subresources: names,
@@ -98,6 +101,16 @@ export function apiPath({ group, apiVersion, plural, namespaced }: Resource, nam
   const parts = [...(namespaced && namespace ? ["namespaces", namespace] : []), plural, ...(name ? [name] : [])];
   return `/${group ? "apis" : "api"}/${apiVersion}/${parts.map(encodeURIComponent).join("/")}`;
 }
+
+/** The objects of a collection, read once. */
+export async function list(id: string, namespace = "", query: Record<string, string> = {}): Promise<KubeObject[]> {
+  return (await call(withQuery(apiPath(byId(id)!, namespace), query))).items ?? [];
+}
+
+/** The kinds whose pods have the labels of `spec.selector`. */
+export const WORKLOADS = ["deployments.apps", "replicasets.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
+/** The workloads that roll changes out, and keep their revisions. */
+export const ROLLED_OUT = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
 
 /** The path of a collection if the user may list it. */
 export const listPath = (id: string, namespace = "") => (may("list", id) ? apiPath(byId(id)!, namespace) : null);

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import fs from "node:fs";
-import { dir, go, inspect, kontiki, kubectl, open, press, runAll, see, until } from "./lab.mjs";
+import { dir, go, inspect, kontiki, kubectl, open, openAs, press, runAll, see, until } from "./lab.mjs";
 
 const HOSTILE = "<img src=x onerror=alert(1)>";
 const FIRST_PAGE_BYTES_MAX = 500000;
@@ -40,7 +39,11 @@ await runAll({
     await see(page, "CreateContainerConfigError");
     await see(page, /\d of \d+ cores/);
     await inspect(page, "overview");
+    const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    const light = await background();
     await press(page, "Theme");
+    assert.notEqual(await background(), light);
+    await page.evaluate(() => (document.documentElement.dataset.theme = localStorage.theme = ""));
     await page.setViewportSize({ width: 375, height: 760 });
     await inspect(page, "phone");
     await page.setViewportSize({ width: 1280, height: 860 });
@@ -58,7 +61,6 @@ await runAll({
       .waitFor();
     await page.getByLabel("Explanation").getByText('"payment" not found').waitFor();
     await inspect(page, "why");
-    await press(page, "Theme");
   },
 
   async "a Deployment is a picture, and can be scaled, restarted and rolled back"() {
@@ -68,10 +70,12 @@ await runAll({
     await act("Restart");
     await until("it restarts", () => web(".spec.template.metadata.annotations"));
     await see(page, "ReplicaSet · 0/0");
-    await see(page, "No fault:");
+    await see(page, "No problems found");
     await page.getByRole("link", { name: /Ingress\s*storefront/ }).waitFor();
     await inspect(page, "deployment");
-    await act("Roll back");
+    await page.getByRole("link", { name: "History" }).click();
+    await press(page, "Roll back to revision 1");
+    await press(page.getByRole("dialog"), "Roll back");
     await until("it has the first template", async () => !(await web(".spec.template.metadata.annotations")));
   },
 
@@ -157,8 +161,7 @@ await runAll({
   },
 
   async "a user of one namespace sees nothing else, until a revocation"() {
-    fs.writeFileSync(`${dir}/viewer`, await kontiki("kubeconfig create viewer --role view -n shop"));
-    const viewer = await open(await kontiki(`dashboard --no-browser --kubeconfig ${dir}/viewer`));
+    const viewer = await openAs("viewer", "--role view -n shop");
     await see(viewer, "Namespace shop");
     await see(viewer, "CreateContainerConfigError");
     assert.doesNotMatch(await viewer.locator("body").innerText(), /outsider|master-1|Nodes|Machines|Secrets|CPU/);
@@ -167,7 +170,7 @@ await runAll({
     await see(viewer, "Related objects");
     await viewer.getByRole("link", { name: "Services" }).waitFor();
     assert.equal(await viewer.locator("main button").count(), 0);
-    await kontiki(`why namespace/shop --kubeconfig ${dir}/viewer`);
+    await assert.rejects(kontiki(`why namespace/shop --kubeconfig ${dir}/viewer`), { code: 3 }, "it finds the broken pod");
     const send = (path, method) =>
       viewer.evaluate(
         async ([path, method]) => (await fetch(path, { method, headers: { Authorization: `Bearer ${localStorage.token}` } })).status,
@@ -195,14 +198,20 @@ await runAll({
 
   async "a node is drained"() {
     await go(page, "/nodes/worker-1");
-    await act("Drain");
+    await press(page, "Drain");
+    await page
+      .getByRole("dialog")
+      .getByText(/evicts \d+ pods: default\/outsider, shop\//)
+      .waitFor();
+    await inspect(page, "drain");
+    await press(page.getByRole("dialog"), "Drain");
     await see(page, "delete them yourself: default/outsider");
     await kubectl("delete pod outsider");
     await press(page.getByRole("dialog"), "Drain");
     await page.getByRole("dialog").waitFor({ state: "detached" });
     assert.equal(await kubectl("get pods -A --field-selector spec.nodeName=worker-1 -o name"), "");
     await act("Uncordon");
-    await see(page, "No fault:");
+    await see(page, "No problems found");
   },
 
   async "it survives the loss of its master"() {

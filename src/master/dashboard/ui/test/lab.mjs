@@ -1,5 +1,5 @@
 // What the tests share. tests/src/browser.rs starts their lab, and sets the environment.
-// With SCREENSHOTS=DIR they also save the pages that they check.
+// With SCREENSHOTS=DIR they also save the pages that they check, and ONLY=REGEX selects tests.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -41,23 +41,54 @@ export const go = (page, path) => page.evaluate((path) => (location.hash = path)
 export const see = (page, text) => page.getByText(text).first().waitFor();
 export const press = (scope, name) => scope.getByRole("button", { name, exact: true }).click();
 
+/** Presses a button of the page, and then the same one in its dialog. */
+export async function confirm(page, name, inDialog = async () => {}) {
+  await press(page.locator("main"), name);
+  await inDialog(page.getByRole("dialog"));
+  await press(page.getByRole("dialog"), name);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}
+
+export const card = (page, title) => page.locator(".card").filter({ has: page.getByRole("heading", { name: title, exact: true }) });
+export const row = (scope, text) => scope.getByRole("row").filter({ hasText: text });
+
+/** Saves the file that an action downloads, and returns its path. */
+export async function downloaded(page, action) {
+  const [download] = await Promise.all([page.waitForEvent("download"), action()]);
+  const path = `${dir}/${download.suggestedFilename()}`;
+  await download.saveAs(path);
+  return path;
+}
+
+/** Logs in a new user, who has a role as `kontiki kubeconfig create` binds it. */
+export async function openAs(user, options) {
+  fs.writeFileSync(`${dir}/${user}`, await kontiki(`kubeconfig create ${user} ${options}`));
+  const page = await open(await kontiki(`dashboard --no-browser --kubeconfig ${dir}/${user}`));
+  await page.locator(".user").getByText(user).waitFor();
+  return page;
+}
+
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-export async function until(what, condition) {
+export async function until(what, condition, timeoutMs = TIMEOUT_MS) {
   for (const start = Date.now(); !(await condition()); await sleep(200)) {
-    assert.ok(Date.now() - start < TIMEOUT_MS, what);
+    assert.ok(Date.now() - start < timeoutMs, what);
   }
 }
 
-/** Checks the page with axe's rules, and that nothing is wider than the window. */
+/** Checks the page with axe's rules in both themes, and that nothing is wider than the window. */
 export async function inspect(page, name) {
-  if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}.png` });
   if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
-  const { violations } = await page.evaluate("axe.run({ preload: false, resultTypes: ['violations'] })");
-  assert.deepEqual(
-    violations.map(({ id, nodes }) => `${name}: ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`),
-    [],
-  );
+  for (const colorScheme of ["dark", "light"]) {
+    await page.emulateMedia({ colorScheme });
+    if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}-${colorScheme}.png` });
+    const rules = colorScheme === "dark" ? { runOnly: ["color-contrast"] } : {};
+    const { violations } = await page.evaluate(`axe.run(${JSON.stringify({ preload: false, resultTypes: ["violations"], ...rules })})`);
+    assert.deepEqual(
+      violations.map(({ id, nodes }) => `${name}, ${colorScheme}: ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`),
+      [],
+    );
+  }
   assert.ok(
     await page.evaluate(() => [...document.querySelectorAll("html, main")].every((e) => e.scrollWidth <= e.clientWidth)),
     `${name} is too wide`,
@@ -66,7 +97,7 @@ export async function inspect(page, name) {
 
 /** Runs the tests in their order, and goes on after a failure. */
 export async function runAll(tests) {
-  for (const [name, test] of Object.entries(tests)) {
+  for (const [name, test] of Object.entries(tests).filter(([name]) => name.match(process.env.ONLY))) {
     const start = Date.now();
     try {
       await test();
@@ -74,7 +105,7 @@ export async function runAll(tests) {
       console.log(`ok: ${name} (${Date.now() - start} ms)`);
     } catch (error) {
       const pages = browser.contexts().flatMap((context) => context.pages());
-      console.log(`FAILED: ${name}`, error, errors.splice(0), await pages.at(-1)?.locator("body").innerText());
+      console.log(`FAILED: ${name}`, error, new Set(errors.splice(0)), await pages.at(-1)?.locator("body").innerText());
       process.exitCode = 1;
     }
   }

@@ -1,9 +1,10 @@
 // A workload with its ReplicaSets, pods, Services and routes, in columns.
 
-import type { Condition, KubeObject } from "./api";
-import { useList } from "./live";
-import { Card, type Tone } from "./parts";
-import { listPath, objectHref, selectorText, type Resource } from "./resources";
+import type { KubeObject } from "../api";
+import { useList } from "../live";
+import { isReady, owns, podState } from "../objects";
+import { Card, type Tone } from "../parts";
+import { listPath, objectHref, selectorText, type Resource } from "../resources";
 
 const BOXES_MAX = 8;
 const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [180, 48, 30, 12];
@@ -17,8 +18,6 @@ interface Box {
   follows: (other: KubeObject) => boolean;
 }
 
-const owns = (owner: KubeObject, object: KubeObject) => !!object.metadata.ownerReferences?.some((o) => o.uid === owner.metadata.uid);
-const isReady = (pod: KubeObject) => !!pod.status?.conditions?.some((c: Condition) => c.type === "Ready" && c.status === "True");
 const shorten = (name: string) => (name.length > 21 ? `${name.slice(0, 11)}…${name.slice(-8)}` : name);
 
 function selects(service: KubeObject, labels: Record<string, string> = {}) {
@@ -41,13 +40,18 @@ function replicasBox(id: string, kind: string, object: KubeObject, follows: Box[
     readyReplicas ?? numberReady ?? succeeded ?? 0,
     object.spec.replicas ?? desiredNumberScheduled ?? object.spec.completions ?? 1,
   ];
-  return { id, object, follows, text: `${kind} · ${ready}/${wanted}`, tone: !wanted ? "" : ready >= wanted ? "good" : "warn" };
+  return {
+    id,
+    object,
+    follows,
+    text: `${kind} · ${ready}/${wanted}`,
+    tone: !wanted ? "" : ready >= wanted ? "good" : ready || kind === "Job" ? "warn" : "bad",
+  };
 }
 
 function podBox(object: KubeObject): Box {
-  const waiting = object.status?.containerStatuses?.find((c: any) => c.state.waiting)?.state.waiting.reason;
-  const state = object.metadata.deletionTimestamp ? "Terminating" : isReady(object) ? "Ready" : (waiting ?? object.status?.phase);
-  const tone = /Ready|Succeeded/.test(state) ? "good" : /Err|BackOff|Failed/.test(state) ? "bad" : "warn";
+  const state = podState(object);
+  const tone = /^(Ready|Succeeded)$/.test(state) ? "good" : /Err|BackOff|Failed/.test(state) ? "bad" : "warn";
   return { id: "pods", object, tone, text: `Pod · ${state}`, follows: (owner) => owns(owner, object) };
 }
 

@@ -1,18 +1,23 @@
 // One object: its explanation, its facts and Events, and the tabs for YAML, logs and a shell.
 
-import { Actions } from "./Actions";
-import { withQuery, type Condition, type KubeObject } from "./api";
-import { useList, usePoll, type Column } from "./live";
-import { Logs } from "./Logs";
-import { age, Badge, Card, Events, lazy, ObjectLink, Problem, Prose, Table, type Tone } from "./parts";
+import { Actions } from "../Actions";
+import { withQuery, type Condition, type KubeObject } from "../api";
+import { Cell } from "../cells";
+import { useList, usePoll, type Column } from "../live";
+import { age, Badge, Card, Events, Facts, lazy, ObjectLink, Problem, Prose, sentence, Table, type Tone } from "../parts";
+import { apiPath, byId, may, objectHref, resources, ROLLED_OUT, selectorText, WORKLOADS, type Resource } from "../resources";
+import { href, navigate, route } from "../router";
+import { Data } from "./Data";
+import { PodLogs, WorkloadLogs } from "./Logs";
+import { NodeCards } from "./Node";
 import { Picture } from "./Picture";
-import { apiPath, byId, may, objectHref, resources, selectorText, type Resource } from "./resources";
-import { href, route } from "./router";
+import { Containers, Environment, Mounts, SelectedPods } from "./Pod";
 
-export const YamlEditor = lazy(() => import("./YamlEditor"));
+const YamlEditor = lazy(() => import("./YamlEditor"));
 const Terminal = lazy(() => import("./Terminal"));
+const History = lazy(() => import("./History"));
+const Settings = lazy(() => import("../cluster/Settings"));
 
-const WORKLOADS = ["deployments.apps", "replicasets.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
 const EXPLAINED = [
   ...WORKLOADS,
   "cronjobs.batch",
@@ -26,7 +31,7 @@ const EXPLAINED = [
   "machines.kontiki.dev",
 ];
 const VERDICTS: Record<string, [string, Tone]> = {
-  NoFault: ["No fault", "good"],
+  NoFault: ["", "good"],
   Waiting: ["Waiting", "warn"],
   Cause: ["Cause", "bad"],
   Unknown: ["Not known", "warn"],
@@ -53,9 +58,7 @@ function Why({ resource, object: { metadata } }: { resource: Resource; object: K
   const apiVersion = (kind: string) => resources.value.find((r) => r.kind === kind)?.apiVersion;
   return (
     <section class={`health wide ${tone}`} aria-label="Explanation">
-      <p class="message">
-        <strong>{label}:</strong> {data.message}
-      </p>
+      <p class="message">{label ? [<strong>{label}:</strong>, " ", data.message] : sentence(data.message)}</p>
       {data.chain.length > 1 && (
         <ol class="chain">
           {data.chain.map((link) => (
@@ -75,20 +78,6 @@ function Why({ resource, object: { metadata } }: { resource: Resource; object: K
   );
 }
 
-function Containers({ pod }: { pod: KubeObject }) {
-  const statuses = [...(pod.status?.initContainerStatuses ?? []), ...(pod.status?.containerStatuses ?? [])];
-  const rows = [...(pod.spec.initContainers ?? []), ...pod.spec.containers].map(({ name, image }) => {
-    const { state = {}, ready, restartCount } = statuses.find((status) => status.name === name) ?? {};
-    const text = state.running ? (ready ? "Ready" : "Not ready") : (state.waiting ?? state.terminated)?.reason;
-    return [name, <span class="message">{image}</span>, text && <Badge tone={ready ? "good" : "warn"}>{text}</Badge>, restartCount];
-  });
-  return (
-    <Card title="Containers">
-      <Table titles={["Name", "Image", "State", "Restarts"]} rows={rows} />
-    </Card>
-  );
-}
-
 function Summary({ resource, object }: { resource: Resource; object: KubeObject }) {
   const { metadata, spec, status } = object;
   const eventsPath = may("list", "events") ? apiPath(byId("events")!, metadata.namespace) : null;
@@ -103,7 +92,9 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
   const table = useList(apiPath(resource, metadata.namespace), { fieldSelector: nameSelector(metadata.name) }, true);
   const isFact = ({ name, priority }: Column) => !priority && name !== "Name" && name !== "Age";
   const cells = table.columns.flatMap((column, index) =>
-    isFact(column) ? [[column.name, String(table.items[0]?.cells[index] ?? "")]] : [],
+    isFact(column) && table.items[0] && table.items[0].cells[index] !== ""
+      ? [[column.name, <Cell row={table.items[0]} columns={table.columns} index={index} />]]
+      : [],
   );
   const facts = {
     Namespace: metadata.namespace,
@@ -133,15 +124,20 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
     <div class="cards">
       {EXPLAINED.includes(resource.id) && <Why resource={resource} object={object} />}
       {WORKLOADS.includes(resource.id) && <Picture resource={resource} workload={object} />}
-      <Card title="Details">
-        <dl>{Object.entries(facts).map(([name, value]) => value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>
-      </Card>
       {resource.id === "pods" && <Containers pod={object} />}
+      {selector && <SelectedPods namespace={metadata.namespace!} labelSelector={selector} />}
+      {["configmaps", "secrets"].includes(resource.id) && <Data object={object} />}
+      {resource.id === "nodes" && <NodeCards node={object} />}
+      <Card title="Details" wide={!conditions.length}>
+        <Facts facts={facts} />
+      </Card>
       {conditions.length > 0 && (
         <Card title="Conditions">
           <Table titles={["Type", "Status", "Message"]} rows={conditionRows} />
         </Card>
       )}
+      {resource.id === "pods" && <Environment pod={object} />}
+      {resource.id === "pods" && <Mounts pod={object} />}
       {eventsPath && (
         <Card wide title="Events">
           <Events events={events} count={30} />
@@ -157,7 +153,15 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
   });
   const object = items[0] && { ...items[0], apiVersion: resource.apiVersion, kind: resource.kind };
   const isPod = resource.id === "pods";
-  const tabs = { Summary: true, YAML: true, Logs: isPod && may("get", "pods", "log"), Shell: isPod && may("create", "pods", "exec") };
+  const isWorkload = WORKLOADS.includes(resource.id);
+  const tabs = {
+    Summary: true,
+    YAML: true,
+    Logs: (isPod || isWorkload) && may("get", "pods", "log"),
+    Shell: isPod && may("create", "pods", "exec"),
+    History: ROLLED_OUT.includes(resource.id),
+    Settings: resource.id === "machines.kontiki.dev",
+  };
   const { tab = "summary" } = route.value.query;
   return (
     <>
@@ -168,7 +172,9 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
           </a>{" "}
           {name}
         </h1>
-        {object && <Actions resource={resource} object={object} />}
+        {object && (
+          <Actions resource={resource} objects={[object]} onDone={(action) => action === "Delete" && navigate({ path: [resource.id] })} />
+        )}
       </div>
       <Problem text={error ?? (isLoaded && !object ? "It does not exist." : "")} />
       {object && (
@@ -185,7 +191,10 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
           </nav>
           {tab === "summary" && <Summary resource={resource} object={object} />}
           {tab === "yaml" && <YamlEditor object={object} mayWrite={may("patch", resource.id)} />}
-          {tab === "logs" && isPod && <Logs pod={object} />}
+          {tab === "logs" && isPod && <PodLogs pod={object} />}
+          {tab === "logs" && isWorkload && <WorkloadLogs workload={object} />}
+          {tab === "history" && tabs.History && <History resource={resource} workload={object} />}
+          {tab === "settings" && tabs.Settings && <Settings machine={object} />}
           {tab === "shell" && isPod && <Terminal pod={object} />}
         </>
       )}

@@ -1,0 +1,79 @@
+// Reads and writes objects as YAML, and saves the changes that a user has made to one.
+
+import { LineCounter, parseAllDocuments, stringify } from "yaml";
+import { call, send, warningsOf, withQuery, type KubeObject } from "./api";
+import { isEqual, mergePatch } from "./mergePatch";
+
+/** The version in which the API server reads YAML: `yes` and `0644` are no strings there. */
+const YAML = { version: "1.1", lineWidth: 0, aliasDuplicateObjects: false } as const;
+/** How often a patch is sent if another write comes between it and its read. */
+const TRIES_MAX = 5;
+const MANAGER = "kontiki-dashboard";
+
+export const toYaml = (value: unknown) => stringify(value, YAML);
+
+/** The documents of a text. Throws with the line of the first mistake. */
+export function parseDocuments(text: string): any[] {
+  const lineCounter = new LineCounter();
+  const customTags = (all: any[]) => all.filter(({ tag }) => !tag.endsWith(":timestamp"));
+  return parseAllDocuments(text, { ...YAML, customTags, lineCounter, prettyErrors: false }).flatMap((document) => {
+    const [error] = document.errors;
+    if (error) throw new Error(`Line ${lineCounter.linePos(error.pos[0]).line} is not valid YAML: ${error.message}.`);
+    const value = document.toJS();
+    return value === null ? [] : [value];
+  });
+}
+
+/** The object without the fields that the server writes. Its uid tells it from a later object of the same name. */
+export function editable({ apiVersion, kind, metadata, status: _, ...rest }: KubeObject): string {
+  const { managedFields, resourceVersion, generation, creationTimestamp, ...own } = metadata as any;
+  return toYaml({ apiVersion, kind, metadata: own, ...rest });
+}
+
+/** The result of a write or of its dry run. */
+export interface Written {
+  before?: KubeObject;
+  after: KubeObject;
+  /** What a diff does not show. */
+  notices: string[];
+}
+
+/** Names the other managers that lose fields by a write. */
+function takeoverNotice(before: KubeObject, after: KubeObject): string {
+  const entries = ({ metadata }: KubeObject) => (metadata.managedFields ?? []) as { manager: string; fieldsV1: unknown }[];
+  const losers = entries(before)
+    .filter((old) => old.manager !== MANAGER && !entries(after).some((e) => e.manager === old.manager && isEqual(e.fieldsV1, old.fieldsV1)))
+    .map((old) => old.manager);
+  return losers.length ? `This takes fields over from ${losers.join(", ")}, which may set them back or report a conflict.` : "";
+}
+
+/** Sends a write as the dashboard's field manager. Unknown fields are refused. */
+export async function write(
+  path: string,
+  method: string,
+  type: string,
+  body: unknown,
+  isDryRun: boolean,
+  before?: KubeObject,
+): Promise<Written> {
+  const url = withQuery(path, { fieldManager: MANAGER, fieldValidation: "Strict", dryRun: isDryRun && "All" });
+  const response = await send(url, { method, body, headers: { "Content-Type": `application/${type}` } });
+  const after = await response.json();
+  return { before, after, notices: [...warningsOf(response), before ? takeoverNotice(before, after) : ""].filter(Boolean) };
+}
+
+/** Sends only the change from `base` to `edited`, so that other fields keep their values and their managers. */
+export async function update(path: string, base: KubeObject, edited: KubeObject, isDryRun: boolean): Promise<Written> {
+  for (let tries = 1; ; tries++) {
+    const live: KubeObject = await call(path);
+    const { uid, resourceVersion } = live.metadata;
+    if (uid !== base.metadata.uid) throw new Error("The object was deleted and created again. Copy your change, and reload the page.");
+    const change = mergePatch(base, edited, live);
+    const body = { ...change, metadata: { ...change.metadata, uid, resourceVersion } };
+    try {
+      return await write(path, "PATCH", "merge-patch+json", body, isDryRun, live);
+    } catch (error: any) {
+      if (error.code !== 409 || tries === TRIES_MAX) throw error;
+    }
+  }
+}

@@ -1,0 +1,76 @@
+// Edits an object. A dry run shows what would change before anything does.
+
+import { useState } from "preact/hooks";
+import type { KubeObject } from "../api";
+import { Code } from "../Code";
+import { editable, parseDocuments, toYaml, update, write } from "../manifests";
+import { isEqual } from "../mergePatch";
+import { Problem } from "../parts";
+import { apiPath, byKind, objectHref } from "../resources";
+import { namespace } from "../router";
+
+interface Change {
+  before: string;
+  after: string;
+  notices: string[];
+  save: () => Promise<unknown>;
+}
+
+/** `original` is the text that the editor has begun with. */
+async function preview(text: string, original: string): Promise<Change> {
+  const [[base], [body, ...others]] = [original, text].map(parseDocuments);
+  const resource = byKind(String(body?.apiVersion), body?.kind);
+  if (others.length) throw new Error("This editor changes one object. For several documents, use Create.");
+  if (!resource || !body.metadata?.name)
+    throw new Error("The text has to be one object with apiVersion, kind and metadata.name, of a kind that the cluster serves.");
+  const target = { namespace: body.metadata.namespace ?? (namespace() || "default"), name: body.metadata.name };
+  const identity = ({ kind, metadata }: KubeObject) => [kind, metadata.namespace, metadata.name];
+  const isUpdate = isEqual(identity(base), identity(body));
+  if (!isUpdate && body.metadata.uid) throw new Error("An object cannot be renamed. To create a copy, remove metadata.uid.");
+  const path = apiPath({ ...resource, apiVersion: body.apiVersion }, target.namespace, isUpdate ? target.name : "");
+  const send = (isDryRun: boolean) => (isUpdate ? update(path, base, body, isDryRun) : write(path, "POST", "json", body, isDryRun));
+  const { before, after, notices } = await send(true);
+  const save = () => send(false).then(() => (location.hash = objectHref(resource.id, target)));
+  return { before: before ? editable(before) : "", after: editable(after), notices, save };
+}
+
+export default function YamlEditor({ object, mayWrite }: { object: KubeObject; mayWrite: boolean }) {
+  const [original] = useState(() => editable(object));
+  const [text, setText] = useState(original);
+  const [change, setChange] = useState<Change>();
+  const [error, setError] = useState<Error>();
+  const review = () => {
+    setError(undefined);
+    preview(text, original).then(setChange, setError);
+  };
+  return (
+    <>
+      <div class="title" hidden={!mayWrite}>
+        {change ? (
+          <>
+            <button onClick={() => setChange(undefined)}>Back to the editor</button>
+            <button class="primary" disabled={change.before === change.after} onClick={() => change.save().catch(setError)}>
+              Apply
+            </button>
+            {change.before === change.after && <span role="status">Nothing would change.</span>}
+          </>
+        ) : (
+          <button class="primary" onClick={review}>
+            Review changes
+          </button>
+        )}
+      </div>
+      {change?.notices.map((notice) => (
+        <p class="health warn">{notice}</p>
+      ))}
+      <Problem text={error?.message} />
+      {change ? <Code key={change} text={change.after} original={change.before} /> : <Code key="editor" text={text} onChange={setText} />}
+      {object.status && !change && (
+        <details>
+          <summary>Status</summary>
+          <pre>{toYaml(object.status)}</pre>
+        </details>
+      )}
+    </>
+  );
+}
