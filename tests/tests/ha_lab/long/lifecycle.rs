@@ -33,6 +33,13 @@ fn no_write_is_lost_when_machines_are_killed_during_upgrades_and_a_rotation() ->
 }
 
 #[test]
+fn an_upgrade_is_planned_and_followed_in_a_browser() -> Result<()> {
+    let lab = kontiki_tests::browser::start_lab(&kontiki_tests::process::kontiki_path()?, 1)?;
+    Administrator::new(&lab)?.push_release(LATER_VERSION)?;
+    kontiki_tests::browser::run(&lab, "upgrade.mjs")
+}
+
+#[test]
 fn bad_releases_and_options_are_undone() -> Result<()> {
     let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
     let admin = Administrator::new(&lab)?;
