@@ -154,6 +154,20 @@ resource "aws_autoscaling_group" "workers" {
   }
 }
 
+module "fixed" {
+  source = "../fixed"
+  values = {
+    name             = var.name
+    network          = var.network
+    architecture     = var.architecture
+    zones            = var.zones
+    existing_network = var.existing_network
+    master_addresses = var.master_addresses
+    public_addresses = var.public_addresses
+    "workers == 0"   = var.workers == 0
+  }
+}
+
 module "bootstrap" {
   source   = "../bootstrap"
   endpoint = "${local.api}:6443"
@@ -171,6 +185,11 @@ module "bootstrap" {
 output "endpoint" {
   description = "The address of the API"
   value       = "${local.api}:6443"
+
+  precondition {
+    condition     = length(module.fixed.changes) == 0
+    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
 }
 
 output "kubeconfig" {

@@ -192,6 +192,20 @@ resource "google_compute_region_instance_group_manager" "workers" {
   }
 }
 
+module "fixed" {
+  source = "../fixed"
+  values = {
+    name                = var.name
+    network             = var.network
+    architecture        = var.architecture
+    region              = var.region
+    zones               = var.zones
+    existing_subnetwork = var.existing_subnetwork
+    public_addresses    = var.public_addresses
+    "workers == 0"      = var.workers == 0
+  }
+}
+
 module "bootstrap" {
   source   = "../bootstrap"
   endpoint = "${local.api}:6443"
@@ -207,6 +221,11 @@ module "bootstrap" {
 output "endpoint" {
   description = "The address of the API"
   value       = "${local.api}:6443"
+
+  precondition {
+    condition     = length(module.fixed.changes) == 0
+    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
 }
 
 output "kubeconfig" {

@@ -133,6 +133,19 @@ resource "hcloud_server" "worker" {
   }
 }
 
+module "fixed" {
+  source = "../fixed"
+  values = {
+    name             = var.name
+    network          = var.network
+    architecture     = var.architecture
+    network_zone     = var.network_zone
+    existing_network = var.existing_network
+    public_addresses = var.public_addresses
+    "workers == 0"   = var.workers == 0
+  }
+}
+
 module "bootstrap" {
   source   = "../bootstrap"
   endpoint = "${local.api}:6443"
@@ -148,6 +161,11 @@ module "bootstrap" {
 output "endpoint" {
   description = "The address of the API"
   value       = "${local.api}:6443"
+
+  precondition {
+    condition     = length(module.fixed.changes) == 0
+    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
 }
 
 output "kubeconfig" {

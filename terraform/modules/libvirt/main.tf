@@ -166,6 +166,19 @@ resource "libvirt_domain" "machine" {
   }
 }
 
+module "fixed" {
+  source = "../fixed"
+  values = {
+    name             = var.name
+    network          = var.network
+    architecture     = var.architecture
+    first_address    = var.first_address
+    pool             = var.pool
+    existing_network = var.existing_network
+    "workers == 0"   = var.workers == 0
+  }
+}
+
 module "bootstrap" {
   source       = "../bootstrap"
   endpoint     = "${module.lan.addresses.api}:6443"
@@ -180,6 +193,11 @@ module "bootstrap" {
 output "endpoint" {
   description = "The address of the API, which moves to a healthy master"
   value       = "${module.lan.addresses.api}:6443"
+
+  precondition {
+    condition     = length(module.fixed.changes) == 0
+    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
 }
 
 output "ingress_address" {

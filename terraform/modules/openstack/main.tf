@@ -172,6 +172,18 @@ resource "openstack_compute_instance_v2" "worker" {
   }
 }
 
+module "fixed" {
+  source = "../fixed"
+  values = {
+    name             = var.name
+    network          = var.network
+    architecture     = var.architecture
+    external_network = var.external_network
+    existing_subnet  = var.existing_subnet
+    "workers == 0"   = var.workers == 0
+  }
+}
+
 module "bootstrap" {
   source   = "../bootstrap"
   endpoint = "${local.api}:6443"
@@ -188,6 +200,11 @@ module "bootstrap" {
 output "endpoint" {
   description = "The address of the API"
   value       = "${local.api}:6443"
+
+  precondition {
+    condition     = length(module.fixed.changes) == 0
+    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
 }
 
 output "kubeconfig" {

@@ -67,20 +67,28 @@ resource "proxmox_virtual_environment_file" "image" {
   }
 }
 
+# Replacing this replaces a machine with its config. A config that was deleted on its host is only written again.
+resource "terraform_data" "machine" {
+  for_each = local.machines
+}
+
 resource "proxmox_virtual_environment_file" "config" {
   for_each     = local.machines
   node_name    = each.value.zone
   datastore_id = var.file_storage
   content_type = "snippets"
+  # The file may be that of another cluster with this name.
+  overwrite = false
 
   source_raw {
     data      = module.lan.user_data[each.key]
     file_name = "${each.value.name}.yaml"
   }
 
-  # Proxmox reads it at each start of the machine. Replacing it replaces the machine.
+  # Proxmox reads it at each start of the machine.
   lifecycle {
-    ignore_changes = [source_raw, node_name]
+    ignore_changes       = [source_raw, node_name, overwrite]
+    replace_triggered_by = [terraform_data.machine[each.key]]
   }
 }
 
@@ -158,8 +166,8 @@ resource "proxmox_virtual_environment_vm" "machine" {
 
   # A machine may have migrated, and keeps its image and its TPM.
   lifecycle {
-    ignore_changes       = [node_name, disk[0].import_from, tpm_state]
-    replace_triggered_by = [proxmox_virtual_environment_file.config[each.key].id]
+    ignore_changes       = [node_name, disk[0].import_from, initialization[0].user_data_file_id, tpm_state]
+    replace_triggered_by = [terraform_data.machine[each.key]]
   }
 }
 
@@ -205,6 +213,18 @@ resource "proxmox_virtual_environment_firewall_options" "machine" {
   ipfilter      = false
 }
 
+module "fixed" {
+  source = "../fixed"
+  values = {
+    name           = var.name
+    network        = var.network
+    first_address  = var.first_address
+    disk_storage   = var.disk_storage
+    file_storage   = var.file_storage
+    "workers == 0" = var.workers == 0
+  }
+}
+
 module "bootstrap" {
   source       = "../bootstrap"
   endpoint     = "${module.lan.addresses.api}:6443"
@@ -219,6 +239,11 @@ module "bootstrap" {
 output "endpoint" {
   description = "The address of the API, which moves to a healthy master"
   value       = "${module.lan.addresses.api}:6443"
+
+  precondition {
+    condition     = length(module.fixed.changes) == 0
+    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
 }
 
 output "ingress_address" {

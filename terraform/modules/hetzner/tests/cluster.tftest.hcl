@@ -63,7 +63,8 @@ run "create" {
 }
 
 run "administrators" {
-  command = plan
+  command   = plan
+  state_key = "administrators"
 
   variables {
     admin_clients    = ["203.0.113.0/24"]
@@ -73,6 +74,15 @@ run "administrators" {
   assert {
     condition     = one(hcloud_firewall.cluster[0].rule).source_ips == toset(var.admin_clients)
     error_message = "The machine API is not open to exactly the administrators."
+  }
+}
+
+run "no_workers_any_more" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 0
   }
 }
 
@@ -151,6 +161,7 @@ run "public_addresses" {
 
 run "wrong_architecture" {
   command         = plan
+  state_key       = "wrong_architecture"
   expect_failures = [data.hcloud_server_type.machines]
 
   variables {

@@ -57,6 +57,15 @@ run "administrators" {
   }
 }
 
+run "no_workers_any_more" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 0
+  }
+}
+
 run "plan_again" {
   command = plan
 
