@@ -6,12 +6,19 @@ x-node: &node
   privileged: true
   restart: unless-stopped
 
+x-first-master: &first-master
+  <<: *node
+  command: >-
+    server --cluster-init-master-token ${MASTER_TOKEN} --cluster-init-worker-token ${WORKER_TOKEN}
+    --store-peers master-1,master-2,master-3
+
 x-master: &master
   <<: *node
   environment:
     KONTIKI_TOKEN: ${MASTER_TOKEN:?put MASTER_TOKEN into .env}
   command: >-
-    join master-1:6443 --server --wait --discovery-token-unsafe-skip-ca-verification
+    join master-1:6443 master-2:6443 master-3:6443 --server --wait
+    --discovery-token-unsafe-skip-ca-verification
     --store-peers master-1,master-2,master-3
 
 x-worker: &worker
@@ -23,11 +30,9 @@ x-worker: &worker
 
 services:
   master-1:
-    <<: *node
+    # To replace this master, change *first-master to *master.
+    <<: *first-master
     hostname: master-1
-    command: >-
-      server --cluster-init-master-token ${MASTER_TOKEN} --cluster-init-worker-token ${WORKER_TOKEN}
-      --store-peers master-1,master-2,master-3
     ports: ["127.0.0.1:6443:6443"]
     volumes: ["master-1:/var"]
   master-2:

@@ -30,7 +30,7 @@ pub mod wireguard_key;
 pub use config::KontikiConfig;
 pub use host_record::HostRecord;
 pub use joined_worker::JoinedWorker;
-pub use run_dir_lock::RunDirLock;
+pub use run_dir_lock::{CONTAINER_VOLUME, RunDirLock, VOLUME_OWNER_FILE, lock_container_volume};
 
 /// The error with which a node stops in order to start again.
 #[derive(Debug, thiserror::Error)]

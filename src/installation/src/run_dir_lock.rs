@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use rustix::fs::FlockOperation;
 use rustix::process::{Pid, Signal};
 
-use crate::config::KontikiConfig;
+use crate::config::{CONTAINER_VARIABLE, KontikiConfig};
 
 /// How long the process may take to stop after each signal.
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
@@ -22,6 +22,32 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct RunDirLock {
     file: File,
     path: PathBuf,
+    volume: Option<File>,
+}
+
+/// The mount point of the volume in the container image.
+pub const CONTAINER_VOLUME: &str = "/var";
+/// Exists in a container whose process 1 has locked the volume.
+pub const VOLUME_OWNER_FILE: &str = "/run/kontiki-volume";
+
+/// Keeps other containers from the volume until the file is closed. They share it, and not `/run`.
+///
+/// # Errors
+/// Another container has locked it.
+pub fn lock_container_volume() -> Result<File> {
+    let volume =
+        File::open(CONTAINER_VOLUME).with_context(|| format!("cannot open {CONTAINER_VOLUME}"))?;
+    match volume.try_lock() {
+        Err(std::fs::TryLockError::WouldBlock) => bail!(
+            "another container uses the volume at {CONTAINER_VOLUME}: stop it, or give this one a volume of its own"
+        ),
+        locked => locked.with_context(|| format!("cannot lock {CONTAINER_VOLUME}"))?,
+    }
+    Ok(volume)
+}
+
+fn is_in_container() -> bool {
+    std::env::var_os(CONTAINER_VARIABLE).is_some()
 }
 
 /// The PID file, in the run directory.
@@ -42,10 +68,11 @@ impl RunDirLock {
     /// Another process has locked it, or it cannot be created.
     pub fn acquire(run_dir: &Path) -> Result<RunDirLock> {
         RunDirLock::try_acquire(run_dir)?.with_context(|| {
-            format!(
-                "a node is already running in {}; stop it with `systemctl stop kontiki` or SIGTERM, which keeps its pods running, or give this one directories of its own",
-                run_dir.display()
-            )
+            let remedy = match is_in_container() {
+                true => "stop this container, and run the command in a new one with the same volume",
+                false => "stop it with `systemctl stop kontiki` or SIGTERM, which keeps its pods running, or give this one directories of its own",
+            };
+            format!("a node is already running in {}; {remedy}", run_dir.display())
         })
     }
 
@@ -80,6 +107,8 @@ impl RunDirLock {
 
     /// Locks the run directory; `None` if another process has locked it.
     fn try_acquire(run_dir: &Path) -> Result<Option<RunDirLock>> {
+        let needs_volume = is_in_container() && !Path::new(VOLUME_OWNER_FILE).exists();
+        let mut volume = needs_volume.then(lock_container_volume).transpose()?;
         let path = run_dir.join(PID_FILE);
         std::fs::create_dir_all(run_dir)
             .with_context(|| format!("cannot make {}", run_dir.display()))?;
@@ -96,6 +125,7 @@ impl RunDirLock {
             let mut lock = RunDirLock {
                 file,
                 path: path.clone(),
+                volume: volume.take(),
             };
             // The previous holder may have removed the file between `open` and `flock`.
             if lock.is_current_file() {
@@ -104,6 +134,7 @@ impl RunDirLock {
                 writeln!(lock.file, "{}", std::process::id())?;
                 return Ok(Some(lock));
             }
+            volume = lock.volume.take();
         }
     }
 

@@ -132,9 +132,21 @@ fn one_container_serves_the_sample_and_its_volume_keeps_the_cluster() -> Result<
     };
     let serves_sample = || engine.wait_for("curl -sSm 5 127.0.0.1:8080", "Welcome to nginx");
     start("--hostname first --ip 10.88.0.11")?;
+    engine.run("podman exec node kontiki kubeconfig print --wait --server https://127.0.0.1:6443 >kubeconfig; kubectl get node first")?;
     engine.deploy_sample("node")?;
     serves_sample()?;
     assert!(refusal("--privileged -v state:/var").contains("another container"));
+    engine.run("podman exec node kontiki snapshot save /var/saved.snapshot")?;
+    let in_new_container = |command: &str| {
+        engine.run(&format!(
+            "podman run --rm -v state:/var {CONTAINER_IMAGE_NAME} {command}"
+        ))
+    };
+    let restore = "snapshot restore /var/saved.snapshot --replace-store";
+    for command in [restore, "reset --yes", "down", "recover --others-are-lost"] {
+        let message = in_new_container(command).expect_err(command).to_string();
+        assert!(message.contains("another container"), "{message}");
+    }
 
     // The pods are within the container's cgroup, and outlive a crash of the node.
     let init = engine.run("podman inspect -f {{.State.Pid}} node")?;
@@ -157,7 +169,9 @@ fn one_container_serves_the_sample_and_its_volume_keeps_the_cluster() -> Result<
     let stopped =
         engine.run("podman stop node >/dev/null; podman inspect -f {{.State.ExitCode}} node")?;
     assert_eq!(stopped, "0");
-    engine.run("grep -r SIGTERM storage/volumes/state/_data/log/pods; podman start node")?;
+    engine.run("grep -r SIGTERM storage/volumes/state/_data/log/pods")?;
+    in_new_container(restore)?;
+    engine.run("podman start node")?;
     serves_sample()?;
 
     engine.run("podman rm --force node")?;
@@ -214,6 +228,17 @@ fn the_compose_file_makes_a_cluster_that_survives_new_containers() -> Result<()>
     engine.run(
         "docker-compose down
         for node in worker-2 master-3 worker-1 master-1 master-2; do docker-compose up -d $node; done",
+    )?;
+    works()?;
+    // The first master loses its volume, and is replaced as the documentation says.
+    engine.run("docker-compose rm -sf master-1; podman volume rm test_master-1; docker-compose up -d master-1")?;
+    engine.wait_for("podman logs test_master-1_1", "already has one")?;
+    let remove = "podman exec test_master-2_1 kontiki members remove master-1 --yes";
+    engine.wait_for(remove, "")?;
+    engine.run(
+        "echo MASTER_TOKEN=$(podman exec test_master-2_1 kontiki token create --role server) >>.env
+        sed -i 's/<<: \\*first-master/<<: *master/' compose.yaml
+        docker-compose up -d master-1",
     )?;
     works()
 }

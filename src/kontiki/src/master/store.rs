@@ -20,6 +20,7 @@ use kontiki_snapshot::transfer::VerifiedSnapshot;
 
 /// How long the search for a snapshot may delay the report of a damaged store.
 const SNAPSHOT_SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The open store of a master, with its certificates.
 pub(crate) struct OpenedStore {
@@ -90,6 +91,39 @@ async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>>
     Ok(newest.map(|(location, _)| location.name))
 }
 
+/// The setting `store.peers` as `HOST:PORT`.
+fn peer_addresses(config: &KontikiConfig) -> Vec<String> {
+    let port = config.store.peer_port;
+    let with_port = |peer: &String| match peer.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, port).to_string(),
+        Err(_) if peer.contains(':') => peer.clone(),
+        Err(_) => format!("{peer}:{port}"),
+    };
+    config.store.peers.iter().map(with_port).collect()
+}
+
+/// A master that has lost its disk must not found a second cluster. Masters open their peer port
+/// only once they belong to one.
+async fn check_peers_have_no_cluster(config: &KontikiConfig) -> Result<()> {
+    let attempts = peer_addresses(config).into_iter().map(async |peer| {
+        let connected =
+            tokio::time::timeout(PEER_CONNECT_TIMEOUT, tokio::net::TcpStream::connect(&peer)).await;
+        matches!(connected, Ok(Ok(_))).then_some(peer)
+    });
+    match futures::future::join_all(attempts)
+        .await
+        .into_iter()
+        .flatten()
+        .next()
+    {
+        Some(peer) => bail!(
+            "this master has no state and would create a cluster, but its peer {peer} already has one. Remove this master there with `kontiki members remove {}`, and start it with `kontiki join --server`",
+            config.node.name
+        ),
+        None => Ok(()),
+    }
+}
+
 async fn open_undiagnosed(
     config: &KontikiConfig,
     revocations: &RevocationList,
@@ -109,6 +143,7 @@ async fn open_undiagnosed(
     config.check_cidrs_of_new_families(settings.map(ClusterSettings::families))?;
     let is_new = mode == OpenMode::NewCluster;
     if is_new {
+        check_peers_have_no_cluster(config).await?;
         let record = MembershipRecord::new(MembershipStage::New, config.cluster_settings());
         record.write(&config.data_dir)?;
     }
@@ -123,12 +158,6 @@ async fn open_undiagnosed(
         OpenMode::Join { cluster, seeds } => (Some(cluster), Bootstrap::Join(seeds)),
         OpenMode::Existing => (None, Bootstrap::RefuseEmptyDirectory),
     };
-    let port = config.store.peer_port;
-    let with_port = |peer: &String| match peer.parse::<IpAddr>() {
-        Ok(ip) => SocketAddr::new(ip, port).to_string(),
-        Err(_) if peer.contains(':') => peer.clone(),
-        Err(_) => format!("{peer}:{port}"),
-    };
     let opening = RaftStore::open(StoreConfig {
         cluster,
         bootstrap,
@@ -141,7 +170,7 @@ async fn open_undiagnosed(
         heartbeat: config.store.heartbeat_interval,
         election_timeout_max: config.store.election_timeout_max,
         quota_bytes: config.store.quota.0.unsigned_abs(),
-        peer_hints: config.store.peers.iter().map(with_port).collect(),
+        peer_hints: peer_addresses(config),
         // The empty cluster id is a placeholder, which the field `cluster` above replaces.
         ..StoreConfig::new(config.dirs().store(), "")
     });

@@ -17,7 +17,7 @@ use kontiki_config::machine::MachineRole;
 use kontiki_host::cgroups::KernelCgroups;
 use kontiki_host::mounts::MountEntry;
 use kontiki_installation::config::CONTAINER_VARIABLE;
-use kontiki_installation::machine_stop;
+use kontiki_installation::{VOLUME_OWNER_FILE, lock_container_volume, machine_stop};
 use kontiki_kubelet::runtime::teardown::has_pod_processes;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process};
 use tokio::signal::unix::{self, SignalKind};
@@ -51,12 +51,17 @@ pub(crate) fn is_node() -> bool {
 pub(crate) fn run_init(role: MachineRole, run_dir: &Path, cgroup_root: &str) -> Result<()> {
     let mounts = MountEntry::topmost(MountEntry::read_all().context("cannot read the mounts")?);
     checks::ContainerFacts::read(&mounts)?.check()?;
-    let _volume = checks::lock_volume()?;
+    let _volume = lock_container_volume()?;
     if role.runs_pods() {
         checks::load_bridge_filter()?;
+        if let Some(warning) = checks::host_network_warning() {
+            print_error(warning);
+        }
     }
     // The namespace of cgroups is that of a thread, so there is only this one.
     setup::prepare(&mounts)?;
+    std::fs::write(VOLUME_OWNER_FILE, "")
+        .with_context(|| format!("cannot write {VOLUME_OWNER_FILE}"))?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
         let mut terminate = unix::signal(SignalKind::terminate())?;

@@ -1,15 +1,14 @@
 //! Checks that a container can run a node, before anything in it or in its volume is changed.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use kontiki_host::mounts::MountEntry;
+use kontiki_installation::CONTAINER_VOLUME as VOLUME;
 use rustix::thread::CapabilitySet;
 
-/// The mount point of the volume.
-pub(super) const VOLUME: &str = "/var";
 /// The file systems on which overlayfs cannot keep the files of containers.
 const UNSUITABLE_FILE_SYSTEMS: [&str; 7] = [
     "9p",
@@ -56,7 +55,7 @@ impl ContainerFacts<'_> {
         let mut problems = Vec::new();
         if !self.is_process_1 {
             problems.push(
-                "the node is not its process 1: start a new container, with --init=false and without --pid".to_owned(),
+                "the node is not its process 1: give this command to a new container, with --init=false and without --pid".to_owned(),
             );
         }
         if self.has_user_namespace {
@@ -91,17 +90,12 @@ impl ContainerFacts<'_> {
     }
 }
 
-/// Keeps other containers from the volume until the file is closed. The node's own lock is in
-/// `/run`, which containers do not share.
-pub(super) fn lock_volume() -> Result<File> {
-    let volume = File::open(VOLUME).with_context(|| format!("cannot open {VOLUME}"))?;
-    match volume.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => bail!(
-            "another container runs a node on the volume at {VOLUME}: stop it, or give this one a volume of its own"
-        ),
-        locked => locked.with_context(|| format!("cannot lock {VOLUME}"))?,
-    }
-    Ok(volume)
+/// What a user has to know if the container has the links of the host, which are devices.
+pub(super) fn host_network_warning() -> Option<&'static str> {
+    let mut links = fs::read_dir("/sys/class/net").ok()?.flatten();
+    links.any(|link| link.path().join("device").exists()).then_some(
+        "kontiki: warning: this container seems to use the host's network. The node's links, routes and firewall rules stay there when it is removed, unless you first run `kontiki down` in it",
+    )
 }
 
 /// The kernel loads the other modules of a node on demand, from the files of the host.

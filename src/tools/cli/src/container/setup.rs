@@ -7,13 +7,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use kontiki_host::mounts::MountEntry;
+use kontiki_installation::CONTAINER_VOLUME as VOLUME;
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
     mount_remount, unmount,
 };
 use rustix::thread::UnshareFlags;
-
-use super::checks::VOLUME;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// The links of the image that lead into the volume.

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::catalogue::by_name;
+use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::user::MASTERS;
 use kontiki_client::discovery;
+use kontiki_cluster::{Machine, machines};
 use kontiki_join::certificate;
 use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateSummary, Identity, kubeconfig};
+use kontiki_reconcile::{ListParams, OwnershipView};
 use kontiki_schema::yaml;
 
 use super::upgrade;
@@ -39,7 +41,7 @@ pub(crate) enum KubeconfigCommand {
         /// The URL of the API in the kubeconfig [default: the one that this command uses]
         #[arg(long, value_name = "URL")]
         server: Option<String>,
-        /// Waits up to five minutes until the API is ready
+        /// Waits up to five minutes until the API is ready, and each machine for pods is a Node
         #[arg(long)]
         wait: bool,
     },
@@ -71,7 +73,7 @@ pub(crate) struct CreateArgs {
     access: ClusterAccess,
     /// The name of the user
     user: String,
-    /// A group of the user; several may be given. kubeadm:cluster-admins has all rights
+    /// A group of the user; several may be given. kubeadm:cluster-admins has all permissions
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
     /// How long the kubeconfig is valid, as in 8h or 90d
@@ -124,12 +126,33 @@ async fn print(access: &ClusterAccess, server: Option<&str>, waits: bool) -> Res
 async fn wait_until_ready(access: &ClusterAccess) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIME_MAX;
     loop {
-        let check = async { anyhow::Ok(raw::get(&access.connect()?, "/readyz").await?) };
-        match check.await {
+        match check_ready(access).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-            checked => return checked.map(drop).context("the API is not ready"),
+            checked => return checked.context("the cluster is not ready"),
         }
     }
+}
+
+/// `kubectl wait` fails for Nodes that do not exist yet.
+async fn check_ready(access: &ClusterAccess) -> Result<()> {
+    let client = access.connect()?;
+    raw::get(&client, "/readyz").await?;
+    let api = raw::api_client(&client);
+    let all: Vec<Machine> = api.list(machines(), ListParams::default()).await?;
+    let nodes: Vec<OwnershipView> = api.list(known::nodes(), ListParams::default()).await?;
+    ensure!(!all.is_empty(), "no machine has registered");
+    for machine in all {
+        let (name, role) = (
+            machine.metadata.name,
+            machine.status.observed.and_then(|o| o.role),
+        );
+        let is_node = nodes.iter().any(|node| node.metadata.name == name);
+        ensure!(
+            is_node || role.is_some_and(|role| !role.runs_pods()),
+            "{name} is not a Node yet"
+        );
+    }
+    Ok(())
 }
 
 /// A certificate, when it ends, and the CAs of the cluster.
@@ -143,7 +166,7 @@ async fn issue(
     let ttl = ttl.context("--ttl is not a duration of at least 10m; write it as 8h or 90d")?;
     ensure!(
         groups.iter().all(|group| group != MASTERS),
-        "no rule can limit the group {MASTERS}, so only super-admin.kubeconfig on a master has it; kubeadm:cluster-admins has all rights"
+        "no rule can limit the group {MASTERS}, so only super-admin.kubeconfig on a master has it; kubeadm:cluster-admins has all permissions"
     );
     let cas = discovery::published_cas(&access.connect()?)
         .await
@@ -171,7 +194,7 @@ async fn create(args: &CreateArgs) -> Result<()> {
     }
     if let Some(namespace) = &args.namespace {
         client
-            .get::<Value>(kontiki_api::catalogue::known::namespaces(), "", namespace)
+            .get::<Value>(known::namespaces(), "", namespace)
             .await
             .context("--namespace")?;
     }
@@ -201,12 +224,14 @@ async fn create(args: &CreateArgs) -> Result<()> {
         {
             Err(e) if !e.is_already_exists() => return Err(e).context("cannot bind the role"),
             _ => notes.push(format!(
-                "Its rights come from the {} {name}.",
+                "Its permissions come from the {} {name}.",
                 resource.kind
             )),
         }
     } else if args.group.is_empty() {
-        notes.push("It has only the rights that are bound to this user; --role binds some.".into());
+        notes.push(
+            "It has only the permissions that are bound to this user; --role binds some.".into(),
+        );
     }
     let server = args.server.clone().unwrap_or(access.read()?.server);
     let mut config: Value = serde_json::from_str(&kubeconfig::with_identity(
