@@ -31,8 +31,8 @@ fn create_pod(master: &TestMaster, name: &str, class: &str) -> Result<()> {
     wait::until("the pod is accepted", DEADLINE, || master.kubectl(&run)).map(drop)
 }
 
-/// The binary that containerd has started a pod's container with, once it runs.
-fn runtime_of(master: &TestMaster, worker: &TestWorker, pod: &str) -> Result<String> {
+/// A file in the bundle of a pod's container, once that runs.
+fn read_bundle(master: &TestMaster, worker: &TestWorker, pod: &str, file: &str) -> Result<String> {
     let id = wait::until("the pod runs", DEADLINE, || {
         let status = "jsonpath={.status.phase} {.status.containerStatuses[0].containerID}";
         let status = master.kubectl(&["get", "pod", pod, "-o", status])?;
@@ -44,7 +44,7 @@ fn runtime_of(master: &TestMaster, worker: &TestWorker, pod: &str) -> Result<Str
         })
     })?;
     let task = worker.path("run/containerd/io.containerd.runtime.v2.task/k8s.io");
-    Ok(std::fs::read_to_string(task.join(id).join("runtime"))?)
+    Ok(std::fs::read_to_string(task.join(id).join(file))?)
 }
 
 #[test]
@@ -76,13 +76,32 @@ fn installed_and_declared_runtimes_get_classes_whose_pods_stay_on_their_nodes() 
     worker.start(&as_strs(&line), &master)?;
     for class in ["crun", "declared"] {
         create_pod(&master, class, class)?;
-        let runtime = runtime_of(&master, &worker, class)?;
+        let runtime = read_bundle(&master, &worker, class, "runtime")?;
         ensure!(runtime.ends_with(&format!("/{class}")), "{runtime}");
     }
     ensure!(read_own()? == own);
 
+    // One runtime is uninstalled while its pod runs.
+    let [kept, orphan] =
+        ["crun", "declared"].map(|pod| read_bundle(&master, &worker, pod, "init.pid"));
+    let runs = |pid: &str| {
+        std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
+    };
+    let (kept, orphan) = (kept?, orphan?);
+    ensure!(runs(&orphan));
     worker.stop()?;
+    std::fs::remove_file(&declared)?;
     worker.start(&["agent"], &master)?;
+    wait::until(
+        "the container without a runtime has ended",
+        DEADLINE,
+        || {
+            ensure!(!runs(&orphan));
+            Ok(())
+        },
+    )?;
+    master.kubectl(&["delete", "pod", "declared", "--timeout=60s"])?;
+    ensure!(runs(&kept));
     wait::until("the label is removed", DEADLINE, || {
         let labels = master.kubectl(&["get", "node", "w1", "--show-labels"])?;
         ensure!(

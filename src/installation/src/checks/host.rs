@@ -50,6 +50,11 @@ pub async fn check(role: MachineRole, config: &KontikiConfig, is_installed: bool
                 upstream_dns(&config.kubelet.resolv_conf).await,
             ),
         ]);
+        let containerd = runtime::containerd_config(config);
+        if !containerd.handlers.is_empty() {
+            let problem = kontiki_containerd::handlers::find_problem(&containerd).await;
+            found.push(("runtimes", problem.map_or(Ok("they start".into()), warning)));
+        }
         found.extend(kontiki_host::selinux::warning().map(|text| ("SELinux", warning(text))));
     }
     if role.runs_pods() && config.network.built_in_mode().is_some() {
@@ -72,7 +77,7 @@ async fn clock() -> Found {
         .is_ok_and(|built: jiff::Timestamp| now < built)
     {
         return failure(format!(
-            "it shows {now:.0}, which is before this program was built; set it"
+            "it shows {now:.0}, which is before this binary was built; set it"
         ));
     }
     let timedatectl = HostProgram {

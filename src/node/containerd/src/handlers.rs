@@ -3,13 +3,22 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::config::toml_string;
+use kontiki_host::cgroups::Cgroups;
+use kontiki_json::Value;
+use rustix::process::{Pid, Signal};
+
+use crate::config::{ContainerdConfig, toml_string};
 
 /// The runtime that every node has.
 pub const RUNC: &str = "runc";
 const RUNC_TYPE: &str = "io.containerd.runc.v2";
+/// An older crun refuses the version of the OCI specification that containerd 2 writes.
+const CRUN_VERSION_MIN: [u32; 3] = [1, 14, 3];
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 const SHIM_PREFIX: &str = "containerd-shim-";
 
 /// The binaries of runtimes, by the names that k3s, and for sandboxes their own manuals, give to
@@ -58,6 +67,113 @@ pub fn find(path: &OsStr) -> Handlers {
     KNOWN.into_iter().filter_map(find).collect()
 }
 
+/// Why the pods of an installed runtime would not start, with the remedy. Shims are not checked.
+pub async fn find_problem(config: &ContainerdConfig) -> Option<String> {
+    for (name, binary) in config
+        .handlers
+        .iter()
+        .filter(|(_, binary)| shim_type(binary).is_none())
+    {
+        let text = match print_version(binary).await {
+            Ok(text) => text,
+            Err(why) => {
+                return Some(format!(
+                    "the runtime {name} does not start ({why}); reinstall or remove {}",
+                    binary.display()
+                ));
+            }
+        };
+        if text.starts_with("crun ")
+            && version_in(&text) < CRUN_VERSION_MIN.to_vec()
+            && version_in(&print_version(&config.binary).await.ok()?) >= vec![2]
+        {
+            let needed = CRUN_VERSION_MIN.map(|number| number.to_string()).join(".");
+            return Some(format!(
+                "containerd 2 needs crun {needed} or newer; upgrade {}",
+                binary.display()
+            ));
+        }
+    }
+    None
+}
+
+async fn print_version(binary: &Path) -> Result<String, String> {
+    let mut command = tokio::process::Command::new(binary);
+    let output = tokio::time::timeout(
+        VERSION_TIMEOUT,
+        command.arg("--version").kill_on_drop(true).output(),
+    )
+    .await;
+    let output = output
+        .map_err(|e| e.to_string())?
+        .map_err(|e| e.to_string())?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(format!(
+            "{}: {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        )),
+    }
+}
+
+/// The numbers of the first word such as `1.8.1` or `v2.1.9~ds1`.
+fn version_in(text: &str) -> Vec<u32> {
+    let numbers = |word: &str| {
+        let parts = word
+            .trim_start_matches('v')
+            .split(|c: char| !c.is_ascii_digit());
+        Vec::from_iter(parts.map_while(|part| part.parse().ok()))
+    };
+    text.split_whitespace()
+        .map(numbers)
+        .find(|numbers| !numbers.is_empty())
+        .unwrap_or_default()
+}
+
+/// Kills the containers whose runtime was uninstalled, and their shims. containerd cannot stop them:
+/// version 1 never deletes their pods, and version 2 reports them as ended, so that they run twice.
+pub(crate) fn kill_containers_without_runtime(state_dir: &Path, cgroups: &dyn Cgroups) {
+    let bundles = fs::read_dir(state_dir.join("io.containerd.runtime.v2.task/k8s.io"));
+    for bundle in bundles
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+    {
+        let read = |file| fs::read_to_string(bundle.join(file)).unwrap_or_default();
+        let runtime = PathBuf::from(read("runtime"));
+        if !runtime.is_absolute() || is_executable(&runtime) {
+            continue;
+        }
+        let spec: Value = serde_json::from_str(&read("config.json")).unwrap_or_default();
+        if let Some(cgroup) = spec["linux"]["cgroupsPath"]
+            .as_str()
+            .filter(|path| path.contains("/kubepods/"))
+        {
+            tracing::error!(runtime = %runtime.display(), cgroup, "killing a container whose runtime was uninstalled");
+            if let Some(shim) = find_shim(&read("init.pid"), cgroup) {
+                let _exited = rustix::process::kill_process(shim, Signal::KILL);
+            }
+            // The cgroup is busy until the processes have exited. The kubelet removes it later.
+            let _killed = cgroups.remove(cgroup);
+        }
+    }
+}
+
+/// The shim of a container's first process. The ID of one that has exited may be another's by now.
+fn find_shim(init_pid: &str, cgroup: &str) -> Option<Pid> {
+    let read = |pid: &str, file| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
+    read(init_pid, "cgroup").filter(|all| all.contains(cgroup))?;
+    let status = read(init_pid, "status")?;
+    let parent = status
+        .lines()
+        .find_map(|line| line.strip_prefix("PPid:"))?
+        .trim();
+    read(parent, "comm").filter(|name| name.starts_with("containerd-shim"))?;
+    Pid::from_raw(parent.parse().ok()?)
+}
+
 /// The runtime type that containerd derives this file name from, if it is that of a shim.
 fn shim_type(binary: &Path) -> Option<String> {
     let name = binary.file_name()?.to_str()?.strip_prefix(SHIM_PREFIX)?;
@@ -92,6 +208,35 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn a_runtime_that_cannot_run_pods_is_named() {
+        const CONTAINERD_2: &str = "echo containerd github.com/containerd/containerd/v2 v2.1.9";
+        for (crun, containerd, want) in [
+            ("echo crun version 1.8.1", CONTAINERD_2, "needs crun 1.14.3"),
+            ("echo crun version 1.21", CONTAINERD_2, ""),
+            ("echo crun version 1.8.1", "echo containerd 1.6.20~ds1", ""),
+            ("echo no libyajl >&2; exit 127", CONTAINERD_2, "no libyajl"),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let script = |name: &str, body: &str| {
+                let file = dir.path().join(name);
+                fs::write(&file, format!("#!/bin/sh\n{body}\n")).expect("written");
+                fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).expect("set");
+                file
+            };
+            let config = ContainerdConfig {
+                binary: script("containerd", containerd),
+                handlers: Handlers::from([("crun".to_owned(), script("crun", crun))]),
+                ..ContainerdConfig::new(dir.path(), dir.path())
+            };
+            let problem = find_problem(&config).await.unwrap_or_default();
+            assert!(
+                problem.contains(want) && problem.is_empty() == want.is_empty(),
+                "{crun}: {problem}"
+            );
+        }
+    }
+
     #[test]
     fn executables_are_found_and_shims_get_their_type() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -101,8 +246,8 @@ mod tests {
             ("containerd-shim-wws-v1", 0o644),
         ] {
             let path = dir.path().join(file);
-            std::fs::write(&path, "").expect("written");
-            std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).expect("changed");
+            fs::write(&path, "").expect("written");
+            fs::set_permissions(path, PermissionsExt::from_mode(mode)).expect("changed");
         }
         let mut found = find(dir.path().as_os_str());
         found.retain(|_, file| file.starts_with(dir.path()));

@@ -226,6 +226,8 @@ fn config_text(config: &ContainerdConfig) -> String {
 }
 
 fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
+    let cgroups = kontiki_host::cgroups::KernelCgroups::default();
+    crate::handlers::kill_containers_without_runtime(&config.state_dir, &cgroups);
     let text = config_text(config);
     fs::write(&config.config_file, text).map_err(|source| Error::Write {
         path: config.config_file.clone(),
