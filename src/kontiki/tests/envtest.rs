@@ -11,7 +11,7 @@ use kontiki_base::testing::{Wait, reserve_tcp_port};
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_json::{Value, json};
 use kontiki_pki::{Ca, CertificateProfile, Identity};
-use kontiki_reconcile::{CallError, Client, DeleteOptions};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams};
 use rustix::process::{Pid, Signal, kill_process};
 
 const WAIT: Wait = Wait::at_most(Duration::from_secs(60));
@@ -220,6 +220,17 @@ async fn with_controllers_and_fake_nodes_workloads_come_and_go() {
         stored["status"]["availableReplicas"] == 3
     })
     .await;
+    let sets = by_name("apps", "v1", "statefulsets").unwrap();
+    let claim =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let mut set = deployment.clone();
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    admin.create(sets, "n", &set).await.unwrap();
+    WAIT.until("the StatefulSet is ready", async || {
+        let stored: Value = admin.get(sets, "n", "d").await.unwrap();
+        stored["status"]["readyReplicas"] == 3
+    })
+    .await;
     admin
         .delete(known::namespaces(), "", "n", &DeleteOptions::default())
         .await
@@ -227,6 +238,28 @@ async fn with_controllers_and_fake_nodes_workloads_come_and_go() {
     WAIT.until("the namespace is gone", async || {
         let found = admin.get::<Value>(known::namespaces(), "", "n").await;
         found.is_err_and(|e| e.is_not_found())
+    })
+    .await;
+    WAIT.until("its volumes are gone", async || {
+        let volumes = admin.list::<Value>(known::persistentvolumes(), ListParams::default());
+        volumes.await.unwrap().is_empty()
+    })
+    .await;
+    apiserver.stop();
+}
+
+#[tokio::test]
+async fn the_scheduler_binds_pods_to_the_nodes_of_a_test() {
+    let env = Environment::new(&["--scheduler"]);
+    let (_etcd, mut apiserver) = (env.start_etcd(), env.start_apiserver().await);
+    let admin = env.user("admin", "system:masters");
+    let node = json!({"metadata": {"name": "n"}, "status": {"capacity": {"pods": "9"}}});
+    admin.create(known::nodes(), "", &node).await.unwrap();
+    let pod = json!({"metadata": {"name": "p"}, "spec": pod_spec()});
+    admin.create(known::pods(), "default", &pod).await.unwrap();
+    WAIT.until("the pod is bound", async || {
+        let stored: Value = admin.get(known::pods(), "default", "p").await.unwrap();
+        stored["spec"]["nodeName"] == "n"
     })
     .await;
     apiserver.stop();

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 
 use crate::view;
+use crate::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
+use kontiki_json::{Value, json};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +47,20 @@ pub const VOLUME_NAME_PREFIX: &str = "pvc-";
 pub const SNAPSHOT_DIRECTORY_PREFIX: &str = "snapshot-";
 /// The API group of VolumeSnapshots.
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
+
+/// The default StorageClass, until the administrator chooses another: volumes on the disk of the
+/// pod's node.
+pub fn built_in_class() -> Value {
+    json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": BUILT_IN_CLASS_NAME, "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: "true"}},
+        "provisioner": PROVISIONER,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer",
+        "allowVolumeExpansion": true,
+    })
+}
 
 /// A request to create a directory as a copy of another.
 #[view(unchecked, PartialEq, Eq, Serialize)]

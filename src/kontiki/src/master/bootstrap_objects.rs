@@ -5,7 +5,6 @@
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
-use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use kontiki_cli::{INITIAL_TOKEN_TTL, JoinRole, TokenSpec, token_secret};
 use kontiki_installation::version::VERSION;
 use kontiki_installation::{KontikiConfig, certificates};
@@ -62,7 +61,7 @@ pub(crate) fn objects(
     objects.push(BootstrapObject {
         resource: known::storageclasses(),
         namespace: "",
-        object: local_storage_class(),
+        object: local_volumes::built_in_class(),
         mode: ApplyMode::EnsureExists,
     });
     // `cluster-info` names the virtual IP that moves between the masters, if there is one. After
@@ -122,20 +121,6 @@ fn cluster_viewer_role() -> BootstrapObject {
         }),
         mode: ApplyMode::ReconcileField("rules"),
     }
-}
-
-/// The default StorageClass, until the administrator chooses another: volumes on the disk of the
-/// pod's node.
-fn local_storage_class() -> Value {
-    json!({
-        "apiVersion": "storage.k8s.io/v1",
-        "kind": "StorageClass",
-        "metadata": {"name": local_volumes::BUILT_IN_CLASS_NAME, "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: "true"}},
-        "provisioner": local_volumes::PROVISIONER,
-        "reclaimPolicy": "Delete",
-        "volumeBindingMode": "WaitForFirstConsumer",
-        "allowVolumeExpansion": true,
-    })
 }
 
 /// Name, labels and ports match CoreDNS, because tools depend on them. The Service has no selector:

@@ -44,13 +44,21 @@ async fn serve(
 ) -> Result<(), Error> {
     let metrics = Metrics::default();
     flags.config.build = build;
+    if flags.extras.needs_untainted_nodes() {
+        let disabled = flags
+            .config
+            .admission
+            .set_plugin_enabled("TaintNodesByCondition", false);
+        disabled.expect("the plugin exists");
+    }
     let apiserver = ApiServer::start(flags.config, store.clone(), &metrics, tasks).await;
     let apiserver = Arc::new(apiserver.map_err(Error::cannot("start the API server"))?);
     apiserver.wait_ready().await;
     let root_ca_pem = flags.serving_certificate_pem;
     flags
         .extras
-        .start(&apiserver, root_ca_pem, &metrics, tasks)?;
+        .start(&apiserver, root_ca_pem, &metrics, tasks)
+        .await?;
     tasks.token().cancelled().await;
     tasks.failure().map_or(Ok(()), |e| Err(Error::Failed(e)))
 }

@@ -15,7 +15,7 @@ pub enum Error {
     },
     /// Flags ask for behaviour that Kontiki does not have.
     #[error(
-        "{}. Remove that from the suite, or run it all the same with `kontiki envtest assets --ignore-unsupported`",
+        "{}. Remove that from the suite, or run it all the same with `kontiki envtest assets DIR --ignore-unsupported`",
         .0.join("; ")
     )]
     Unsupported(Vec<String>),

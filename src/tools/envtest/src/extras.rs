@@ -3,10 +3,12 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use kontiki_api::catalogue::by_name;
+use kontiki_api::local_volumes;
 use kontiki_apiserver::RunningApiServer;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_controllers::{Controllers, ControllersConfig, enabled_controllers};
-use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::{Client, SharedInformerFactory};
 use kontiki_scheduler::{Scheduler, SchedulerConfig};
 
 use crate::Error;
@@ -46,6 +48,11 @@ impl Extras {
         enabled.map(drop).map_err(|e| Error::Failed(e.to_string()))
     }
 
+    /// Whether pods are to be scheduled to Nodes whose taint `not-ready` no controller would remove.
+    pub(crate) fn needs_untainted_nodes(&self) -> bool {
+        self.scheduler && self.fake_nodes == 0
+    }
+
     /// The flags that [`Extras::take`] reads.
     pub(crate) fn to_flags(&self) -> [String; 3] {
         [
@@ -56,7 +63,7 @@ impl Extras {
     }
 
     /// Starts the components. `root_ca_pem` is published in namespaces and tokens.
-    pub(crate) fn start(
+    pub(crate) async fn start(
         &self,
         apiserver: &Arc<RunningApiServer>,
         root_ca_pem: String,
@@ -83,6 +90,20 @@ impl Extras {
         };
         Controllers::start(&config, &informers, api, metrics, tasks)
             .map_err(Error::cannot("start the controllers"))?;
+        if self.fake_nodes > 0 {
+            let classes =
+                by_name("storage.k8s.io", "v1", "storageclasses").expect("it is in the catalogue");
+            let (client, class) = (
+                Client::new(api.clone(), "kontiki"),
+                local_volumes::built_in_class(),
+            );
+            match client.create(classes, "", &class).await {
+                Err(e) if !e.is_already_exists() => {
+                    return Err(Error::cannot("create the StorageClass")(e));
+                }
+                _ => {}
+            }
+        }
         for number in 1..=self.fake_nodes {
             // The range of RFC 2544, which no host has.
             let address = Ipv4Addr::new(198, 18, 0, number).into();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::local_volumes::{DISCARD_REQUESTS, DISCARD_RESULTS, VOLUMES_ROOT_ANNOTATION};
 use kontiki_api::object::{micro_time_text, time_text};
 use kontiki_base::{Backoff, error_chain};
 use kontiki_json::{Value, json};
@@ -43,7 +44,9 @@ impl FakeNode {
                     self.report_status().await?;
                     reported_at = Some(Instant::now());
                 }
-                self.renew_lease().await
+                self.renew_lease().await?;
+                self.confirm_deleted_volumes(own_node.get("", &self.name).as_deref())
+                    .await
             };
             match heartbeat.await {
                 Ok(()) => {
@@ -59,6 +62,24 @@ impl FakeNode {
         }
     }
 
+    async fn confirm_deleted_volumes(&self, node: Option<&NodeView>) -> Result<(), CallError> {
+        let annotation = |key| node.and_then(|node| node.metadata.annotations.get(key));
+        let requests = annotation(DISCARD_REQUESTS);
+        if requests == annotation(DISCARD_RESULTS) {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"annotations": {DISCARD_RESULTS: requests}}});
+        let key = ("", self.name.as_str());
+        let written = self.client.patch(
+            known::nodes(),
+            key,
+            NO_SUBRESOURCE,
+            PatchKind::Merge,
+            &patch,
+        );
+        written.await.map(drop)
+    }
+
     async fn report_status(&self) -> Result<(), CallError> {
         let (client, name, nodes) = (&self.client, self.name.as_str(), known::nodes());
         let current: NodeView = match client.get(nodes, "", name).await {
@@ -69,7 +90,8 @@ impl FakeNode {
                     "kubernetes.io/os": "linux",
                     "kubernetes.io/arch": "amd64",
                 });
-                let metadata = json!({"name": name, "labels": labels});
+                let annotations = json!({VOLUMES_ROOT_ANNOTATION: "/volumes"});
+                let metadata = json!({"name": name, "labels": labels, "annotations": annotations});
                 let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
                 client.create(nodes, "", &node).await?;
                 NodeView::default()

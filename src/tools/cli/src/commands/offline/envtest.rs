@@ -65,9 +65,9 @@ struct UpstreamArgs {
 
 impl Command for EnvtestCommand {
     const EXAMPLES: &str = "
-        kontiki envtest assets bin/kontiki  # Only the API server, as envtest has it
-        kontiki envtest assets bin/kontiki --controllers garbage-collector-controller,namespace-controller  # Deletions complete
-        kontiki envtest assets bin/kontiki --controllers '*' --fake-nodes 3  # Deployments become available";
+        kontiki envtest assets bin/envtest  # Only the API server, as envtest has it
+        kontiki envtest assets bin/envtest --controllers garbage-collector-controller,namespace-controller  # Deletions complete
+        kontiki envtest assets bin/envtest --controllers '*' --fake-nodes 3  # Deployments become available";
 
     fn run(self, _: &Program) -> Result<()> {
         match self.action {
