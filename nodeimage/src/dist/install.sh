@@ -8,7 +8,8 @@
 # into PREFIX/lib/kontiki.
 # It starts no node; one that runs is restarted, and keeps its pods.
 #
-# KONTIKI_KEYS replaces the trusted public keys. ALLOW_DOWNGRADE=1 accepts an older release.
+# KONTIKI_KEYS replaces the trusted public keys: a file such as NAME.pub, or its text.
+# ALLOW_DOWNGRADE=1 accepts an older release.
 set -eu
 
 fail() {
@@ -55,7 +56,10 @@ is_older() {
 # A function, so that a truncated script does nothing.
 main() {
   keys=${KONTIKI_KEYS:-"@KEYS@"}
-  [ $# -eq 1 ] || fail "give the URL or the directory of a release: sh install.sh URL"
+  [ ! -f "$keys" ] || keys=$(cat "$keys")
+  keys=$(printf '%s\n' "$keys" | tr -s ' \r' '\n' | grep '^RW[A-Za-z0-9+/]\{54\}$') ||
+    fail "KONTIKI_KEYS is neither a public key of minisign nor a file with one"
+  [ $# -eq 1 ] && [ "${1#-}" = "$1" ] || fail "give the URL or the directory of a release: sh install.sh URL"
   source=${1%/}
   # RHEL 8 has it under this name, from EPEL.
   openssl=$(command -v openssl3 || echo openssl)

@@ -193,17 +193,28 @@ async fn master_for_site(rest_client: &RestClient, site: &str) -> Result<SocketA
     let client = api_client(rest_client);
     let slice = client.get::<EndpointSliceView>(known::endpointslices(), "default", "kubernetes");
     let slice = slice.await.context("the masters cannot be listed")?;
-    let address = sites::masters(&slice).into_iter().find_map(|(_, master)| {
+    let from_site = |master: &Location| {
         let machine = Location {
             site: Some(site.to_owned()),
             ..Location::at(master.address)
         };
         master.address_from(&machine)
-    });
-    let found = address.zip(slice.ports.iter().find_map(|p| p.port));
-    found.map(SocketAddr::from).context(
-        "no master has a public address; set node.externalIP of the masters (`kontiki up --node-external-ip IP`)",
-    )
+    };
+    let masters = sites::masters(&slice);
+    let address = masters.iter().find_map(|(_, master)| from_site(master));
+    let found = address.zip(slice.ports.iter().find_map(|p| p.port)).context(
+        "no master has a public address yet; set node.externalIP of the masters (`kontiki up --node-external-ip IP`), and wait until they have restarted",
+    )?;
+    for (_, master) in masters
+        .iter()
+        .filter(|(_, master)| from_site(master).is_none())
+    {
+        output::print_error(&format!(
+            "warning: the master at {} has no public address, so it cannot reach the pods and kubelets of this site; set its node.externalIP",
+            master.address
+        ));
+    }
+    Ok(found.into())
 }
 
 /// `https://HOST:PORT/` as `HOST:PORT`.
