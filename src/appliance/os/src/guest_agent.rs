@@ -89,14 +89,23 @@ fn find_port() -> Option<PathBuf> {
 fn serve(port: &Path, guest: impl Guest) -> io::Result<()> {
     let mut port = File::options().read(true).write(true).open(port)?;
     let (mut agent, mut chunk) = (Agent::new(guest), [0; 4096]);
-    loop {
-        match port.read(&mut chunk) {
-            Ok(0) => std::thread::park_timeout(CLIENT_POLL_INTERVAL),
-            Ok(length) => port.write_all(&agent.receive(&chunk[..length]))?,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
+    let error = loop {
+        let served = port.read(&mut chunk).and_then(|length| {
+            if length == 0 {
+                std::thread::park_timeout(CLIENT_POLL_INTERVAL);
+            }
+            port.write_all(&agent.receive(&chunk[..length]))
+        });
+        match served {
+            Err(e) if e.kind() != io::ErrorKind::Interrupted => break e,
+            _ => {}
         }
+    };
+    // No request could do it any more.
+    if let Err(e) = agent.thaw() {
+        tracing::error!("{e:#}");
     }
+    Err(error)
 }
 
 /// An address of the machine, with the name and the MAC address of its link.
