@@ -99,15 +99,15 @@ pub enum BackupError {
     /// The input is not a backup.
     #[error("it is not a Kontiki snapshot: the magic bytes are missing")]
     NotABackup,
-    /// The backup has a newer format than this program reads.
+    /// The backup has a newer format than this binary reads.
     #[error(
-        "it is in format {found}, and this program reads up to {supported}: use the newer program \
+        "it is in format {found}, and this binary reads up to {supported}: use the newer program \
          that wrote it"
     )]
     UnsupportedFormat {
         /// The format of the backup.
         found: u8,
-        /// The newest format that this program reads.
+        /// The newest format that this binary reads.
         supported: u8,
     },
     /// The backup is truncated.

@@ -18,7 +18,7 @@ const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) enum CodecError {
     #[error("the value is empty")]
     Empty,
-    #[error("the value is in version {found}, and this program reads version {VERSION}")]
+    #[error("the value is in version {found}, and this binary reads version {VERSION}")]
     Version { found: u8 },
     #[error("the value is malformed: {0}")]
     Malformed(bincode::error::DecodeError),

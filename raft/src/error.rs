@@ -212,7 +212,7 @@ pub enum OpenError {
     },
     /// A newer version has written the directory.
     #[error(
-        "{} was written in format {found}, and this program reads up to format {supported}: run \
+        "{} was written in format {found}, and this binary reads up to format {supported}: run \
          the newer program that wrote it",
         path.display()
     )]

@@ -40,7 +40,7 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
     let missing = missing_packages(config);
     ensure!(
         missing.is_empty(),
-        "a node that runs pods needs more programs. On Debian: apt-get install {}",
+        "a node that runs pods needs more packages. On Debian: apt-get install {}",
         missing.join(" ")
     );
     runtime::containerd_config(config)

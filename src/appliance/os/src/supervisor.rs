@@ -118,7 +118,7 @@ pub async fn supervise(
             Ok(_) if token.is_cancelled() => return,
             // The last line is usually the error with which the program exited.
             Ok(status) => on_exit(log.tail(1).pop().unwrap_or_else(|| status.to_string())),
-            Err(e) => on_exit(format!("cannot run the program: {e}")),
+            Err(e) => on_exit(format!("cannot run the binary: {e}")),
         }
         if started_at.elapsed() > BACKOFF_RESET_AFTER {
             backoff.reset();
@@ -161,7 +161,7 @@ async fn run(
             result = &mut recording, if !is_recorded => {
                 is_recorded = true;
                 if let Err(e) = result {
-                    tracing::error!(error = %e, "cannot read the output of the program");
+                    tracing::error!(error = %e, "cannot read the output of the process");
                 }
             }
         }

@@ -142,7 +142,7 @@ fn count_start(dirs: &UpdaterDirs) -> u32 {
         .and_then(|n| n.parse().ok())
         .unwrap_or(0u32);
     if let Err(error) = std::fs::write(&path, crashes.saturating_add(1).to_string()) {
-        tracing::warn!(%error, "a crash of this program would not be noticed");
+        tracing::warn!(%error, "a crash of this process would not be noticed");
     }
     crashes
 }

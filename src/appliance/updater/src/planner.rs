@@ -83,7 +83,7 @@ impl fmt::Display for UndoReason {
             Self::NotStarted { version, error } => write!(f, "{version} does not start: {error}"),
             Self::Crashed => write!(
                 f,
-                "the program crashed or hung with the change; its log has the last lines"
+                "Kontiki crashed or hung with the change; its log has the last lines"
             ),
             Self::CrashLoop { crashes } => write!(
                 f,

@@ -202,7 +202,7 @@ async fn probe(program: &Path, version: &str) -> Result<(), StageError> {
         }
     };
     Err(StageError::Refused(format!(
-        "its program does not start: {why}"
+        "its binary does not start: {why}"
     )))
 }
 

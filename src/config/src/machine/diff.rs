@@ -36,7 +36,7 @@ impl fmt::Display for RequiredAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             RequiredAction::None => "no action: only used until the machine has joined",
-            RequiredAction::Restart => "the node's program restarts, pods keep running",
+            RequiredAction::Restart => "Kontiki restarts on the node, pods keep running",
             RequiredAction::Reboot => "the machine has to reboot",
             RequiredAction::Reset => "the machine has to be reset",
             RequiredAction::NewCluster => "fixed for the lifetime of the cluster",

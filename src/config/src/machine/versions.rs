@@ -55,7 +55,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
         let message = match closest_name(name, known()) {
             _ if name.is_empty() => format!("required; {hint}"),
             Some(_) => format!(
-                "unknown version {name:?}; this program supports {}, a newer one may support the document",
+                "unknown version {name:?}; this binary supports {}, a newer one may support the document",
                 known().collect::<Vec<_>>().join(", ")
             ),
             None => format!("{name:?} is not a machine config version; {hint}"),

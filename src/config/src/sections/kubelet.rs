@@ -164,10 +164,10 @@ crate::settings! {
         /// Number of images that are pulled at the same time; 1 to pull one after the other
         #[setting(Machine, Restart, range(1, 4_294_967_295))]
         pub max_parallel_image_pulls: u32 = "5",
-        /// CredentialProviderConfig with the programs that provide credentials for registries
+        /// CredentialProviderConfig with the plugins that provide credentials for registries
         #[setting(Local, Restart, shown_as("FILE"))]
         pub image_credential_provider_config: Option<PathBuf>,
-        /// Directory of these programs
+        /// Directory of these plugins
         #[setting(Local, Restart, shown_as("DIR"))]
         pub image_credential_provider_bin_dir: Option<PathBuf>,
         /// CPUs of containers: none, or static for exclusive CPUs in Guaranteed pods that request

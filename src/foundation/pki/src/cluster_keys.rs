@@ -164,7 +164,7 @@ impl ClusterKeys {
         let head: VersionView = serde_json::from_str(text).map_err(|e| parse(e.to_string()))?;
         if head.version != VERSION {
             return Err(parse(format!(
-                "it has version {}, but this program reads version {VERSION}; use the program that wrote it",
+                "it has version {}, but this binary reads version {VERSION}; use the binary that wrote it",
                 head.version
             )));
         }

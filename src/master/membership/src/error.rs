@@ -18,7 +18,7 @@ pub enum MembershipError {
         source: serde_json::Error,
     },
     #[error(
-        "{path} has version {version}, but this program supports {supported}: use the version that wrote it"
+        "{path} has version {version}, but this binary supports {supported}: use the version that wrote it"
     )]
     RecordVersion {
         path: PathBuf,

@@ -78,7 +78,7 @@ impl Exporter {
         }
         let (name, help) = (
             "timeout_extension_seconds",
-            "What slow machines add to the election time-out",
+            "What slow machines add to the election timeout",
         );
         let extension = self
             .0

@@ -208,7 +208,7 @@ impl<R: Read> EnvelopeReader<R> {
         let found = self.read_bytes(1)?[0];
         if found != FORMAT_VERSION {
             return Err(invalid(format!(
-                "it is encrypted in format {found}, and this program reads format {FORMAT_VERSION}: use the program that wrote it"
+                "it is encrypted in format {found}, and this binary reads format {FORMAT_VERSION}: use the binary that wrote it"
             )));
         }
         let length = self.read_length(PREAMBLE_BYTES_MAX)?;

@@ -27,7 +27,7 @@ pub enum SnapshotError {
     #[error("the snapshot's keys are not usable")]
     UnusableKeys(#[source] Box<dyn Error + Send + Sync>),
     #[error(
-        "the snapshot's keys are in version {version}, but this program reads version {supported}: use the version that created it"
+        "the snapshot's keys are in version {version}, but this binary reads version {supported}: use the version that created it"
     )]
     KeysVersion { version: u32, supported: u32 },
     #[error(

@@ -37,7 +37,7 @@ const COLOURS: [(Color, &[&str]); 3] = [
 /// The option `--output`.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct OutputFormat {
-    /// Prints the result for programs
+    /// Output format
     #[arg(short, long, value_name = "FORMAT")]
     output: Option<DataFormat>,
 }

@@ -289,7 +289,7 @@ async fn explain_container(
                     "the node does not get the image {} of the container {name}: {error}",
                     status.image().get()
                 ),
-                "Check the name, that the node reaches the registry, and the pod's imagePullSecrets. Without a registry, `kontiki image push FILE` provides it.",
+                "Check the name, that the node reaches the registry, and the pod's imagePullSecrets. Without a registry, `kontiki image push FILE` provides it, under exactly the name in the file.",
             )
         }
         ("" | "ContainerCreating" | "PodInitializing", _) => {
@@ -332,7 +332,7 @@ fn failing_probe(container: &str, event: &Event) -> Finding {
             "a probe of the container {container} fails: {}",
             event.message.trim()
         ),
-        "Correct the probe's port, path or command, or give the program more time. If the probe is right, the container's log may say more.",
+        "Correct the probe's port, path or command, or give the application more time. If the probe is right, the container's log may say more.",
     )
 }
 
@@ -419,7 +419,7 @@ async fn explain_end(
         .with_remedy(logs),
         0 => Finding::cause(
             format!(
-                "the program of the container {name} exits with 0, and is started again and again"
+                "the process of the container {name} exits with 0, and is started again and again"
             ),
             "Give it a command that keeps running, or use a Job.",
         ),
@@ -429,7 +429,7 @@ async fn explain_end(
         ))
         .with_remedy(logs),
         code => Finding::cause(
-            format!("the program of the container {name} fails with the exit code {code}"),
+            format!("the process of the container {name} fails with the exit code {code}"),
             format!("{logs} says why."),
         ),
     }

@@ -314,7 +314,7 @@ async fn check_connection(
         inquiry.enter("Pod", &pod.metadata, "is ready")?;
         return Err(Finding::cause(
             format!("the pod {name} refuses connections to its port {port}{hint}"),
-            "Set the Service's targetPort to the port of the program, and let the program listen on all addresses, not on localhost.",
+            "Set the Service's targetPort to the port of the application, and let that listen on all addresses, not on localhost.",
         ));
     }
     policies?;
@@ -325,7 +325,7 @@ async fn check_connection(
     }
     match accepts.is_none() && !is_declared {
         true => Err(Finding::unknown(format!(
-            "the pod {name} may not listen on {port}/{protocol}, which is tried only for TCP, and with the right to get pods/proxy{hint}"
+            "the pod {name} may not listen on {port}/{protocol}, which is tried only for TCP, and with the permission to get pods/proxy{hint}"
         ))),
         false => Ok(()),
     }

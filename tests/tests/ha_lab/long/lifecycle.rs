@@ -86,10 +86,7 @@ fn bad_releases_and_options_are_undone() -> Result<()> {
     )?;
     let damage = "printf '#!/bin/sh\\nexit 1' > /var/lib/kontiki/releases/9.0.0/kontiki";
     lab.run_subcommand("exec", &["worker-1", "--", "sh", "-ec", damage])?;
-    refused(
-        admin.kontiki("upgrade resume"),
-        "worker-1: the program crashed",
-    )?;
+    refused(admin.kontiki("upgrade resume"), "worker-1: Kontiki crashed")?;
     admin.check_version(program_version())?;
     admin.kontiki("upgrade rollback")?;
 

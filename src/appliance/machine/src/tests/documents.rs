@@ -265,7 +265,7 @@ fn a_change_names_its_required_action_and_hides_secrets() {
         [
             "cluster.token: a secret → a secret (no action: only used until the machine has joined)",
             "kernel.sysctls.\"vm.swappiness\": \"10\" → \"20\" (the machine has to reboot)",
-            "kubelet.maxPods: unset → 50 (the node's program restarts, pods keep running)",
+            "kubelet.maxPods: unset → 50 (Kontiki restarts on the node, pods keep running)",
         ]
     );
     assert_eq!(

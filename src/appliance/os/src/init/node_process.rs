@@ -33,7 +33,7 @@ impl NodeProcess {
                 program
             };
             let on_exit = |why: String| {
-                tracing::error!(why, "the node's program exited, restarting it");
+                tracing::error!(why, "the node's process exited, restarting it");
                 console.update(|s| s.error = Some(why));
             };
             let log = ProgramLog::new(LOG_FILE);
@@ -87,7 +87,7 @@ fn program(launch: &LaunchSpec, arguments: &[String]) -> Command {
 async fn run(mut program: Command) -> Result<String, String> {
     program.args(["--log-level", "warn,openraft=error"]);
     let output = program.kill_on_drop(true).output().await;
-    let output = output.map_err(|e| format!("cannot run the program: {e}"))?;
+    let output = output.map_err(|e| format!("cannot run the binary: {e}"))?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() {
         Ok(text)

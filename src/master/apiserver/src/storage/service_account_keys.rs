@@ -323,7 +323,7 @@ fn parse(value: &[u8]) -> Result<KeysRecord, String> {
     if record.version != VERSION {
         let version = record.version;
         return Err(format!(
-            "the keys have version {version}, and this program reads version {VERSION}"
+            "the keys have version {version}, and this binary reads version {VERSION}"
         ));
     }
     Ok(record)

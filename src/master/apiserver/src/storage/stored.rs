@@ -29,7 +29,7 @@ const REVISION: &[u8] = b"\"resourceVersion\":\"";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormatError {
     /// The format byte is unknown.
-    #[error("stored object has format {0}, this program reads format {FORMAT}")]
+    #[error("stored object has format {0}, this binary reads format {FORMAT}")]
     Unknown(u8),
     /// It is still encrypted.
     #[error("stored object cannot be decrypted")]

@@ -120,7 +120,7 @@ fn drop_privileges(root: &Path) -> Result<(), ProxyStartError> {
         rustix::thread::set_thread_res_uid(user, user, user)
             .map_err(start_error("change the user"))?;
     }
-    rustix::thread::set_no_new_privs(true).map_err(start_error("renounce new rights"))
+    rustix::thread::set_no_new_privs(true).map_err(start_error("set no_new_privs"))
 }
 
 async fn serve(receiver: ControlReceiver, options: &ProcessOptions) -> Result<(), ProxyStartError> {

@@ -270,7 +270,7 @@ pub(super) fn parse(value: &[u8]) -> Result<KeysRecord, String> {
     let head: Versioned = serde_json::from_slice(value).map_err(|e| e.to_string())?;
     if head.version != VERSION {
         return Err(format!(
-            "the key record has version {}, but this program reads version {VERSION}",
+            "the key record has version {}, but this binary reads version {VERSION}",
             head.version
         ));
     }

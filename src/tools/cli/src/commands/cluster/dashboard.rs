@@ -12,7 +12,7 @@ use crate::cluster_access::ClusterAccess;
 use crate::output;
 use crate::program::{Command, Program, block_on};
 
-/// Opens the dashboard in a browser, logged in with the rights of the kubeconfig
+/// Opens the dashboard in a browser, logged in with the permissions of the kubeconfig
 #[derive(Debug, clap::Parser)]
 pub(crate) struct DashboardCommand {
     #[command(flatten)]

@@ -55,7 +55,7 @@ pub(crate) enum LabCommand {
     },
     /// Starts a killed node; after a wipe it joins the cluster again
     Start(NodeArgs),
-    /// Restarts a node's program with SIGTERM
+    /// Restarts a node's process with SIGTERM
     Restart(NodeArgs),
     /// Kills a node, and removes its disk
     Wipe(NodeArgs),
@@ -86,7 +86,7 @@ pub(crate) enum LabCommand {
         #[arg(long, value_name = "wal|table|manifest|keys|rollback", value_parser = damage)]
         kind: DiskDamage,
     },
-    /// Sets the clock of a node's program ahead or back; the first use restarts the program
+    /// Sets the clock of a node's process ahead or back; the first use restarts the process
     SetClock {
         #[command(flatten)]
         node: NodeArgs,

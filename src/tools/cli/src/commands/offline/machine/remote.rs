@@ -92,7 +92,7 @@ pub(crate) struct DebugArgs {
     /// The archive of the image (docker save or OCI layout)
     #[arg(long, value_name = "FILE")]
     image: PathBuf,
-    /// The program and its arguments. It gets the standard input, but no terminal
+    /// The command and its arguments. It gets the standard input, but no terminal
     #[arg(last = true)]
     command: Vec<String>,
 }
