@@ -52,7 +52,11 @@ pub async fn check(role: MachineRole, config: &KontikiConfig, is_installed: bool
         ]);
         let containerd = runtime::containerd_config(config);
         if !containerd.handlers.is_empty() {
-            let problem = kontiki_containerd::handlers::find_problem(&containerd).await;
+            let problem = kontiki_containerd::handlers::find_problem(
+                &containerd.handlers,
+                &containerd.binary,
+            )
+            .await;
             found.push(("runtimes", problem.map_or(Ok("they start".into()), warning)));
         }
         found.extend(kontiki_host::selinux::warning().map(|text| ("SELinux", warning(text))));

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::handlers::{self, Handlers, RUNC};
+use crate::handlers::{self, Handlers, RUNC, toml_string};
 
 /// Paths and options of the containerd that this node runs.
 #[derive(Clone, Debug)]
@@ -180,11 +180,6 @@ fn has_cap_sys_resource(status: &str) -> bool {
     effective
         .and_then(|h| u64::from_str_radix(h, 16).ok())
         .is_some_and(|caps| caps >> CAP_SYS_RESOURCE_BIT & 1 == 1)
-}
-
-pub(crate) fn toml_string(text: impl AsRef<OsStr>) -> String {
-    // TOML basic strings use the escapes of JSON.
-    kontiki_json::Value::from(text.as_ref().to_string_lossy()).to_string()
 }
 
 /// The text of containerd's configuration file.

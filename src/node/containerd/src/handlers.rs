@@ -11,8 +11,6 @@ use kontiki_host::cgroups::Cgroups;
 use kontiki_json::Value;
 use rustix::process::{Pid, Signal};
 
-use crate::config::{ContainerdConfig, toml_string};
-
 /// The runtime that every node has.
 pub const RUNC: &str = "runc";
 const RUNC_TYPE: &str = "io.containerd.runc.v2";
@@ -53,6 +51,11 @@ const DIRS: [&str; 5] = [
 /// The binaries of runtimes by the name of their handler.
 pub type Handlers = BTreeMap<String, PathBuf>;
 
+pub(crate) fn toml_string(text: impl AsRef<OsStr>) -> String {
+    // TOML basic strings use the escapes of JSON.
+    Value::from(text.as_ref().to_string_lossy()).to_string()
+}
+
 pub(crate) fn is_executable(file: &Path) -> bool {
     file.is_file() && rustix::fs::access(file, rustix::fs::Access::EXEC_OK).is_ok()
 }
@@ -68,9 +71,8 @@ pub fn find(path: &OsStr) -> Handlers {
 }
 
 /// Why the pods of an installed runtime would not start, with the remedy. Shims are not checked.
-pub async fn find_problem(config: &ContainerdConfig) -> Option<String> {
-    for (name, binary) in config
-        .handlers
+pub async fn find_problem(handlers: &Handlers, containerd: &Path) -> Option<String> {
+    for (name, binary) in handlers
         .iter()
         .filter(|(_, binary)| shim_type(binary).is_none())
     {
@@ -85,7 +87,7 @@ pub async fn find_problem(config: &ContainerdConfig) -> Option<String> {
         };
         if text.starts_with("crun ")
             && version_in(&text) < CRUN_VERSION_MIN.to_vec()
-            && version_in(&print_version(&config.binary).await.ok()?) >= vec![2]
+            && version_in(&print_version(containerd).await.ok()?) >= vec![2]
         {
             let needed = CRUN_VERSION_MIN.map(|number| number.to_string()).join(".");
             return Some(format!(
@@ -131,8 +133,9 @@ fn version_in(text: &str) -> Vec<u32> {
         .unwrap_or_default()
 }
 
-/// Kills the containers whose runtime was uninstalled, and their shims. containerd cannot stop them:
-/// version 1 never deletes their pods, and version 2 reports them as ended, so that they run twice.
+/// Kills the containers whose runtime was uninstalled, and their shims. containerd cannot stop
+/// them: version 1 never deletes their pods, and version 2 reports them as ended, so that they run
+/// twice.
 pub(crate) fn kill_containers_without_runtime(state_dir: &Path, cgroups: &dyn Cgroups) {
     let bundles = fs::read_dir(state_dir.join("io.containerd.runtime.v2.task/k8s.io"));
     for bundle in bundles
@@ -224,12 +227,9 @@ mod tests {
                 fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).expect("set");
                 file
             };
-            let config = ContainerdConfig {
-                binary: script("containerd", containerd),
-                handlers: Handlers::from([("crun".to_owned(), script("crun", crun))]),
-                ..ContainerdConfig::new(dir.path(), dir.path())
-            };
-            let problem = find_problem(&config).await.unwrap_or_default();
+            let handlers = Handlers::from([("crun".to_owned(), script("crun", crun))]);
+            let problem = find_problem(&handlers, &script("containerd", containerd)).await;
+            let problem = problem.unwrap_or_default();
             assert!(
                 problem.contains(want) && problem.is_empty() == want.is_empty(),
                 "{crun}: {problem}"

@@ -9,10 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::object::{list, map_mut, text};
+use kontiki_api::view;
 use kontiki_base::files;
 use kontiki_client::Kubeconfig;
 use kontiki_json::{Value, json};
 use kontiki_schema::yaml;
+use serde::de::DeserializeOwned;
 
 /// The fields whose paths are relative to their file.
 const PATH_FIELDS: [&str; 4] = [
@@ -39,6 +41,49 @@ impl Part {
             Part::User => ("user", "users"),
         }
     }
+}
+
+#[view(unchecked)]
+struct ContextView {
+    cluster: String,
+    user: String,
+    namespace: String,
+}
+
+/// The credentials that [`Kubeconfig`] does not read itself.
+#[view(unchecked)]
+struct UserView {
+    token_file: Option<String>,
+    exec: Option<ExecConfig>,
+}
+
+#[view(unchecked)]
+struct ExecConfig {
+    api_version: String,
+    command: String,
+    args: Vec<String>,
+    env: Vec<ExecEnvVar>,
+    install_hint: String,
+    interactive_mode: String,
+    provide_cluster_info: bool,
+}
+
+#[view(unchecked)]
+struct ExecEnvVar {
+    name: String,
+    value: String,
+}
+
+#[view(unchecked)]
+struct ExecCredential {
+    status: ExecCredentialStatus,
+}
+
+#[view(unchecked)]
+struct ExecCredentialStatus {
+    token: String,
+    client_certificate_data: String,
+    client_key_data: String,
 }
 
 /// Kubeconfig files with a selected context. Of entries with the same name the first counts.
@@ -87,8 +132,9 @@ impl KubeconfigFiles {
     fn locate(&self, part: Part) -> Result<(usize, usize)> {
         let (key, entries) = part.keys();
         let name = match part {
-            Part::Context => &self.context,
-            _ => text(self.fields(Part::Context)?.1, &[key]),
+            Part::Context => self.context.clone(),
+            Part::Cluster => self.view::<ContextView>(Part::Context)?.cluster,
+            Part::User => self.view::<ContextView>(Part::Context)?.user,
         };
         let found = self.files.iter().enumerate().find_map(|(at, (_, file))| {
             let mut entries = list(file, &[entries]).iter();
@@ -104,6 +150,12 @@ impl KubeconfigFiles {
         Ok((path, &document[entries][entry][key]))
     }
 
+    fn view<T: DeserializeOwned>(&self, part: Part) -> Result<T> {
+        let fields = self.fields_with_absolute_paths(part)?;
+        let (key, path) = (part.keys().0, self.path_of(part)?.display());
+        T::deserialize(&fields).with_context(|| format!("cannot read the {key} in {path}"))
+    }
+
     /// The file that has a part.
     ///
     /// # Errors
@@ -114,9 +166,8 @@ impl KubeconfigFiles {
 
     /// The namespace of the context, if it names one.
     pub(crate) fn namespace(&self) -> Option<String> {
-        let (_, context) = self.fields(Part::Context).ok()?;
-        let namespace = context["namespace"].as_str().filter(|n| !n.is_empty());
-        namespace.map(str::to_owned)
+        let context: ContextView = self.view(Part::Context).ok()?;
+        Some(context.namespace).filter(|namespace| !namespace.is_empty())
     }
 
     /// The server and the credentials of the context. Runs the user's credential plugin.
@@ -125,18 +176,7 @@ impl KubeconfigFiles {
     /// The context is incomplete, or its plugin fails.
     pub(crate) fn resolve(&self) -> Result<Kubeconfig> {
         let cluster = self.fields_with_absolute_paths(Part::Cluster)?;
-        // A context without a user is anonymous.
-        let mut user = match text(self.fields(Part::Context)?.1, &["user"]) {
-            "" => json!({}),
-            _ => self.fields_with_absolute_paths(Part::User)?,
-        };
-        if let Some(file) = user["tokenFile"].as_str() {
-            let token = std::fs::read_to_string(file);
-            let token = token.with_context(|| format!("cannot read the token in {file}"))?;
-            user["token"] = token.trim().into();
-        } else if user["exec"].is_object() {
-            user = run_credential_plugin(&user["exec"], self.path_of(Part::User)?, &cluster)?;
-        }
+        let user = self.credentials(&cluster)?;
         let name = self.context.as_str();
         let document = json!({
             "current-context": name,
@@ -147,6 +187,23 @@ impl KubeconfigFiles {
         let path = self.path_of(Part::Context)?;
         Kubeconfig::parse(&document.to_string(), Path::new(""))
             .with_context(|| format!("cannot use the context {name} of {}", path.display()))
+    }
+
+    /// The fields of the context's user, with what its token file or its plugin provides.
+    fn credentials(&self, cluster: &Value) -> Result<Value> {
+        if self.view::<ContextView>(Part::Context)?.user.is_empty() {
+            return Ok(json!({}));
+        }
+        let user: UserView = self.view(Part::User)?;
+        let mut fields = self.fields_with_absolute_paths(Part::User)?;
+        if let Some(file) = user.token_file {
+            let token = std::fs::read_to_string(&file);
+            let token = token.with_context(|| format!("cannot read the token in {file}"))?;
+            fields["token"] = token.trim().into();
+        } else if let Some(exec) = user.exec {
+            return run_credential_plugin(&exec, self.path_of(Part::User)?, cluster);
+        }
+        Ok(fields)
     }
 
     fn fields_with_absolute_paths(&self, part: Part) -> Result<Value> {
@@ -196,25 +253,22 @@ fn beside(kubeconfig: &Path, file: &str) -> PathBuf {
 
 /// Returns the fields of a user with the plugin's credentials. It follows
 /// <https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins>.
-fn run_credential_plugin(exec: &Value, kubeconfig: &Path, cluster: &Value) -> Result<Value> {
-    let name = text(exec, &["command"]);
+fn run_credential_plugin(exec: &ExecConfig, kubeconfig: &Path, cluster: &Value) -> Result<Value> {
+    let name = exec.command.as_str();
     let mut command = match name.contains('/') {
         true => Command::new(beside(kubeconfig, name)),
         false => Command::new(name),
     };
-    let is_interactive = text(exec, &["interactiveMode"]) != "Never"
-        && std::io::IsTerminal::is_terminal(&std::io::stdin());
-    let mut request = json!({
-        "apiVersion": exec["apiVersion"], "kind": "ExecCredential",
-        "spec": {"interactive": is_interactive},
-    });
-    if exec["provideClusterInfo"].as_bool() == Some(true) {
-        request["spec"]["cluster"] = cluster.clone();
-    }
-    let variables = list(exec, &["env"]).iter();
+    let is_interactive =
+        exec.interactive_mode != "Never" && std::io::IsTerminal::is_terminal(&std::io::stdin());
+    let spec = match exec.provide_cluster_info {
+        true => json!({"interactive": is_interactive, "cluster": cluster}),
+        false => json!({"interactive": is_interactive}),
+    };
+    let request = json!({"apiVersion": exec.api_version, "kind": "ExecCredential", "spec": spec});
     let output = command
-        .args(list(exec, &["args"]).iter().filter_map(Value::as_str))
-        .envs(variables.map(|v| (text(v, &["name"]), text(v, &["value"]))))
+        .args(&exec.args)
+        .envs(exec.env.iter().map(|v| (&v.name, &v.value)))
         .env("KUBERNETES_EXEC_INFO", request.to_string())
         .stdin(if is_interactive {
             Stdio::inherit()
@@ -223,7 +277,7 @@ fn run_credential_plugin(exec: &Value, kubeconfig: &Path, cluster: &Value) -> Re
         })
         .stderr(Stdio::inherit())
         .output();
-    let hint = text(exec, &["installHint"]);
+    let hint = &exec.install_hint;
     let output = output.with_context(|| {
         format!("cannot run the credential plugin {name} {hint}")
             .trim_end()
@@ -234,24 +288,17 @@ fn run_credential_plugin(exec: &Value, kubeconfig: &Path, cluster: &Value) -> Re
         "the credential plugin {name} has failed ({})",
         output.status
     );
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let (status, mut user) = (&answer["status"], json!({}));
-    if let Some(token) = status["token"].as_str().filter(|t| !t.is_empty()) {
-        user["token"] = token.into();
-    }
-    for (from, to) in [
-        ("clientCertificateData", "client-certificate-data"),
-        ("clientKeyData", "client-key-data"),
-    ] {
-        if let Some(pem) = status[from].as_str().filter(|pem| !pem.is_empty()) {
-            user[to] = STANDARD.encode(pem).into();
-        }
-    }
+    let ExecCredential { status } = serde_json::from_slice(&output.stdout).unwrap_or_default();
     ensure!(
-        user != json!({}),
+        !status.token.is_empty() || !status.client_certificate_data.is_empty(),
         "the credential plugin {name} has printed no ExecCredential with a token or a certificate"
     );
-    Ok(user)
+    let given = |text: String| Some(text).filter(|text| !text.is_empty());
+    Ok(json!({
+        "token": given(status.token),
+        "client-certificate-data": given(STANDARD.encode(status.client_certificate_data)),
+        "client-key-data": given(STANDARD.encode(status.client_key_data)),
+    }))
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ impl Extras {
         enabled.map(drop).map_err(|e| Error::Failed(e.to_string()))
     }
 
-    /// Whether pods are to be scheduled to Nodes whose taint `not-ready` no controller would remove.
+    /// Whether pods are scheduled to Nodes whose taint `not-ready` no controller would remove.
     pub(crate) fn needs_untainted_nodes(&self) -> bool {
         self.scheduler && self.fake_nodes == 0
     }

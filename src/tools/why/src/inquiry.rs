@@ -369,23 +369,11 @@ impl Inquiry {
     }
 
     pub(crate) async fn conclude(mut self, outcome: Outcome) -> Explanation {
-        let no_fault = Finding {
+        let message = "no problems found. If an application still fails, check its logs";
+        let finding = outcome.err().unwrap_or(Finding {
             verdict: Verdict::NoFault,
-            ..Finding::cause("no problems found. Check the application's logs next", "")
-        };
-        let finding = match outcome {
-            Err(finding) if finding.is_cause() => finding,
-            _ => {
-                let confirmed = self.confirm_ready_pods().await;
-                match confirmed.and(outcome) {
-                    Ok(()) => crate::proxy::connect(&mut self)
-                        .await
-                        .err()
-                        .unwrap_or(no_fault),
-                    Err(finding) => finding,
-                }
-            }
-        };
+            ..Finding::cause(message, "")
+        });
         if let Some(last) = self.chain.last().filter(|_| !finding.is_cause()) {
             let events = self.events(&last.namespace, &last.uid).await;
             let events = events.unwrap_or_default();

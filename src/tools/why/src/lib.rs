@@ -9,6 +9,7 @@
 //! [`Verdict::Unknown`].
 
 mod autoscaler;
+mod dispatch;
 mod gateway;
 mod inquiry;
 mod kinds;
@@ -25,10 +26,9 @@ mod workload;
 
 use std::sync::Arc;
 
-use kontiki_api::{ApiError, Resource, catalogue};
+use kontiki_api::{ApiError, catalogue};
 use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::ConnectionSource;
-use kontiki_networkpolicy::views::PodView;
 use kontiki_reconcile::Api;
 
 pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
@@ -66,71 +66,23 @@ pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<V
         None => None,
     };
     let outcome = match client {
-        Some(client) => explain_from(&mut inquiry, resource, &object, &client).await,
+        Some(client) => dispatch::explain_from(&mut inquiry, resource, &object, &client).await,
         None if resource == catalogue::known::namespaces() => {
             namespace::explain(&mut inquiry, &object).await
         }
-        None => explain(&mut inquiry, resource, &object, ConnectionSource::Any).await,
+        None => dispatch::explain(&mut inquiry, resource, &object, ConnectionSource::Any).await,
     };
+    let outcome = confirm(&mut inquiry, outcome).await;
     Ok(kontiki_json::json!(inquiry.conclude(outcome).await))
 }
 
-async fn explain_from(
-    inquiry: &mut Inquiry,
-    resource: &Resource,
-    object: &Value,
-    client: &Value,
-) -> Outcome {
-    let source: PodView = inquiry::view(client)?;
-    explain(inquiry, resource, object, ConnectionSource::Pod(&source)).await?;
-    pod::explain_client(inquiry, &inquiry::view(client)?, resource.kind == "Service").await
-}
-
-async fn explain(
-    inquiry: &mut Inquiry,
-    resource: &Resource,
-    object: &Value,
-    source: ConnectionSource<'_>,
-) -> Outcome {
-    // Other groups use the names of built-in kinds too.
-    let is_known = catalogue::by_name(resource.group, resource.version, resource.plural).is_some()
-        || matches!(resource.group, "gateway.networking.k8s.io" | "kontiki.dev");
-    match if is_known { resource.kind } else { "" } {
-        "HorizontalPodAutoscaler" => autoscaler::explain(inquiry, &inquiry::view(object)?).await,
-        "Pod" => {
-            let pod = inquiry::view(object)?;
-            pod::explain(inquiry, &pod).await?;
-            service::explain_connections_to(inquiry, &pod, source).await
-        }
-        "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" | "Job" | "CronJob" => {
-            workload::explain(inquiry, resource.kind, &inquiry::view(object)?).await
-        }
-        "Service" => service::explain(inquiry, &inquiry::view(object)?, None, source).await,
-        "Ingress" => route::explain_ingress(inquiry, &inquiry::view(object)?).await,
-        "HTTPRoute" => route::explain_http_route(inquiry, &inquiry::view(object)?).await,
-        "PersistentVolumeClaim" => {
-            if let Some(pod) = storage::explain(inquiry, &inquiry::view(object)?).await? {
-                pod::explain(inquiry, &pod).await?;
-                return Err(Finding::waiting(
-                    "its volume is created when its pod has a node",
-                ));
-            }
-            Ok(())
-        }
-        "PersistentVolume" => storage::explain_volume(inquiry, &inquiry::view(object)?),
-        "Node" => {
-            let node = inquiry::view(object)?;
-            let reported = node::explain(inquiry, &node, true);
-            node::confirm(inquiry, &node.metadata.name, node.is_ready(), reported).await
-        }
-        "Machine" => {
-            let machine = inquiry::view(object)?;
-            let reported = node::explain_machine(inquiry, &machine);
-            let is_ready = node::is_machine_ready(&machine);
-            node::confirm(inquiry, &machine.metadata.name, is_ready, reported).await
-        }
-        _ => kinds::explain_conditions(inquiry, resource.kind, &inquiry::view(object)?),
+/// Asks the nodes to confirm what the objects say, unless these already show a cause.
+async fn confirm(inquiry: &mut Inquiry, outcome: Outcome) -> Outcome {
+    if outcome.as_ref().is_err_and(Finding::is_cause) {
+        return outcome;
     }
+    inquiry.confirm_ready_pods().await.and(outcome)?;
+    proxy::connect(inquiry).await
 }
 
 #[cfg(test)]

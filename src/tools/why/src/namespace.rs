@@ -12,7 +12,7 @@ use kontiki_reconcile::views::NamespaceView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
-use crate::{kinds, pod};
+use crate::{dispatch, kinds, pod};
 
 /// What is checked in an active namespace. The faults of earlier kinds cause those of later ones.
 const CONTENT: [(&str, &str, &str); 9] = [
@@ -91,7 +91,7 @@ async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
             if !is_expected_to_work(&inquiry::view(&object)?) {
                 continue;
             }
-            match crate::explain(inquiry, resource, &object, ConnectionSource::Any).await {
+            match dispatch::explain(inquiry, resource, &object, ConnectionSource::Any).await {
                 Err(finding) if finding.is_cause() => return Err(finding),
                 outcome => {
                     let links = inquiry.chain.split_off(length);

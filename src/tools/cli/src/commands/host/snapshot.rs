@@ -39,7 +39,7 @@ pub(crate) enum SnapshotCommand {
     /// Takes a snapshot, and verifies it
     #[command(mut_args = show(locates_snapshots))]
     Save(SnapshotSaveArgs),
-    /// Lists the snapshots in this master's destination or, on another machine, those of all masters
+    /// Lists the snapshots in this master's destination or, from elsewhere, those of all masters
     #[command(mut_args = show(locates_snapshots))]
     List(list::SnapshotListArgs),
     /// Reads a snapshot, and verifies with its key that it is whole and unchanged
