@@ -77,6 +77,7 @@ struct NetworkContext {
     informers: SharedInformerFactory,
     host: HostNetwork,
     gateway_ports: gateway::GatewayPorts,
+    gateway_problems: gateway::GatewayProblems,
     metrics: Metrics,
     tasks: Tasks,
 }
@@ -179,6 +180,7 @@ impl NetworkContext {
             &self.config,
             &self.informers,
             self.gateway_ports,
+            self.gateway_problems,
             &self.tasks,
         )
     }
@@ -238,6 +240,7 @@ pub(crate) async fn start(
         informers: informers.clone(),
         host: host.clone(),
         gateway_ports: Arc::default(),
+        gateway_problems: Arc::default(),
         metrics: metrics.clone(),
         tasks: tasks.clone(),
     };
@@ -277,6 +280,7 @@ pub(crate) async fn start(
         own_node: informers.own_node(&config.node.name, tasks),
         peers: has_tunnel(config).then(|| informers.peer_nodes(tasks)),
         gateway_ports: network.gateway_ports.clone(),
+        gateway_problems: network.gateway_problems.clone(),
         others: diagnostics,
     });
     tls.metrics.register(metrics);

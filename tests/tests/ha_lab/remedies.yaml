@@ -91,3 +91,14 @@ metadata:
     fix: |
       kubectl patch ingress exact --type json -p '[{"op": "replace", "path": "/spec/rules/0/http/paths/0/pathType", "value": "Prefix"}]'
 spec: {rules: [{host: exact.example, http: {paths: [{path: /, pathType: Exact, backend: {service: {name: web, port: {number: 80}}}}]}}]}
+---
+# The Event about the first state outlives it.
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: warned
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-body-size: large
+    why: proxy-body-size
+    fix: "kubectl annotate ingress warned nginx.ingress.kubernetes.io/proxy-body-size-"
+spec: {rules: [{host: warned.example, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]}

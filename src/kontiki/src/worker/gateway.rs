@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_config::GatewayMode;
 use kontiki_gateway::config::{ListenerProtocol, SocketPort};
+use kontiki_gateway::observations::IngressProblems;
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::{
     ConfigReceiver, Gateway, GatewayConfig, GatewayOptions, GatewayProxy, GatewayProxyOptions,
@@ -32,9 +33,10 @@ pub(super) struct AppliedPorts {
 
 /// `None` until the proxy has a configuration.
 pub(super) type GatewayPorts = Arc<Mutex<Option<AppliedPorts>>>;
+pub(super) type GatewayProblems = Arc<Mutex<IngressProblems>>;
 
-/// Records the ports of a proxy for the node's health checks.
-struct RecordingProxy(GatewayProxy, GatewayPorts);
+/// Records the ports of a proxy for the node's health checks, and the problems for `kontiki why`.
+struct RecordingProxy(GatewayProxy, GatewayPorts, GatewayProblems);
 
 #[async_trait]
 impl ConfigReceiver for RecordingProxy {
@@ -49,6 +51,10 @@ impl ConfigReceiver for RecordingProxy {
         });
         unbound
     }
+
+    fn set_problems(&self, problems: IngressProblems) {
+        *self.2.lock() = problems;
+    }
 }
 
 /// Starts the gateway. If the gateway is turned off, removes what an earlier run has left instead.
@@ -56,6 +62,7 @@ pub(super) fn start(
     config: &KontikiConfig,
     informers: &SharedInformerFactory,
     ports: GatewayPorts,
+    problems: GatewayProblems,
     tasks: &Tasks,
 ) -> Result<()> {
     let Some((http_port, https_port)) = config.network.ingress_ports() else {
@@ -74,7 +81,7 @@ pub(super) fn start(
     if config.network.gateway == GatewayMode::Log {
         options = options.with_access_log();
     }
-    let proxy = RecordingProxy(GatewayProxy::start(options, tasks), ports);
+    let proxy = RecordingProxy(GatewayProxy::start(options, tasks), ports, problems);
     let options = GatewayOptions {
         node_name: config.node.name.clone(),
         http_port,

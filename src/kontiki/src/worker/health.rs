@@ -30,7 +30,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::gateway::GatewayPorts;
+use super::gateway::{GatewayPorts, GatewayProblems};
 
 const API_SERVICE_PORT: u16 = 443;
 /// The Service may still have the endpoint of a dead master, so further attempts follow.
@@ -54,6 +54,7 @@ pub(super) struct NodeChecks {
     /// `None` unless the pod network has a tunnel, whose ends answer whatever NetworkPolicies say.
     pub(super) peers: Option<Informer<PeerNodeView>>,
     pub(super) gateway_ports: GatewayPorts,
+    pub(super) gateway_problems: GatewayProblems,
     /// Answers the other parts.
     pub(super) others: Option<Arc<dyn Diagnostics>>,
 }
@@ -71,10 +72,13 @@ impl Diagnostics for NodeChecks {
     async fn part(&self, name: &str) -> Result<Value, ApiError> {
         if let Some(source) = Observations::source_in(name) {
             let applied = self.gateway_ports.lock().clone();
-            return Ok(json!(match applied {
+            let problems = self.gateway_problems.lock().get(&source).cloned();
+            let mut seen = match applied {
                 Some(applied) => applied.proxy.observations(source).await,
                 None => Observations::default(),
-            }));
+            };
+            seen.problems = problems.unwrap_or_default();
+            return Ok(json!(seen));
         }
         if let Some(address) = name.strip_prefix("service-").and_then(|a| a.parse().ok()) {
             // Another proxy may drop the connections of the host, and pass those of pods.

@@ -12,6 +12,7 @@ use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, Obje
 
 use crate::certificates;
 use crate::config::{GatewayConfig, SocketPort};
+use crate::observations::{IngressProblems, ObservedProblem};
 use crate::plan::PlanOptions;
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
@@ -34,6 +35,9 @@ pub struct GatewayOptions {
 pub trait ConfigReceiver: Send + Sync + 'static {
     /// Serves this configuration from now on. Returns the ports that cannot be bound.
     async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort>;
+
+    /// Takes the problems that the Ingresses have now.
+    fn set_problems(&self, _problems: IngressProblems) {}
 }
 
 /// The gateway of a node.
@@ -108,6 +112,7 @@ struct NodeObserver {
 #[async_trait]
 impl PlanObserver for NodeObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
+        self.proxy.set_problems(ingress_problems(&update));
         if !update.may_change_proxy_config && self.is_applied && self.unbound_ports.is_empty() {
             return;
         }
@@ -137,6 +142,18 @@ impl PlanObserver for NodeObserver {
             self.is_applied = true;
         }
     }
+}
+
+fn ingress_problems(update: &PlanUpdate<'_>) -> IngressProblems {
+    let mut all = IngressProblems::new();
+    for name in update.plan.ingresses() {
+        for problem in update.plan.problems(name, update.objects) {
+            let (reason, message) = (problem.reason.to_owned(), problem.message);
+            let of_ingress = all.entry(format!("Ingress {name}")).or_default();
+            of_ingress.push(ObservedProblem { reason, message });
+        }
+    }
+    all
 }
 
 impl NodeObserver {

@@ -1,5 +1,7 @@
 //! [`Observations`]: what a node's proxy has last answered, for `kontiki why`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 const PART: &str = "gateway";
@@ -13,7 +15,22 @@ pub struct Observations {
     pub responses: Vec<ObservedResponse>,
     /// The last requests that have matched no route at all.
     pub unmatched: Vec<UnmatchedRequest>,
+    /// What is wrong with an Ingress now. Its Events also tell of earlier states.
+    #[serde(default)]
+    pub problems: Vec<ObservedProblem>,
 }
+
+/// A part of an Ingress that has no effect.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ObservedProblem {
+    /// The reason of its Event.
+    pub reason: String,
+    /// The message of its Event.
+    pub message: String,
+}
+
+/// The problems of all Ingresses, by the result of [`Observations::source_in`].
+pub type IngressProblems = BTreeMap<String, Vec<ObservedProblem>>;
 
 /// A response to a request that has matched a route.
 #[derive(Debug, Serialize, Deserialize)]

@@ -17,10 +17,10 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, autoscaler: &Object) -> Outco
         hpa.spec().scale_target_ref().kind().get(),
         hpa.spec().scale_target_ref().name().get(),
     );
-    let state = format!(
-        "wants {} replicas of the {kind} {name}",
-        hpa.status().desired_replicas().get()
-    );
+    let state = match hpa.status().desired_replicas().get() {
+        0 => format!("scales the {kind} {name}"),
+        replicas => format!("wants {replicas} replicas of the {kind} {name}"),
+    };
     inquiry.enter("HorizontalPodAutoscaler", metadata, state)?;
     let find = |kind: &str, status| {
         conditions::find(&autoscaler.conditions, kind).filter(|c| c.status == status)

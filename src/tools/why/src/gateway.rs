@@ -1,7 +1,7 @@
 //! What the gateways of the nodes have answered to the requests of an Ingress or an HTTPRoute.
 
 use kontiki_api::ObjectMeta;
-use kontiki_gateway::observations::{Observations, ObservedResponse};
+use kontiki_gateway::observations::{Observations, ObservedProblem, ObservedResponse};
 
 use crate::inquiry::{Finding, Inquiry, Outcome};
 
@@ -12,26 +12,36 @@ const RECENT_MS: u64 = 5 * 60_000;
 const INTERMITTENT_MS: u64 = 20_000;
 /// The status of a request whose client has not waited for the response.
 const CLIENT_CLOSED: u16 = 499;
+const FORBIDDEN: u16 = 403;
 
-const PROTOCOL: &str = "If the backend speaks TLS or gRPC, say so: with the Ingress annotation nginx.ingress.kubernetes.io/backend-protocol (HTTPS or GRPC), or for a route with a BackendTLSPolicy or the appProtocol of the Service's port.";
+const PROTOCOL: &str = "Declare the protocol that the backend speaks: with the Ingress annotation nginx.ingress.kubernetes.io/backend-protocol (HTTP, HTTPS or GRPC), or for a route with a BackendTLSPolicy or the appProtocol of the Service's port.";
 
-/// `hosts` are those that the object names.
+/// `hosts` are those that the object names. Returns whether a node has answered.
 pub(crate) async fn explain(
     inquiry: &mut Inquiry,
     kind: &str,
     route: &ObjectMeta,
     hosts: &[&str],
-) -> Outcome {
+) -> Outcome<bool> {
     let part = Observations::part(kind, &route.namespace, &route.name);
-    let mut all = Observations::default();
-    for (_, seen) in inquiry.ask_nodes::<Observations>(&part).await {
+    let answers = inquiry.ask_nodes::<Observations>(&part).await;
+    let (has_answer, mut all) = (!answers.is_empty(), Observations::default());
+    for (_, seen) in answers {
         all.responses.extend(seen.responses);
         all.unmatched.extend(seen.unmatched);
+        all.problems.extend(seen.problems);
     }
-    judge(all, hosts)
+    judge(all, hosts, &mut inquiry.notes).map(|()| has_answer)
 }
 
-fn judge(mut seen: Observations, hosts: &[&str]) -> Outcome {
+fn judge(mut seen: Observations, hosts: &[&str], notes: &mut Vec<String>) -> Outcome {
+    // Charts are full of annotations that nothing depends on.
+    let is_ignored_annotation = |p: &&ObservedProblem| p.reason == "UnsupportedAnnotation";
+    if let Some(problem) = seen.problems.iter().find(|p| !is_ignored_annotation(p)) {
+        let remedy = "Correct what the message names in the Ingress, or in its Secret.";
+        return Err(Finding::cause(&problem.message, remedy));
+    }
+    notes.extend(seen.problems.first().map(|problem| problem.message.clone()));
     seen.responses.retain(|r| r.age_ms < RECENT_MS);
     seen.responses.sort_by_key(|r| r.age_ms);
     seen.unmatched.retain(|r| r.age_ms < RECENT_MS);
@@ -87,12 +97,21 @@ fn judge(mut seen: Observations, hosts: &[&str]) -> Outcome {
             let message = format!("no recent request has succeeded: {}", describe(last));
             Err(Finding::unknown(message).with_remedy(remedy))
         }
-        (None, Some(request)) if !hosts.is_empty() => Err(Finding::unknown(format!(
-            "no recent request has reached it; {} s ago, one for the host {:?} has matched no rule",
-            request.age_ms / 1000,
-            request.host
-        ))
-        .with_remedy(format!("Clients have to ask for {}.", hosts.join(" or ")))),
+        (Some(last), _) if success.is_none() && last.status == FORBIDDEN => {
+            let message = format!("no recent request has succeeded: {}", describe(last));
+            Err(Finding::unknown(message).with_remedy(
+                "Add the client's address to the annotation nginx.ingress.kubernetes.io/whitelist-source-range, unless it is meant to be refused.",
+            ))
+        }
+        // The request may be that of a scanner, or meant for another Ingress.
+        (None, Some(request)) if !hosts.is_empty() => {
+            notes.push(format!(
+                "no recent request has reached it; one for the host {:?} has matched no rule, and clients have to ask for {}",
+                request.host,
+                hosts.join(" or ")
+            ));
+            Ok(())
+        }
         _ => Ok(()),
     }
 }
@@ -154,8 +173,9 @@ mod tests {
         let seen = Observations {
             responses: responses.collect(),
             unmatched: Vec::from_iter(unmatched),
+            problems: Vec::new(),
         };
-        judge(seen, &["*.example"])
+        judge(seen, &["*.example"], &mut Vec::new())
             .err()
             .map_or(NoFault, |finding| finding.verdict)
     }
@@ -174,7 +194,8 @@ mod tests {
             (&[(404, 1, false), (200, 9, false)], None, NoFault),
             (&[], Some("a.example"), Cause),
             (&[(200, 9, false)], Some("a.example"), Unknown),
-            (&[], Some("192.0.2.1"), Unknown),
+            (&[], Some("192.0.2.1"), NoFault),
+            (&[(403, 1, true)], None, Unknown),
             (&[(200, 9, false)], Some("192.0.2.1"), NoFault),
         ] {
             assert_eq!(

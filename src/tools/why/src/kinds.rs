@@ -20,6 +20,8 @@ const GOOD: [&str; 8] = [
 ];
 /// Those that are true for one that does not.
 const BAD: [&str; 3] = ["Degraded", "Failed", "Stalled"];
+/// Those of a ClusterConfig that can be false while the cluster works.
+const WORTH_A_NOTE: [&str; 3] = ["BackedUp", "Redundant", "UpToDate"];
 
 /// The resource and the name in a text such as `deploy/web` or `deployment.apps/web`.
 pub(crate) async fn parse_object<'a>(
@@ -132,7 +134,13 @@ pub(crate) fn explain_conditions(inquiry: &mut Inquiry, kind: &str, object: &Obj
         with(&GOOD, ConditionStatus::True),
     ) {
         (Some(c), _) => Err(Finding::waiting(describe(c))),
-        (None, Some(_)) => Ok(()),
+        (None, Some(_)) => {
+            let others = object.conditions.iter();
+            let others = others.filter(|c| WORTH_A_NOTE.contains(&&*c.kind));
+            let others = others.filter(|c| c.status == ConditionStatus::False);
+            inquiry.notes.extend(others.map(describe));
+            Ok(())
+        }
         (None, None) => Err(Finding::unknown(format!(
             "no controller reports whether this {kind} works"
         ))),

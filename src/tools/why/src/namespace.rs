@@ -6,12 +6,14 @@ use kontiki_api::core_v1::{ConditionStatus, NamespaceConditionType};
 use kontiki_json::Value;
 use kontiki_model::apps_v1::Deployment;
 use kontiki_model::batch_v1::Job;
+use kontiki_model::core_v1::Service;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::views::NamespaceView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
+use crate::service::DEPENDS_ON_CLIENT;
 use crate::{dispatch, kinds, pod};
 
 /// What is checked in an active namespace. The faults of earlier kinds cause those of later ones.
@@ -95,7 +97,12 @@ async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
                 Err(finding) if finding.is_cause() => return Err(finding),
                 outcome => {
                     let links = inquiry.chain.split_off(length);
-                    first = first.or(outcome.err().map(|finding| (links, finding)));
+                    // A CronJob waits most of the time, and a policy is meant to restrict.
+                    let is_usual = |finding: &Finding| {
+                        plural == "cronjobs" || finding.message.starts_with(DEPENDS_ON_CLIENT)
+                    };
+                    let finding = outcome.err().filter(|finding| !is_usual(finding));
+                    first = first.or(finding.map(|finding| (links, finding)));
                 }
             }
         }
@@ -106,7 +113,8 @@ async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
     })
 }
 
-/// False for what a user has turned off, and for what is explained with its owner.
+/// False for what a user has turned off, lies outside of the cluster, or is explained with its
+/// owner.
 fn is_expected_to_work(object: &Object) -> bool {
     let owner = object.metadata.controller();
     let has_workload = owner.is_some_and(|o| {
@@ -116,6 +124,7 @@ fn is_expected_to_work(object: &Object) -> bool {
         )
     });
     !has_workload
+        && object.read::<Service>().spec().external_name().get().is_empty()
         && object.read::<Deployment>().spec().replicas().opt() != Some(0)
         && !object.read::<Job>().spec().suspend().get()
 }

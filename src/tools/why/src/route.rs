@@ -101,6 +101,7 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
             ));
         }
     }
+    let mut is_confirmed = false;
     if is_built_in {
         let hosts = Vec::from_iter(
             spec.rules()
@@ -108,9 +109,13 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
                 .map(|rule| rule.host().get())
                 .filter(|h| !h.is_empty()),
         );
-        gateway::explain(inquiry, "Ingress", metadata, &hosts).await?;
+        is_confirmed = gateway::explain(inquiry, "Ingress", metadata, &hosts).await?;
     }
     outcome?;
+    let addresses = ingress.read::<Ingress>().status().load_balancer().ingress();
+    if is_confirmed && addresses.iter().next().is_some() {
+        return Ok(());
+    }
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
     match events.iter().find(|e| e.is_warning) {
         Some(e) => Err(Finding::unknown(format!(

@@ -19,6 +19,9 @@ use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
 use crate::objects::{Object, Pod, labels_text};
 use crate::{pod, proxy, workload};
 
+/// The start of the finding for pods that a NetworkPolicy opens to some clients only.
+pub(crate) const DEPENDS_ON_CLIENT: &str = "it depends on the client";
+
 /// So many of a Service's pods are connected to.
 const PODS_MAX: usize = 5;
 const CONNECTIONS_MAX: usize = 30;
@@ -325,7 +328,7 @@ async fn check_connection(
     }
     match accepts.is_none() && !is_declared {
         true => Err(Finding::unknown(format!(
-            "the pod {name} may not listen on {port}/{protocol}, which is tried only for TCP, and with the permission to get pods/proxy{hint}"
+            "the port {port}/{protocol} of the pod {name} was not checked, as that needs TCP and the permission to get pods/proxy{hint}"
         ))),
         false => Ok(()),
     }
@@ -416,7 +419,7 @@ async fn check_policies(
     restricting.dedup_by_key(|p| &p.metadata.uid);
     match names(restricting).filter(|_| matches!(source, ConnectionSource::Any)) {
         Some(names) => Err(Finding::unknown(format!(
-            "it depends on the client, because of the NetworkPolicy {names}"
+            "{DEPENDS_ON_CLIENT}, because of the NetworkPolicy {names}"
         ))
         .with_remedy("Name the client with --from POD.")),
         None => Ok(()),
