@@ -133,10 +133,12 @@ function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
       title: "Restart",
       effect: "The pods are replaced, as in a rollout.",
       impact: pods,
-      run: (object) =>
-        patch(path(object), {
+      run: async (object) => {
+        if ((await call(path(object))).spec.paused) throw new Error("Its rollout is paused. Resume it first, with kubectl rollout resume.");
+        return patch(path(object), {
           spec: { template: { metadata: { annotations: { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() } } } },
-        }),
+        });
+      },
     },
     mayPatch("nodes") &&
       objects.some((node) => !node.spec?.unschedulable) && {

@@ -42,10 +42,15 @@ function objectsIn(text: string): KubeObject[] {
     return all;
   });
   if (!objects.length) throw new Error("The text has no objects.");
+  const names = objects
+    .filter(({ metadata }) => metadata.name)
+    .map((o) => `${o.kind} ${namespaceOf(o)}/${o.metadata.name} (${o.apiVersion})`);
+  const twice = names.find((name, index) => names.indexOf(name) !== index);
+  if (twice) throw new Error(`The text has the ${twice} twice, and the second would replace the first. Remove one.`);
   return objects.sort((a, b) => Number(FIRST_KINDS.includes(b.kind)) - Number(FIRST_KINDS.includes(a.kind)));
 }
 
-const namespaceOf = (object: KubeObject) => object.metadata.namespace ?? (namespace() || "default");
+const namespaceOf = (object: KubeObject) => object.metadata.namespace || namespace() || "default";
 const resourceOf = (object: KubeObject) => byKind(object.apiVersion!, object.kind!);
 
 async function apply(object: KubeObject, isDryRun: boolean): Promise<Step> {

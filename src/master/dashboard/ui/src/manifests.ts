@@ -4,8 +4,20 @@ import { LineCounter, parseAllDocuments, stringify } from "yaml";
 import { call, send, warningsOf, withQuery, type KubeObject } from "./api";
 import { isEqual, mergePatch } from "./mergePatch";
 
-/** The version in which the API server reads YAML: `yes` and `0644` are no strings there. */
-const YAML = { version: "1.1", lineWidth: 0, aliasDuplicateObjects: false } as const;
+const OCTAL = {
+  tag: "tag:yaml.org,2002:int",
+  default: true,
+  format: "OCT",
+  test: /^0o[0-7]+$/,
+  resolve: (text: string) => parseInt(text.slice(2), 8),
+};
+/** As the API server reads YAML: `yes`, `0644` and `0o644` are no strings there, and dates and `12:30` are. */
+const YAML = {
+  version: "1.1",
+  lineWidth: 0,
+  aliasDuplicateObjects: false,
+  customTags: (all: any[]) => [...all.filter(({ tag, format }) => !tag.endsWith(":timestamp") && format !== "TIME"), OCTAL],
+} as const;
 /** How often a patch is sent if another write comes between it and its read. */
 const TRIES_MAX = 5;
 const MANAGER = "kontiki-dashboard";
@@ -15,11 +27,15 @@ export const toYaml = (value: unknown) => stringify(value, YAML);
 /** The documents of a text. Throws with the line of the first mistake. */
 export function parseDocuments(text: string): any[] {
   const lineCounter = new LineCounter();
-  const customTags = (all: any[]) => all.filter(({ tag }) => !tag.endsWith(":timestamp"));
-  return parseAllDocuments(text, { ...YAML, customTags, lineCounter, prettyErrors: false }).flatMap((document) => {
+  const reviver = (_: unknown, value: unknown) => {
+    if (Number.isInteger(value) && !Number.isSafeInteger(value))
+      throw new Error(`A browser cannot hold the number near ${value} exactly. Use kubectl for this object.`);
+    return value;
+  };
+  return parseAllDocuments(text, { ...YAML, lineCounter, prettyErrors: false }).flatMap((document) => {
     const [error] = document.errors;
     if (error) throw new Error(`Line ${lineCounter.linePos(error.pos[0]).line} is not valid YAML: ${error.message}.`);
-    const value = document.toJS();
+    const value = document.toJS({ reviver });
     return value === null ? [] : [value];
   });
 }

@@ -211,7 +211,8 @@ await runAll({
     const versions = "[{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]";
     const documents = (value) =>
       [
-        map("first", value),
+        // In YAML 1.1 the time would be a number to base 60.
+        map("first", `${value}, time: 12:30`),
         "apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: small, namespace: trial}\n",
         "apiVersion: v1\nkind: Namespace\nmetadata: {name: trial}\n",
         `apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {name: widgets.example.com}\nspec: {group: example.com, scope: Namespaced, names: {plural: widgets, kind: Widget}, versions: ${versions}}\n`,
@@ -221,6 +222,10 @@ await runAll({
     await see(page, "Line 7 is not valid YAML");
     await review(`${map("first", "a")}---\napiVersion: v1\nkind: ConfigMap`);
     await see(page, "Document 2 has no metadata.name");
+    await review(`${map("first", "a")}---\n${map("first", "b")}`);
+    await see(page, "ConfigMap trial/first (v1) twice");
+    await review(map("first", "1234567890123456789"));
+    await see(page, "A browser cannot hold the number");
     await review(`${documents("a")}---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: typo}\ndate: {}`);
     await see(row(page, "typo"), "Refused");
     assert.ok(await page.getByRole("button", { name: "Apply" }).isDisabled());
