@@ -45,6 +45,8 @@ pub async fn read(pod_bridge: &str) -> HostFacts {
         let is_balancer = family == IpFamily::V6 && kontiki_addresses.iter().any(|(_, a)| a == net);
         !ip.is_loopback() && !family.link_local().contains(&ip) && !is_balancer
     });
+    // An address without a network of its own may be the virtual IP of the API.
+    networks.sort_by_key(|net| net.prefix_len() == net.max_prefix_len());
     let address = |family: IpFamily| {
         let mut candidates = networks
             .iter()
