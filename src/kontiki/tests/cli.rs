@@ -197,7 +197,10 @@ fn kubeconfig_from_the_environment_is_used() {
         .output()
         .expect("the program starts");
     let text = String::from_utf8(out.stderr).expect("text");
-    assert!(text.contains("cannot use /nowhere/kubeconfig"), "{text}");
+    assert!(
+        text.contains("cannot read the kubeconfig /nowhere/kubeconfig"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -24,6 +24,19 @@ const PATH_FIELDS: [&str; 4] = [
     "tokenFile",
 ];
 
+/// Fields of a cluster or a user that change with whom, or as whom, kubectl speaks.
+const UNSUPPORTED_FIELDS: [&str; 9] = [
+    "as",
+    "as-groups",
+    "as-uid",
+    "as-user-extra",
+    "auth-provider",
+    "insecure-skip-tls-verify",
+    "proxy-url",
+    "tls-server-name",
+    "username",
+];
+
 /// The three lists of a kubeconfig.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Part {
@@ -213,6 +226,14 @@ impl KubeconfigFiles {
         } else {
             json!({})
         };
+        for field in UNSUPPORTED_FIELDS {
+            let value = &fields[field];
+            ensure!(
+                value.is_null() || [json!(false), json!(""), json!([]), json!({})].contains(value),
+                "kontiki does not support the field {field} of {}; choose a context without it with --context",
+                path.display()
+            );
+        }
         for field in PATH_FIELDS {
             if let Some(file) = fields[field].as_str() {
                 fields[field] = beside(path, file).to_string_lossy().into();
@@ -369,6 +390,17 @@ users:
             .expect_err("a typing error")
             .to_string();
         assert!(message.ends_with("--context: home, work"), "{message}");
+    }
+
+    #[test]
+    fn a_field_that_would_be_ignored_is_refused() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let paths = write_files(dir.path());
+        let text = SECOND.replace("tokenFile: token", "tokenFile: token, as: nobody");
+        std::fs::write(&paths[1], text).expect("written");
+        let files = KubeconfigFiles::read(&paths, None).expect("read");
+        let message = files.resolve().expect_err("it is refused").to_string();
+        assert!(message.contains("the field as of"), "{message}");
     }
 
     #[test]

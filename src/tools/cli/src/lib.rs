@@ -19,6 +19,7 @@ pub mod raw;
 mod report;
 mod start;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use kontiki_api::Reason;
@@ -36,10 +37,10 @@ use report::ProblemFound;
 /// Runs the command that the arguments of the process name, and prints its error.
 pub fn main(program: &Program) -> ExitCode {
     // Only that command's arguments are built.
-    let named = std::env::args_os()
-        .nth(1)
-        .and_then(|name| commands::find(name.to_str()?));
-    let matches = commands::command_line(named).try_get_matches();
+    let arguments = with_command_first(std::env::args_os().collect());
+    let named = arguments.get(1);
+    let named = named.and_then(|name| commands::find(name.to_str()?));
+    let matches = commands::command_line(named).try_get_matches_from(arguments);
     let matches = matches.unwrap_or_else(|e| kontiki_config::flags::suggest(e).exit());
     let (name, matches) = matches.subcommand().expect("a command is required");
     match (commands::find(name).expect("it is listed").run)(matches, program) {
@@ -57,6 +58,25 @@ pub fn main(program: &Program) -> ExitCode {
             exit_code(&e)
         }
     }
+}
+
+/// Moves options that kubectl also takes before its verb to the end, as in `-n shop why pod/web`.
+fn with_command_first(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    const OPTIONS: [&str; 4] = ["--context", "--kubeconfig", "--namespace", "-n"];
+    let mut count = 0;
+    while let Some(word) = arguments.get(1 + count).and_then(|word| word.to_str()) {
+        count += match word.split_once('=') {
+            Some((name, _)) if OPTIONS.contains(&name) => 1,
+            None if OPTIONS.contains(&word) => 2,
+            _ => break,
+        };
+    }
+    let end = arguments.iter().position(|word| word == "--");
+    let end = end.unwrap_or(arguments.len());
+    if 1 + count < end {
+        arguments[1..end].rotate_left(count);
+    }
+    arguments
 }
 
 /// What a failed request means for the user, whichever command has sent it.
@@ -93,6 +113,19 @@ mod tests {
     use kontiki_api::ApiError;
 
     use super::*;
+
+    #[test]
+    fn options_can_stand_before_the_command() {
+        for (line, want) in [
+            ("k -n a --context=b why c", "k why c -n a --context=b"),
+            ("k --context a get -- b", "k get --context a -- b"),
+            ("k status -n a", "k status -n a"),
+            ("k -n", "k -n"),
+        ] {
+            let words = |line: &str| Vec::from_iter(line.split(' ').map(OsString::from));
+            assert_eq!(with_command_first(words(line)), words(want));
+        }
+    }
 
     #[test]
     fn an_unknown_outcome_is_not_reported_as_a_refusal() {

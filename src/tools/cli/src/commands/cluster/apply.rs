@@ -23,6 +23,9 @@ pub(crate) struct ApplyCommand {
     /// Manifests to apply; `-` for standard input
     #[arg(short, long, value_name = "FILE", required = true)]
     filename: Vec<PathBuf>,
+    /// Namespace of objects without one [default: that of the kubeconfig, else default]
+    #[arg(long, short, value_name = "NAME")]
+    namespace: Option<String>,
 }
 
 impl Command for ApplyCommand {
@@ -30,11 +33,13 @@ impl Command for ApplyCommand {
         kontiki apply -f app.yaml  # Without kubectl";
 
     fn run(self, _: &Program) -> Result<()> {
-        block_on(apply(&self.access, &self.filename))
+        let namespace = self.access.namespace(self.namespace.as_deref());
+        let namespace = namespace.as_deref().unwrap_or("default");
+        block_on(apply(&self.access, namespace, &self.filename))
     }
 }
 
-async fn apply(access: &ClusterAccess, files: &[PathBuf]) -> Result<()> {
+async fn apply(access: &ClusterAccess, namespace: &str, files: &[PathBuf]) -> Result<()> {
     let client = access.connect()?;
     for file in files {
         let text = if file.as_os_str() == "-" {
@@ -43,7 +48,7 @@ async fn apply(access: &ClusterAccess, files: &[PathBuf]) -> Result<()> {
             std::fs::read_to_string(file)
         };
         let text = text.with_context(|| format!("cannot read {}", file.display()))?;
-        apply_text(&client, &text, &mut output::stdout())
+        apply_text(&client, namespace, &text, &mut output::stdout())
             .await
             .with_context(|| file.display().to_string())?;
     }
@@ -55,7 +60,7 @@ async fn apply(access: &ClusterAccess, files: &[PathBuf]) -> Result<()> {
 pub(crate) struct Manifest {
     /// The object's resource.
     pub(crate) resource: &'static Resource,
-    /// The object's namespace; `default` if the manifest has none.
+    /// The object's namespace; empty for a cluster-scoped one.
     pub(crate) namespace: String,
     /// The object's name.
     pub(crate) name: String,
@@ -67,7 +72,7 @@ pub(crate) struct Manifest {
 ///
 /// # Errors
 /// A document is not an object of a known kind with a name; the message has its position.
-pub(crate) fn parse(text: &str) -> Result<Vec<Manifest>> {
+pub(crate) fn parse(default_namespace: &str, text: &str) -> Result<Vec<Manifest>> {
     let mut out = Vec::new();
     for (number, document) in (1..).zip(yaml::parse_documents(text)) {
         let object = document.with_context(|| format!("document {number} is not valid YAML"))?;
@@ -85,7 +90,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Manifest>> {
         }
         let namespace = match object::namespace(&object) {
             _ if !resource.namespaced => "",
-            "" => "default",
+            "" => default_namespace,
             ns => ns,
         };
         let namespace = namespace.to_owned();
@@ -104,8 +109,8 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Manifest>> {
 /// # Errors
 /// A document cannot be parsed (nothing is applied), or the server refuses a document (the earlier
 /// documents are applied).
-pub(crate) async fn apply_text(client: &RestClient, text: &str, out: &mut dyn Write) -> Result<()> {
-    for manifest in parse(text)? {
+pub(crate) async fn apply_text(client: &RestClient, namespace: &str, text: &str, out: &mut dyn Write) -> Result<()> {
+    for manifest in parse(namespace, text)? {
         let (resource, name) = (manifest.resource, &manifest.name);
         let path = resource.path(Some(&manifest.namespace), Some(name));
         let path = format!("{path}?fieldManager=kontiki&force=true");
@@ -135,14 +140,14 @@ mod tests {
     fn empty_documents_are_skipped() {
         let text = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\n---\n---\n\
                     apiVersion: v1\nkind: Node\nmetadata: {name: n1, namespace: x}\n";
-        let m = parse(text).expect("valid");
+        let m = parse("shop", text).expect("valid");
         let parsed: Vec<_> = m
             .iter()
             .map(|m| (m.resource.plural, m.namespace.as_str(), m.name.as_str()))
             .collect();
         assert_eq!(
             parsed,
-            [("deployments", "default", "web"), ("nodes", "", "n1")]
+            [("deployments", "shop", "web"), ("nodes", "", "n1")]
         );
     }
 
@@ -159,7 +164,7 @@ mod tests {
             ),
             ("a: b: c", "document 1 is not valid YAML"),
         ] {
-            let e = parse(text).expect_err(text);
+            let e = parse("shop", text).expect_err(text);
             assert!(format!("{e:#}").contains(want), "{e:#}");
         }
     }

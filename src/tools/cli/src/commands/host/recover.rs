@@ -120,7 +120,7 @@ async fn recover(args: &RecoverCommand, config: &KontikiConfig) -> Result<()> {
     }
     writeln!(
         out,
-        "start it as before, with `kontiki server` or `kontiki up`; empty the disks of the other masters (`kontiki reset`) and join them with \
+        "start it as before, as with `systemctl start kontiki`; empty the disks of the other masters (`kontiki reset`) and join them with \
          `kontiki token create --role server --print-join-command`.\nThe store as it was before is kept in {}: remove it when \
          all is well. To go back, stop the master, move {} away, and move this one there.",
         recovered.old_data_dir.display(),

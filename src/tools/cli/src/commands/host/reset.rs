@@ -44,10 +44,12 @@ async fn reset(args: &ResetCommand, config: &KontikiConfig) -> Result<()> {
              first with `kontiki members remove`, or the others count it as failed. If it is the copy of a master, remove no member",
         )?;
     }
-    if args.delete_snapshots {
-        return down(config, KeptFiles::Nothing).await;
-    }
-    down(config, KeptFiles::Snapshots).await?;
+    let kept = match args.delete_snapshots {
+        true => KeptFiles::Nothing,
+        false => KeptFiles::Snapshots,
+    };
+    down(config, kept).await?;
+    writeln!(output::stdout(), "this machine is reset")?;
     for path in snapshot_files(config) {
         writeln!(
             output::stdout(),

@@ -19,7 +19,7 @@ use kontiki_installation::{KontikiConfig, RunDirLock, version};
 use kontiki_json::json;
 use kontiki_membership::DiskState;
 use kontiki_pki::EncryptionKey;
-use kontiki_raft::backup::{BackupHeader, StoppedStore};
+use kontiki_raft::backup::{BackupHeader, BackupReader, StoppedStore};
 use kontiki_snapshot::envelope::read_header;
 use kontiki_snapshot::export::{self, ExportOptions};
 use kontiki_snapshot::location::SnapshotLocation;
@@ -204,7 +204,10 @@ type Chunks = BoxStream<'static, io::Result<Bytes>>;
 /// The snapshot cannot be taken or written; no partial snapshot remains.
 async fn save(args: &SnapshotSaveArgs, config: &KontikiConfig) -> Result<()> {
     let destination = match args.file {
-        Some(_) => config.snapshots().open_destination()?,
+        Some(ref file) => {
+            check_may_replace(file)?;
+            config.snapshots().open_destination()?
+        }
         None => open_destination(
             config,
             "name a file, as in `kontiki snapshot save cluster.snapshot`",
@@ -251,6 +254,22 @@ async fn save(args: &SnapshotSaveArgs, config: &KontikiConfig) -> Result<()> {
         out,
         "a restore requires the recovery file with key {key}: `kontiki snapshot recovery-file` prints it. Keep it apart from the snapshots"
     )?;
+    Ok(())
+}
+
+fn check_may_replace(file: &Path) -> Result<()> {
+    ensure!(
+        file != Path::new("-"),
+        "a snapshot is read back after it is written, so it cannot go to standard output; name a file"
+    );
+    if file.metadata().is_ok_and(|m| m.is_file() && m.len() > 0) {
+        let reader = std::io::BufReader::new(std::fs::File::open(file)?);
+        ensure!(
+            BackupReader::open(reader).is_ok(),
+            "{} exists and is no snapshot; name another file, or delete it first",
+            file.display()
+        );
+    }
     Ok(())
 }
 

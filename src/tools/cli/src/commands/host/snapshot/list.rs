@@ -69,8 +69,16 @@ pub(super) async fn list(args: &SnapshotListArgs) -> Result<()> {
     let (snapshots, problems, place) = if has_destination || is_own {
         let remedy =
             "name a cluster with --kubeconfig, or a directory or bucket with --backups-destination";
-        let destination = super::open_destination(&args.node.config().await?, remedy)?;
+        let config = args.node.config().await?;
+        let destination = super::open_destination(&config, remedy)?;
+        let admin_kubeconfig = config.config_dir.join("admin.kubeconfig");
         let snapshots = ListedSnapshot::read_all(&destination).await?;
+        if !has_destination && !destination.to_string().contains("://") {
+            output::print_error(&format!(
+                "other masters keep their own; list all with --kubeconfig {}",
+                admin_kubeconfig.display()
+            ));
+        }
         (snapshots, Vec::new(), format!("in {destination}"))
     } else {
         let (snapshots, problems) = ask_masters(&access.connect()?).await?;

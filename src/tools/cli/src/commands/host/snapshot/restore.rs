@@ -180,7 +180,7 @@ pub(crate) async fn restore(
     }
     writeln!(
         out,
-        "start it with `kontiki server` or `kontiki up` and the same directories; other masters join it with empty disks and \
+        "start it with `systemctl start kontiki`, or on a new machine with `kontiki server` or `kontiki up` and the same directories; other masters join it with empty disks and \
          `kontiki token create --role server --print-join-command`. Do not start masters of the old cluster again."
     )?;
     Ok(())

@@ -46,7 +46,7 @@ async fn start_sample(client: &RestClient, busybox: &[u8]) -> Result<()> {
     ImageClient(client.clone())
         .push(archive.into(), &images)
         .await?;
-    apply_text(client, include_str!("demo.yaml"), &mut std::io::sink()).await?;
+    apply_text(client, "default", include_str!("demo.yaml"), &mut std::io::sink()).await?;
     let start = Instant::now();
     while !answers(client)
         .await
@@ -70,7 +70,7 @@ async fn write(client: &RestClient) -> Result<(u32, Duration)> {
             "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: demo}}, data: {{time: '{now}'}}}}"
         );
         let sent = Instant::now();
-        while let Err(error) = apply_text(client, &object, &mut std::io::sink()).await {
+        while let Err(error) = apply_text(client, "default", &object, &mut std::io::sink()).await {
             ensure!(sent.elapsed() < WRITE_TIME_MAX, error);
             sleep(WRITE_INTERVAL).await;
         }
