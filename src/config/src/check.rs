@@ -16,6 +16,8 @@ use crate::value::kinds::{Size, ThresholdValue};
 
 /// A certificate with a shorter lifetime could expire before the client has received it.
 const SIGNING_DURATION_MIN: Duration = Duration::from_secs(10);
+/// A node needs up to 15 seconds to leave a dead master for another.
+const FENCING_TIMEOUT_BOUNDS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(600)];
 /// A new cluster alone needs some megabytes.
 const QUOTA_MIN: Size = Size(8 << 20);
 
@@ -26,6 +28,9 @@ pub(crate) fn check(config: &Config, given: &Settings) -> Result<(), FieldErrors
     check_master(config, given, &mut errors);
     check_network(config, given, &mut errors);
     check_kubelet(&config.kubelet, &mut errors);
+    let timeout = (FencingSettings::timeout, &config.fencing.timeout);
+    let bounds = FENCING_TIMEOUT_BOUNDS.map(Some).into();
+    check_bounds(timeout, bounds, &mut errors);
     check_labels(given, &mut errors);
     check_runtime(&config.runtime, given, &mut errors);
     for (name, registry) in &config.registries {

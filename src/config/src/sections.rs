@@ -80,6 +80,7 @@ crate::settings! {
         pub cloud: CloudSettings,
         pub runtime: RuntimeSettings,
         pub kubelet: KubeletSettings,
+        pub fencing: FencingSettings,
         pub log: LogSettings,
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures::FutureExt;
 use kontiki_base::{CancellationToken, Tasks};
+use kontiki_fencing::Guard;
 use kontiki_installation::file_limit::raise_file_limit;
 use kontiki_installation::service::notify;
 use kontiki_installation::{HostRecord, KontikiConfig, RestartRequested, machine_stop};
@@ -32,6 +33,7 @@ const WARM_UP_TIME: Duration = Duration::from_secs(15);
 struct RunningComponents {
     master: Arc<OnceLock<Arc<GracefulShutdown>>>,
     kubelet: Arc<OnceLock<Kubelet>>,
+    guard: Arc<OnceLock<Guard>>,
 }
 
 /// Runs a node until it stops. The caller holds the lock of the run directory.
@@ -93,10 +95,9 @@ async fn start(
 ) -> Result<Option<Master>> {
     if !node.role.is_master() {
         node.config.persist_added_ip_family()?;
-        running
-            .kubelet
-            .set(agent::start(node, &new_registry(), tasks).await?)
-            .ok();
+        let (kubelet, guard) = agent::start(node, &new_registry(), tasks).await?;
+        running.kubelet.set(kubelet).ok();
+        running.guard.set(guard).ok();
         return Ok(None);
     }
     let master = master::start(node, &new_registry(), tasks).await?;
@@ -112,7 +113,7 @@ async fn start(
         let masters = &certificates.all_masters_client;
         // The master answers for the diagnostics of this machine.
         let worker = worker::start(
-            &node.config,
+            node,
             None,
             &master.api,
             masters,
@@ -122,6 +123,7 @@ async fn start(
         )
         .await?;
         running.kubelet.set(worker.kubelet).ok();
+        running.guard.set(worker.guard).ok();
         checks = Some(worker.checks);
         // Other masters may not have a route to this node and its pods, so the node opens reverse
         // tunnels to them. The destinations are the addresses that masters may reach through one.
@@ -203,6 +205,9 @@ fn tasks_until_signal(
             {
                 notify::terminating_pods(kubelet.node_shutdown_period());
                 kubelet.shut_down_node(&token).await;
+            }
+            if let Some(guard) = components.guard.get() {
+                guard.release().await;
             }
             tracing::info!("stopping; containers go on");
             if let Some(master) = components.master.get() {

@@ -5,6 +5,7 @@ pub(crate) mod agent;
 mod attached_pods;
 mod cloud;
 pub(crate) mod dns;
+mod fencing;
 pub(crate) mod gateway;
 mod health;
 mod listening_ports;
@@ -20,6 +21,7 @@ use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
 use kontiki_config::{MetadataAccess, STANDARD_CNI_BIN_DIR};
 use kontiki_containerd::Containerd;
+use kontiki_fencing::Guard;
 use kontiki_host::HostNetwork;
 use kontiki_installation::certificate_metrics::KubeletCertificateMetrics;
 use kontiki_installation::certificates::MasterCertificates;
@@ -40,6 +42,8 @@ use kontiki_pushedimages::ImageClient;
 use kontiki_reconcile::views::RUNTIME_LABEL_PREFIX;
 use kontiki_reconcile::{Api, Client, NodeComponents, SharedInformerFactory};
 use kontiki_tunnel::AddressFilter;
+
+use crate::declared_node::DeclaredNode;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
 const OOM_SCORE: &str = "-999";
@@ -211,6 +215,8 @@ pub(crate) struct Worker {
     pub(crate) tunnel_destinations: AddressFilter,
     /// The node's kubelet.
     pub(crate) kubelet: Kubelet,
+    /// Feeds its watchdog.
+    pub(crate) guard: Guard,
     /// The informers that its components share.
     pub(crate) informers: SharedInformerFactory,
     /// Runs the node's health checks.
@@ -224,7 +230,7 @@ pub(crate) struct Worker {
 /// containerd or the kubelet does not start. A component of the network that does not start is
 /// tried again, and gives the Node a condition.
 pub(crate) async fn start(
-    config: &KontikiConfig,
+    node: &DeclaredNode,
     diagnostics: Option<Arc<dyn Diagnostics>>,
     api: &Arc<dyn Api>,
     masters: &RestClient,
@@ -232,9 +238,13 @@ pub(crate) async fn start(
     metrics: &Metrics,
     tasks: &Tasks,
 ) -> Result<Worker> {
+    let config = &node.config;
     protect_from_oom_killer();
     let host = HostNetwork::open_in_current_namespace(tasks)?;
-    let informers = SharedInformerFactory::new(api.clone(), tasks.clone());
+    // After a crash the watchdog may be running, so its guard starts before all else.
+    let mut guard = Guard::new(&config.node.name, api, tasks);
+    let informers = SharedInformerFactory::new(guard.api(), tasks.clone());
+    fencing::start(&mut guard, node, &informers, tasks).await;
     let network = NetworkContext {
         config: Arc::new(config.clone()),
         informers: informers.clone(),
@@ -332,6 +342,7 @@ pub(crate) async fn start(
         ],
         revocations: tls.revocations,
         diagnostics: Some(checks.clone()),
+        witness: guard.witness(),
         listen: SocketAddr::new(config.node.bind_address, config.kubelet.port),
         version: (*VERSION).to_owned(),
         // Delays the start of a pod's containers until its NetworkPolicies are enforced.
@@ -358,6 +369,7 @@ pub(crate) async fn start(
             node_ips.into_iter().any(|own| own == ip) || pods.has_pod_with_ip(ip)
         }),
         kubelet,
+        guard,
         informers,
         checks,
     })

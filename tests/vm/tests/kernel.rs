@@ -63,6 +63,14 @@ fn project_quotas_limit_directories_on_xfs_and_ext4() -> Result<()> {
 }
 
 #[test]
+fn the_software_watchdog_works() -> Result<()> {
+    let tests = ["watchdog::in_vm::"];
+    Vm::new(TIMEOUT)
+        .with_modules(&["kernel/drivers/watchdog"])
+        .run_suites(&[(find_test_binary("src/foundation/host/src/lib.rs")?, &tests)])
+}
+
+#[test]
 fn volumes_work_with_nfs_and_iscsi_servers_and_huge_pages() -> Result<()> {
     let tools = tempfile::tempdir()?;
     // The script `storage-tools` returns the path of an archive with the servers and clients of

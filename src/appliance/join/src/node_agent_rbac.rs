@@ -14,6 +14,8 @@ use crate::rbac::{binding, role, rule, subject};
 const NAME: &str = "kontiki:node-agent";
 /// Namespace and name of the ConfigMap that configures the cluster's DNS.
 const DNS_CONFIG: (&str, &str) = ("kube-system", "kube-dns");
+/// The ConfigMap in `kube-system` whose `ca.crt` has the CAs of the kubelets' serving certificates.
+pub const KUBELET_CA_CONFIG_MAP: &str = "kubelet-serving-ca.crt";
 
 /// The roles, and their bindings to all nodes.
 pub fn objects() -> Vec<BootstrapObject> {
@@ -40,6 +42,11 @@ pub fn objects() -> Vec<BootstrapObject> {
     PolicyRule::of_mut(&mut dns)
         .resource_names()
         .push_json(dns_name);
+    // For fencing, nodes ask each other's kubelets.
+    let mut kubelet_ca = rule("", "configmaps", &["get"]);
+    PolicyRule::of_mut(&mut kubelet_ca)
+        .resource_names()
+        .push_json(KUBELET_CA_CONFIG_MAP);
     let nodes = json!([subject("Group", NODES_GROUP)]);
     // Such an object is created whenever it is missing, and its top-level `field` is reset to the
     // value given here. The namespace `""` makes a ClusterRole or ClusterRoleBinding.
@@ -50,7 +57,10 @@ pub fn objects() -> Vec<BootstrapObject> {
     vec![
         reconciled(role("", NAME, &cluster_wide), "rules"),
         reconciled(binding("", NAME, NAME, &nodes), "subjects"),
-        reconciled(role(dns_namespace, NAME, &json!([dns])), "rules"),
+        reconciled(
+            role(dns_namespace, NAME, &json!([dns, kubelet_ca])),
+            "rules",
+        ),
         reconciled(binding(dns_namespace, NAME, NAME, &nodes), "subjects"),
     ]
 }

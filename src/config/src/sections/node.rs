@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kontiki_base::DualStack;
 use kontiki_base::logging::LogFormat;
@@ -44,6 +45,21 @@ crate::settings! {
         /// Taints that this node registers with. The flag takes KEY=VALUE:EFFECT
         #[setting(Local, FirstStart)]
         pub taints: Vec<Taint>,
+    }
+}
+
+crate::settings! {
+    /// The quick replacement of the pods of a failed node.
+    #[section("fencing", Workers)]
+    pub struct FencingSettings {
+        /// Whether a node that is cut off resets itself, so that its pods can be replaced within a
+        /// minute
+        #[setting(Machine, Restart)]
+        pub enabled: bool = "false",
+        /// Time after which a node that is cut off resets itself, from 20s to 10m. Its pods are
+        /// deleted 12 seconds later
+        #[setting(Machine, Restart)]
+        pub timeout: Duration = "25s",
     }
 }
 

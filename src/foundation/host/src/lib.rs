@@ -34,10 +34,10 @@ pub mod project_quotas;
 // The transport protocols of Service ports.
 mod protocol;
 pub mod reflink;
-mod remove_tree;
 pub mod selinux;
 pub mod sysctl;
 pub mod testing;
+pub mod watchdog;
 
 use std::sync::Arc;
 
@@ -49,10 +49,10 @@ pub use links::{
     FakeLinks, KernelRoute, Link, LinkError, Links, Mac, RouteKind, RoutingRule, Vxlan, Vxlans,
     WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,
 };
+pub use mounts::remove_tree::remove_tree;
 pub use neighbours::{FakeNeighbours, Neighbours};
 pub use nft::{FakeNft, Nft, NftError, TableObjectNames};
 pub use protocol::Protocol;
-pub use remove_tree::remove_tree;
 pub use sysctl::{FakeSysctls, Sysctls};
 
 /// The networking interfaces of a host. Clones share them.

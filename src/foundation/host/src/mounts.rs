@@ -10,6 +10,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 mod bind_options;
+pub(crate) mod remove_tree;
 mod table;
 
 pub use bind_options::BindOptions;

@@ -78,7 +78,7 @@ pub(crate) fn objects(
         namespace: NAMESPACE,
         object: json!({
             "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": "kubelet-serving-ca.crt"},
+            "metadata": {"name": node_agent_rbac::KUBELET_CA_CONFIG_MAP},
             "data": {"ca.crt": keys.derived_cas_pem(Ca::kubelet_serving_ca)?},
         }),
         mode: ApplyMode::ReconcileField("data"),

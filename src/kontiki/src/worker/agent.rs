@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_client::{ConnectionTimeouts, RestClient};
+use kontiki_fencing::Guard;
 use kontiki_installation::KontikiConfig;
 use kontiki_installation::certificate_metrics::{CertificateMetrics, KubeletCertificateMetrics};
 use kontiki_installation::certificates::node_identity;
@@ -28,7 +29,7 @@ use crate::worker;
 const FIRST_PROFILE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the API client, certificate rotation and components of a worker that has joined, and
-/// returns its kubelet.
+/// returns its kubelet and the guard of its watchdog.
 ///
 /// # Errors
 /// The machine has not joined, or a component does not start.
@@ -36,7 +37,7 @@ pub(crate) async fn start(
     node: &Arc<DeclaredNode>,
     metrics: &Metrics,
     tasks: &Tasks,
-) -> Result<Kubelet> {
+) -> Result<(Kubelet, Guard)> {
     let config = &node.config;
     let joined = JoinedWorker::read(config)?.with_context(|| {
         format!(
@@ -92,16 +93,7 @@ pub(crate) async fn start(
         own_node.stop_as_duplicate(other);
     });
     let diagnostics = Arc::new(MachineDiagnostics::new(node, &remote, metrics));
-    let worker = worker::start(
-        config,
-        Some(diagnostics),
-        &api,
-        &remote,
-        tls,
-        metrics,
-        tasks,
-    )
-    .await?;
+    let worker = worker::start(node, Some(diagnostics), &api, &remote, tls, metrics, tasks).await?;
     claim.follow(&worker.informers.own_node(&config.node.name, tasks));
     let (own_node, client, group) = (node.clone(), remote.clone(), tasks.clone());
     let destinations = worker.tunnel_destinations;
@@ -121,7 +113,7 @@ pub(crate) async fn start(
         checks: Some(worker.checks),
     };
     node.start_updater(parts, tasks);
-    Ok(worker.kubelet)
+    Ok((worker.kubelet, worker.guard))
 }
 
 fn start_rotation(

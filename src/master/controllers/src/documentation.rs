@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
-const WRITES: [(&str, &str); 49] = [
+const WRITES: [(&str, &str); 50] = [
     ("device-taint-eviction-controller", "pods, pods/status"),
     (
         "resourceclaim-controller",
@@ -73,6 +73,10 @@ const WRITES: [(&str, &str); 49] = [
     (
         "namespace-controller",
         "every resource in a deleted namespace, namespaces/status, namespaces/finalize",
+    ),
+    (
+        "node-fencing-controller",
+        "leases, nodes, pods, pods/status",
     ),
     ("node-ipam-controller", "nodes"),
     (

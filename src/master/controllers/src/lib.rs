@@ -69,6 +69,7 @@ pub mod core {
     pub mod left_nodes;
     pub mod legacy_token_cleaner;
     pub mod namespace;
+    pub mod node_fencing;
     pub mod node_ipam;
     pub mod node_lifecycle;
     pub mod pod_garbage_collector;
@@ -152,9 +153,9 @@ use crate::batch::{cronjob, job, ttl_after_finished};
 use crate::certificates::{csrapproving, csrcleaner, csrsigning};
 use crate::core::{
     bootstrap_signer, cloud_node_lifecycle, endpoints, garbage_collector, left_nodes,
-    legacy_token_cleaner, namespace, node_ipam, node_lifecycle, pod_garbage_collector,
-    replicationcontroller, resourcequota, root_ca, service_lb, serviceaccount,
-    serviceaccount_token, taint_eviction, token_cleaner, ttl,
+    legacy_token_cleaner, namespace, node_fencing, node_ipam, node_lifecycle,
+    pod_garbage_collector, replicationcontroller, resourcequota, root_ca, service_lb,
+    serviceaccount, serviceaccount_token, taint_eviction, token_cleaner, ttl,
 };
 use crate::discovery::{endpointslice, endpointslicemirroring};
 use crate::networking::{ipaddresses, servicecidrs};
@@ -296,6 +297,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("local-volume-controller", Plain(local_volume::start)),
     ("local-volume-snapshot-controller", Plain(local_volume_snapshot::start)),
     ("namespace-controller", Plain(namespace::start)),
+    ("node-fencing-controller", Plain(node_fencing::start)),
     ("node-ipam-controller", Configured(|c, _, ranges| {
         node_ipam::start(c, ranges);
     })),

@@ -9,6 +9,7 @@ mod tests;
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::Resource;
+use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_apiserver::storage::direct;
 use kontiki_cluster::{
@@ -17,6 +18,7 @@ use kontiki_cluster::{
 };
 use kontiki_config::ApiSettings;
 use kontiki_config::Settings;
+use kontiki_fencing::{FencingLease, void_record_patch};
 use kontiki_json::{Value, json};
 use kontiki_pki::{ClusterKeys, Revocation, RotationPhase, ca};
 use kontiki_raft::Store;
@@ -217,8 +219,18 @@ pub async fn begin(records: &RecordStore, master: &MasterMemory) -> Result<(), C
     };
     let (mut record, patches) = plan(record, &restored, master, Timestamp::now());
     for object in patches {
-        let merged = direct::merge(store, object.resource, &object.name, &object.patch);
+        let merged = direct::merge(store, object.resource, ("", &object.name), &object.patch);
         merged.await.map_err(CallError::Refused)?;
+    }
+    // Since the snapshot, a node may have chosen other witnesses, or stopped its watchdog.
+    let leases = direct::list::<FencingLease>(store, known::leases());
+    let void = void_record_patch();
+    for lease in leases.map_err(CallError::Refused)? {
+        if lease.is_annotated() {
+            let key = (&*lease.metadata.namespace, &*lease.metadata.name);
+            let merged = direct::merge(store, known::leases(), key, &void);
+            merged.await.map_err(CallError::Refused)?;
+        }
     }
     records.write(&mut record).await
 }

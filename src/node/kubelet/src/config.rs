@@ -57,6 +57,8 @@ pub struct KubeletConfig {
     pub registries_dir: PathBuf,
     /// The client certificates that the kubelet's server refuses.
     pub revocations: kontiki_pki::RevocationList,
+    /// Answers other nodes that reach no master.
+    pub witness: Option<Arc<kontiki_fencing::Witness>>,
     /// Answers `/diagnostics/{part}`.
     pub diagnostics: Option<Arc<dyn Diagnostics>>,
     /// The programs that provide further credentials for all pods.
@@ -129,6 +131,7 @@ impl KubeletConfig {
             registry_credentials: Vec::new(),
             registries_dir: PathBuf::from("/etc/kontiki/registries"),
             revocations: kontiki_pki::RevocationList::default(),
+            witness: None,
             diagnostics: None,
             credential_providers: Arc::default(),
             image_source: None,

@@ -8,6 +8,7 @@
 //! `/diagnostics/{part}`,
 //! `/containerLogs/{namespace}/{pod}/{container}`, `/exec/…`, `/attach/…` (WebSocket or SPDY/3.1)
 //! and `/portForward/{namespace}/{pod}`. Authorization is delegated to the API server ([`access`]).
+//! Only [`kontiki_fencing::WITNESS_PATH`] is open to all.
 //!
 //! Invariants: the number of connections and streams is limited, and handshakes and headers have
 //! timeouts. Streams end with their client's connection and with the server. Their data is
@@ -121,6 +122,7 @@ struct ServerState {
     stream_permits: Arc<Semaphore>,
     usage_history: usage_history::UsageHistory,
     diagnostics: Option<Arc<dyn Diagnostics>>,
+    witness: Option<Arc<kontiki_fencing::Witness>>,
 }
 
 /// Serves until the tasks are stopped. `api` is used for TokenReviews and SubjectAccessReviews.
@@ -165,6 +167,7 @@ pub async fn serve(
         stream_permits: Arc::new(Semaphore::new(STREAMS_MAX)),
         usage_history: usage_history::UsageHistory::start(tasks),
         diagnostics: config.diagnostics.clone(),
+        witness: config.witness.clone(),
     });
     let mut server = HttpListener::new(HttpTransport::Tls(tls));
     server.streams_max = HTTP2_STREAMS_MAX;

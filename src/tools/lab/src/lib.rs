@@ -44,6 +44,7 @@ mod readiness;
 mod supervisor;
 mod topology;
 mod up;
+mod watchdog;
 
 pub use client::Lab;
 pub use down::down;

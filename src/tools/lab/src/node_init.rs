@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::MOUNT_POINT;
 use crate::programs::current_exe;
 use crate::protocol::DiskDamage;
-use crate::{Error, clock, damage};
+use crate::{Error, clock, damage, watchdog};
 
 /// The name that the program is started with. No other process in a node has this name.
 pub(crate) const PROGRAM_NAME: &str = "kontiki";
@@ -86,6 +86,7 @@ pub fn run_node() -> Result<(), Error> {
         ));
     }
     configure_links(&spec)?;
+    watchdog::start().map_err(step("create the watchdog"))?;
     let mut was_member = false;
     loop {
         let is_member = MEMBERSHIP_RECORDS.iter().any(|f| Path::new(f).exists());

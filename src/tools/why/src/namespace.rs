@@ -124,7 +124,12 @@ fn is_expected_to_work(object: &Object) -> bool {
         )
     });
     !has_workload
-        && object.read::<Service>().spec().external_name().get().is_empty()
+        && object
+            .read::<Service>()
+            .spec()
+            .external_name()
+            .get()
+            .is_empty()
         && object.read::<Deployment>().spec().replicas().opt() != Some(0)
         && !object.read::<Job>().spec().suspend().get()
 }

@@ -1,6 +1,8 @@
 //! Long cluster tests: upgrades, rollbacks and CA rotations, with kills, bad releases and a worker
 //! that is off.
 
+mod fencing;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};

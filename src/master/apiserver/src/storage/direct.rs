@@ -1,4 +1,4 @@
-//! Reads and writes cluster-scoped objects before the API server starts, without admission,
+//! Reads and writes objects before the API server starts, without admission,
 //! validation or encryption. The caller has to be the only writer.
 
 use kontiki_api::{ApiError, Resource};
@@ -38,12 +38,12 @@ pub fn list<T: DeserializeOwned>(
 pub async fn merge(
     store: &dyn Store,
     resource: &Resource,
-    name: &str,
+    (namespace, name): (&str, &str),
     patch: &Value,
 ) -> Result<(), ApiError> {
     let key = keys::object(
         &keys::resource_prefix(resource.group, resource.plural),
-        "",
+        namespace,
         name,
     );
     let found = store.get(&key, None).map_err(|e| store_api_error(&e))?;

@@ -126,7 +126,7 @@ pub fn start(context: &ControllerContext) {
 
 /// Deletes a pod. A pod that has not terminated is first marked `Failed`, because no kubelet will
 /// do that and a Job may wait for it.
-async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
+pub(super) async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
     let m = &pod.metadata;
     let options = DeleteOptions {
         grace_period_seconds: Some(0),

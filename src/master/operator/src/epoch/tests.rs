@@ -94,7 +94,7 @@ async fn revocations_are_kept_and_assignments_and_reports_are_void() {
     let (store, keys) = (kontiki_raft::memory(), ClusterKeys::create().unwrap());
     let runs = json!({"version": "2.0.0", "profile": "p"});
     let machine = json!({"status": {"assigned": runs, "observed": runs}});
-    direct::merge(&store, machines(), "w", &machine)
+    direct::merge(&store, machines(), ("", "w"), &machine)
         .await
         .unwrap();
     let revoked = vec![
@@ -115,7 +115,7 @@ async fn revocations_are_kept_and_assignments_and_reports_are_void() {
         let (_, patches) = plan(record_with(&keys), &read(), &master, Timestamp::now());
         assert_eq!(patches.len(), writes);
         for p in patches {
-            direct::merge(&store, p.resource, &p.name, &p.patch)
+            direct::merge(&store, p.resource, ("", &p.name), &p.patch)
                 .await
                 .unwrap();
         }

@@ -42,7 +42,7 @@ async fn renew_periodically(node: &WorkerContext) {
                 if failures.is_multiple_of(FAILURES_PER_WARNING) {
                     tracing::warn!(
                         error = error_chain(&e),
-                        "cannot renew the node's lease; its pods keep running. {}",
+                        "cannot renew the node's lease; its pods keep running unless it is fenced. {}",
                         advice(&e)
                     );
                 }

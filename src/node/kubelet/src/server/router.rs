@@ -146,6 +146,11 @@ pub(super) async fn handle(
     req: HttpRequest,
 ) -> Response<KubeletResponseBody> {
     let path = req.uri().path().to_owned();
+    if let Some(witness) = &state.witness
+        && path == kontiki_fencing::WITNESS_PATH
+    {
+        return response::json(&kontiki_json::json!(witness.answer()));
+    }
     let route = KubeletRoute::parse(&path);
     let is_stream = matches!(route, Some(KubeletRoute::Stream(..)));
     let (method, headers) = (req.method(), req.headers());

@@ -109,7 +109,12 @@ pub(crate) fn parse(default_namespace: &str, text: &str) -> Result<Vec<Manifest>
 /// # Errors
 /// A document cannot be parsed (nothing is applied), or the server refuses a document (the earlier
 /// documents are applied).
-pub(crate) async fn apply_text(client: &RestClient, namespace: &str, text: &str, out: &mut dyn Write) -> Result<()> {
+pub(crate) async fn apply_text(
+    client: &RestClient,
+    namespace: &str,
+    text: &str,
+    out: &mut dyn Write,
+) -> Result<()> {
     for manifest in parse(namespace, text)? {
         let (resource, name) = (manifest.resource, &manifest.name);
         let path = resource.path(Some(&manifest.namespace), Some(name));

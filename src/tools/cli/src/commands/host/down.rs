@@ -12,6 +12,7 @@ use kontiki_gateway::GatewayProxy;
 use kontiki_host::HostNetwork;
 use kontiki_host::cgroups::KernelCgroups;
 use kontiki_host::mounts::{KernelMounts, Mounts};
+use kontiki_host::watchdog::{KernelWatchdog, Watchdog};
 use kontiki_installation::{KontikiConfig, RunDirLock, dns_sockets, kubelet_dir, runtime};
 use kontiki_kubelet::runtime::logs::links;
 
@@ -165,6 +166,9 @@ async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<Stri
             failures.push(format!("{step}: {e:#}"));
         }
     };
+    // It still runs if the node has stopped without a master.
+    let disarmed = KernelWatchdog::new(&config.run_dir).disarm();
+    check("the watchdog", disarmed.map_err(Into::into));
     if runtime.root_dir.exists() || runtime.is_externally_managed {
         // Only the container runtime can release the network of a pod, so it is started if it does
         // not run.

@@ -46,7 +46,13 @@ async fn start_sample(client: &RestClient, busybox: &[u8]) -> Result<()> {
     ImageClient(client.clone())
         .push(archive.into(), &images)
         .await?;
-    apply_text(client, "default", include_str!("demo.yaml"), &mut std::io::sink()).await?;
+    apply_text(
+        client,
+        "default",
+        include_str!("demo.yaml"),
+        &mut std::io::sink(),
+    )
+    .await?;
     let start = Instant::now();
     while !answers(client)
         .await
