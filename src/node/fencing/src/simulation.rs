@@ -64,6 +64,8 @@ struct Hardware {
     index: usize,
     machines: Machines,
     fake: FakeApi,
+    /// The requests on their way.
+    network: Tasks,
 }
 
 fn name(index: usize) -> String {
@@ -82,7 +84,7 @@ impl Api for Hardware {
         };
         // A request is executed even if its sender has given up.
         let (api, (sender, response)) = (self.fake.api(), tokio::sync::oneshot::channel());
-        Tasks::default().spawn_transient("request", async move {
+        self.network.spawn_transient("request", async move {
             sleep(delay).await;
             drop(sender.send(api.call(request).await));
         });
@@ -120,7 +122,8 @@ impl Peers for Hardware {
 impl Watchdog for Hardware {
     fn feed(&self, timeout: Duration) -> io::Result<()> {
         let machine = &mut self.machines.lock()[self.index];
-        if machine.resets_at.is_none_or(|at| at > Instant::now()) {
+        // A cancelled task can be polled once more.
+        if machine.process.is_some() && machine.resets_at.is_none_or(|at| at > Instant::now()) {
             (machine.resets_at, machine.is_watchdog_open) = (Some(Instant::now() + timeout), true);
         }
         Ok(())
@@ -135,6 +138,8 @@ impl Watchdog for Hardware {
 
 struct World {
     fake: FakeApi,
+    /// The requests on their way.
+    network: Tasks,
     machines: Machines,
     /// `None` while there is no leader.
     fencer: Option<Fencer>,
@@ -153,6 +158,7 @@ impl World {
         });
         let mut world = World {
             fake: FakeApi::default(),
+            network: Tasks::default(),
             machines: Arc::new(Mutex::new(machines.collect())),
             fencer: None,
             cached: Vec::new(),
@@ -167,6 +173,8 @@ impl World {
             world.start_process(index, true);
         }
         world.run(45).await;
+        let is_armed = |m: &Machine| m.runs_pods && m.resets_at.is_some();
+        assert!(world.machines.lock().iter().all(is_armed));
         world
     }
 
@@ -191,6 +199,7 @@ impl World {
             index,
             machines: self.machines.clone(),
             fake: self.fake.clone(),
+            network: self.network.clone(),
         });
         let (api, tasks): (Arc<dyn Api>, _) = (hardware.clone(), Tasks::default());
         let mut guard = Guard::new(&name(index), &api, &tasks);

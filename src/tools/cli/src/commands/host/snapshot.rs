@@ -263,7 +263,7 @@ fn check_may_replace(file: &Path) -> Result<()> {
         "a snapshot is read back after it is written, so it cannot go to standard output; name a file"
     );
     if file.metadata().is_ok_and(|m| m.is_file() && m.len() > 0) {
-        let reader = std::io::BufReader::new(std::fs::File::open(file)?);
+        let reader = io::BufReader::new(std::fs::File::open(file)?);
         ensure!(
             BackupReader::open(reader).is_ok(),
             "{} exists and is no snapshot; name another file, or delete it first",
