@@ -25,7 +25,10 @@ metadata:
   name: shop
   annotations: {why: "Pod only is Pending", fix: "kubectl create secret generic absent -n shop"}
 ---
-{kind: Pod, metadata: {name: only, namespace: shop}, spec: {containers: [{name: a, envFrom: [{secretRef: {name: absent}}]}]}}
+# The default one is created a moment after its namespace.
+{kind: ServiceAccount, metadata: {name: own, namespace: shop}}
+---
+{kind: Pod, metadata: {name: only, namespace: shop}, spec: {serviceAccountName: own, containers: [{name: a, envFrom: [{secretRef: {name: absent}}]}]}}
 ---
 apiVersion: apps/v1
 kind: Deployment
