@@ -6,7 +6,7 @@ mod profile;
 mod report;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
 use kontiki_api::own_kinds::OwnKindWrite;
@@ -18,6 +18,7 @@ use kontiki_config::{
     BackupSettings, Cloud, CloudSettings, Effect, FieldErrors, HostFacts, Layers, Origin, Setting,
     Settings,
 };
+use kontiki_fencing::Guard;
 use kontiki_installation::config::{self, resolve};
 use kontiki_installation::{
     HostRecord, KontikiConfig, RestartRequested, effective_settings, host_facts,
@@ -32,6 +33,8 @@ pub(crate) use report::{MasterParts, NodeParts};
 /// A node that has joined, or creates a cluster.
 pub(crate) struct DeclaredNode {
     pub(crate) role: MachineRole,
+    /// Set as soon as the watchdog may run.
+    pub(crate) guard: OnceLock<Guard>,
     pub(crate) config: KontikiConfig,
     pub(crate) state: Arc<NodeState>,
     pub(crate) revocations: RevocationList,
@@ -71,6 +74,13 @@ fn publish_settings(config: &KontikiConfig, role: MachineRole) {
 }
 
 impl DeclaredNode {
+    /// Lets the pods outlive this process, although the node is subject to fencing.
+    pub(crate) async fn release_watchdog(&self) {
+        if let Some(guard) = self.guard.get() {
+            guard.release().await;
+        }
+    }
+
     /// Writes the files of the node's assignment. A node without one runs with the settings that
     /// its flags would give to a new cluster.
     ///
@@ -111,6 +121,7 @@ impl DeclaredNode {
             recent_clients: Arc::default(),
             started_with: applied,
             role,
+            guard: OnceLock::new(),
             config,
             revocations,
             local,

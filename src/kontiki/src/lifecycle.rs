@@ -7,10 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures::FutureExt;
 use kontiki_base::{CancellationToken, Tasks};
-use kontiki_fencing::Guard;
 use kontiki_installation::file_limit::raise_file_limit;
 use kontiki_installation::service::notify;
-use kontiki_installation::{HostRecord, KontikiConfig, RestartRequested, machine_stop};
+use kontiki_installation::{HostRecord, RestartRequested, machine_stop};
 use kontiki_kubelet::Kubelet;
 use kontiki_kubelet::runtime::teardown;
 use kontiki_raft::Store;
@@ -33,7 +32,6 @@ const WARM_UP_TIME: Duration = Duration::from_secs(15);
 struct RunningComponents {
     master: Arc<OnceLock<Arc<GracefulShutdown>>>,
     kubelet: Arc<OnceLock<Kubelet>>,
-    guard: Arc<OnceLock<Guard>>,
 }
 
 /// Runs a node until it stops. The caller holds the lock of the run directory.
@@ -44,10 +42,14 @@ pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
     raise_file_limit();
     Box::pin(refuse_copy(node)).await?;
     let mut terminated = signal(SignalKind::terminate())?;
-    let (tasks, running) = tasks_until_signal(&node.config, &node.state.restart);
+    let (tasks, running) = tasks_until_signal(node);
     let state = node.state.clone();
     tasks.spawn_transient_until_cancelled("trial", async move { state.supervise_trial().await });
-    let started = cancel_on_error(&tasks, Box::pin(start(node, &tasks, &running)).await);
+    let started = Box::pin(start(node, &tasks, &running)).await;
+    if started.is_err() {
+        node.release_watchdog().await;
+    }
+    let started = cancel_on_error(&tasks, started);
     let stopped = match started {
         Ok(master) => wait_and_shut_down(&tasks, master).await,
         Err(e) => Err(e),
@@ -95,9 +97,8 @@ async fn start(
 ) -> Result<Option<Master>> {
     if !node.role.is_master() {
         node.config.persist_added_ip_family()?;
-        let (kubelet, guard) = agent::start(node, &new_registry(), tasks).await?;
+        let kubelet = agent::start(node, &new_registry(), tasks).await?;
         running.kubelet.set(kubelet).ok();
-        running.guard.set(guard).ok();
         return Ok(None);
     }
     let master = master::start(node, &new_registry(), tasks).await?;
@@ -123,7 +124,6 @@ async fn start(
         )
         .await?;
         running.kubelet.set(worker.kubelet).ok();
-        running.guard.set(worker.guard).ok();
         checks = Some(worker.checks);
         // Other masters may not have a route to this node and its pods, so the node opens reverse
         // tunnels to them. The destinations are the addresses that masters may reach through one.
@@ -169,15 +169,12 @@ pub(crate) fn restart_if_it_helps(error: &anyhow::Error) {
 /// A task group that SIGTERM, SIGINT and a restart cancel: after the graceful shutdown of the
 /// components, or at once on a second signal. SIGPWR, which the node image sends before the machine
 /// shuts down, only terminates the node's pods.
-fn tasks_until_signal(
-    config: &KontikiConfig,
-    restart: &CancellationToken,
-) -> (Tasks, RunningComponents) {
+fn tasks_until_signal(node: &Arc<DeclaredNode>) -> (Tasks, RunningComponents) {
     let tasks = Tasks::new(CancellationToken::new());
     let (token, running) = (tasks.token().clone(), RunningComponents::default());
     notify::feed_watchdog(&tasks);
-    let (components, run_dir) = (running.clone(), config.run_dir.clone());
-    let restart = restart.clone();
+    let (components, run_dir) = (running.clone(), node.config.run_dir.clone());
+    let (node, restart) = (node.clone(), node.state.restart.clone());
     tasks.spawn_transient("signals", async move {
         let (Ok(mut term), Ok(mut int), Ok(mut power)) = (
             signal(SignalKind::terminate()),
@@ -206,9 +203,7 @@ fn tasks_until_signal(
                 notify::terminating_pods(kubelet.node_shutdown_period());
                 kubelet.shut_down_node(&token).await;
             }
-            if let Some(guard) = components.guard.get() {
-                guard.release().await;
-            }
+            node.release_watchdog().await;
             tracing::info!("stopping; containers go on");
             if let Some(master) = components.master.get() {
                 master.run().await;

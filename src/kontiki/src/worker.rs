@@ -215,8 +215,6 @@ pub(crate) struct Worker {
     pub(crate) tunnel_destinations: AddressFilter,
     /// The node's kubelet.
     pub(crate) kubelet: Kubelet,
-    /// Feeds its watchdog.
-    pub(crate) guard: Guard,
     /// The informers that its components share.
     pub(crate) informers: SharedInformerFactory,
     /// Runs the node's health checks.
@@ -245,6 +243,7 @@ pub(crate) async fn start(
     let mut guard = Guard::new(&config.node.name, api, tasks);
     let informers = SharedInformerFactory::new(guard.api(), tasks.clone());
     fencing::start(&mut guard, node, &informers, tasks).await;
+    node.guard.set(guard.clone()).ok();
     let network = NetworkContext {
         config: Arc::new(config.clone()),
         informers: informers.clone(),
@@ -369,7 +368,6 @@ pub(crate) async fn start(
             node_ips.into_iter().any(|own| own == ip) || pods.has_pod_with_ip(ip)
         }),
         kubelet,
-        guard,
         informers,
         checks,
     })

@@ -32,7 +32,7 @@ use crate::pod::volumes::image_hash;
 use crate::shared_informer_factory::SharedInformerFactory;
 
 /// The taint by which an administrator declares that a node is shut down.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const BY_SERVICE: &str = "service";
 
 crate::impl_view!(

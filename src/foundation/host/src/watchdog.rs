@@ -64,6 +64,11 @@ impl KernelWatchdog {
         }
     }
 
+    /// Whether this or an earlier process has started it.
+    pub fn is_running(&self) -> bool {
+        self.link.exists()
+    }
+
     /// Loads the module. If that fails, [`Watchdog::feed`] reports it.
     pub async fn load_module() {
         if is_in_initial_namespace()
@@ -101,7 +106,7 @@ impl Watchdog for KernelWatchdog {
     fn disarm(&self) -> io::Result<()> {
         let mut file = match self.file.lock().take() {
             Some(file) => file,
-            None if self.link.exists() => File::options().write(true).open(&self.link)?,
+            None if self.is_running() => File::options().write(true).open(&self.link)?,
             None => return Ok(()),
         };
         file.write_all(format!("{MAGIC_CLOSE}\n").as_bytes())?;

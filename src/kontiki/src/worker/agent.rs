@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_client::{ConnectionTimeouts, RestClient};
-use kontiki_fencing::Guard;
 use kontiki_installation::KontikiConfig;
 use kontiki_installation::certificate_metrics::{CertificateMetrics, KubeletCertificateMetrics};
 use kontiki_installation::certificates::node_identity;
@@ -29,7 +28,7 @@ use crate::worker;
 const FIRST_PROFILE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the API client, certificate rotation and components of a worker that has joined, and
-/// returns its kubelet and the guard of its watchdog.
+/// returns its kubelet.
 ///
 /// # Errors
 /// The machine has not joined, or a component does not start.
@@ -37,7 +36,7 @@ pub(crate) async fn start(
     node: &Arc<DeclaredNode>,
     metrics: &Metrics,
     tasks: &Tasks,
-) -> Result<(Kubelet, Guard)> {
+) -> Result<Kubelet> {
     let config = &node.config;
     let joined = JoinedWorker::read(config)?.with_context(|| {
         format!(
@@ -113,7 +112,7 @@ pub(crate) async fn start(
         checks: Some(worker.checks),
     };
     node.start_updater(parts, tasks);
-    Ok((worker.kubelet, worker.guard))
+    Ok(worker.kubelet)
 }
 
 fn start_rotation(

@@ -20,12 +20,14 @@ const MARGIN: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of [`Fencer::advance`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The node has no record, or is marked already.
     Idle,
     /// The next step is due after this time.
     Wait(Duration),
+    /// As `Wait`, the first time that these witnesses stand in the way.
+    Blocked(Vec<String>, Duration),
     /// The node's Lease has just been marked as fenced.
     Fenced,
 }
@@ -44,6 +46,7 @@ struct Observed {
     /// When the present value of `record.vouches` was first seen.
     vouched_at: Instant,
     proof: Option<Proof>,
+    was_blocked: bool,
 }
 
 /// A period without a renewal has ended.
@@ -77,6 +80,7 @@ impl Fencer {
                 changed_at: now,
                 vouched_at: old.map_or(now, |old| old.vouched_at),
                 proof: None,
+                was_blocked: false,
             };
             nodes.insert(node.to_owned(), observed);
         }
@@ -103,13 +107,20 @@ impl Fencer {
             return Ok(Progress::Fenced);
         }
         let proof = self.begin_proof(node, &observed.record, period).await?;
-        let wait = proof.as_ref().map(|proof| proof.due - Instant::now());
+        let progress = match &proof {
+            Ok(proof) => Progress::Wait(proof.due - Instant::now()),
+            Err(names) if observed.was_blocked || names.is_empty() => {
+                Progress::Wait(RETRY_INTERVAL)
+            }
+            Err(names) => Progress::Blocked(names.clone(), RETRY_INTERVAL),
+        };
         let mut nodes = self.nodes.lock();
         let current = nodes.get_mut(node);
         if let Some(current) = current.filter(|c| Arc::ptr_eq(&c.lease, &observed.lease)) {
-            current.proof = proof;
+            current.was_blocked |= proof.is_err();
+            current.proof = proof.ok();
         }
-        Ok(Progress::Wait(wait.unwrap_or(RETRY_INTERVAL)))
+        Ok(progress)
     }
 
     async fn read_record(&self, node: &str) -> Result<Option<Record>, CallError> {
@@ -117,13 +128,13 @@ impl Fencer {
         Ok(lease.and_then(|lease| lease.record()))
     }
 
-    /// `None` if too many witnesses have vouched in the last `period`, or are silent too.
+    /// If too many witnesses have vouched in the last `period` or are silent too, returns them.
     async fn begin_proof(
         &self,
         node: &str,
         record: &Record,
         period: Duration,
-    ) -> Result<Option<Proof>, CallError> {
+    ) -> Result<Result<Proof, Vec<String>>, CallError> {
         let counter = |name: &String| {
             let nodes = self.nodes.lock();
             let witness = nodes.get(name).filter(|_| name != node)?;
@@ -132,9 +143,10 @@ impl Fencer {
             (is_calm && is_renewing).then(|| (name.clone(), witness.record.vouches))
         };
         let witnesses = record.witnesses.union(&record.next_witnesses);
-        let counters: HashMap<String, u32> = witnesses.filter_map(counter).collect();
+        let counters: HashMap<String, u32> = witnesses.clone().filter_map(counter).collect();
         if record.allows_majority(|name| counters.contains_key(name)) {
-            return Ok(None);
+            let missing = witnesses.filter(|name| *name != node && !counters.contains_key(*name));
+            return Ok(Err(missing.cloned().collect()));
         }
         let due = Instant::now() + WATCHDOG_TIMEOUT + MARGIN;
         let mut records = HashMap::new();
@@ -142,7 +154,7 @@ impl Fencer {
             let record = self.read_record(&name).await?;
             records.extend(record.filter(|r| r.vouches == vouches).map(|r| (name, r)));
         }
-        Ok(Some(Proof { records, due }))
+        Ok(Ok(Proof { records, due }))
     }
 
     /// Whether enough witnesses have confirmed that they did not vouch until the end of the period.

@@ -24,6 +24,12 @@ fn state(is_ready: bool) -> &'static str {
 pub(crate) fn explain(inquiry: &mut Inquiry, node: &NodeView, is_subject: bool) -> Outcome {
     let name = &node.metadata.name;
     inquiry.enter("Node", &node.metadata, state(node.is_ready()))?;
+    if node.is_out_of_service() {
+        return Err(Finding::cause(
+            format!("the node {name} is out of service, so its pods are replaced elsewhere"),
+            "Start the machine, and check its network. Fencing then removes the taint node.kubernetes.io/out-of-service; remove one that you have set yourself.",
+        ));
+    }
     let ready = node.condition(NodeConditionType::Ready);
     if ready.is_none_or(|c| c.status == ConditionStatus::Unknown) {
         return Err(Finding::cause(

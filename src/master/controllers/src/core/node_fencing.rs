@@ -13,6 +13,7 @@ use kontiki_api::object::time_text;
 use kontiki_api::taints::Taint;
 use kontiki_fencing::{Fencer, FencingLease, LEASE_NAMESPACE, Progress};
 use kontiki_json::json;
+use kontiki_reconcile::views::OUT_OF_SERVICE;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
     Selection, WorkQueue,
@@ -23,13 +24,15 @@ use crate::context::ControllerContext;
 use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::core::pod_garbage_collector::force_delete;
 use crate::views::{NodeView, Pod};
-use crate::writes::{disruption_target_condition, merge_pod_status};
 
 const WORKERS: usize = 4;
 const NAME: &str = "node-fencing-controller";
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Tells this controller's taint from that of an administrator.
 const TAINT_VALUE: &str = "fenced";
+const DISRUPTION: (&str, &str) = (
+    "DeletionByTaintManager",
+    "Fencing: the node is out of service",
+);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 struct NodeFencingController {
@@ -105,20 +108,34 @@ impl Reconciler<String> for NodeFencingController {
         {
             // The cache may still show a mark that is gone, and the node may run pods again.
             match FencingLease::read(&self.client, name).await? {
-                Some(lease) if lease.is_fenced() => return self.evacuate(&node, &lease).await,
+                // The pods that it still has have not been replaced, so it may run them.
+                Some(lease) if lease.has_returned() => {
+                    self.remove_taint(&node).await?;
+                    lease.void(&self.client).await?;
+                }
+                Some(lease) if lease.is_fenced() => return self.evacuate(&node).await,
                 _ => self.remove_taint(&node).await?,
             }
         }
         Ok(match self.fencer.advance(name).await? {
             Progress::Wait(time) => Action::RequeueAfter(time),
+            Progress::Blocked(witnesses, time) => {
+                let message = format!(
+                    "The node is silent, but may still run pods: its witnesses {} are silent too, have restarted, or have lost the masters lately. If it is off, taint it {OUT_OF_SERVICE}:NoExecute",
+                    witnesses.join(", ")
+                );
+                let reference = ObjectRef::new(known::nodes(), &node.metadata);
+                self.recorder.warning(reference, "NodeNotFenced", message);
+                Action::RequeueAfter(time)
+            }
             Progress::Idle | Progress::Fenced => Action::AwaitChange,
         })
     }
 }
 
 impl NodeFencingController {
-    /// Taints a fenced node and deletes its pods. If the node has returned, removes its mark then.
-    async fn evacuate(&self, node: &NodeView, lease: &FencingLease) -> Result<Action, CallError> {
+    /// Taints a fenced node and deletes its pods.
+    async fn evacuate(&self, node: &NodeView) -> Result<Action, CallError> {
         let now = self.context.clock.now();
         let taint = Taint {
             key: OUT_OF_SERVICE.into(),
@@ -145,28 +162,9 @@ impl NodeFencingController {
                 pod.metadata.is_deleting() || !tolerations.any(|t| t.tolerates(&taint))
             }
         });
-        if !pods.is_empty() {
-            join_all(pods.iter().map(|pod| self.delete(pod))).await;
-            return Ok(Action::RequeueAfter(RETRY_INTERVAL));
-        }
-        if lease.has_returned() {
-            self.remove_taint(node).await?;
-            lease.void(&self.client).await?;
-        }
-        Ok(Action::AwaitChange)
-    }
-
-    async fn delete(&self, pod: &Pod) {
-        let now = self.context.clock.now();
-        let message = "Fencing: the node is out of service";
-        let reason = "DeletionByTaintManager";
-        let condition = disruption_target_condition(&pod.metadata, reason, message, now);
-        let status = json!({"conditions": [condition]});
-        // Jobs tell a disruption from a failure by the condition.
-        let marked = merge_pod_status(&self.client, &pod.metadata, &status).await;
-        if pod.is_terminated() || marked.is_ok() {
-            force_delete(&self.client, pod, false, now).await;
-        }
+        let delete = |pod| force_delete(&self.client, pod, Some(DISRUPTION), now);
+        join_all(pods.iter().map(|pod| delete(pod))).await;
+        Ok((!pods.is_empty()).then_some(RETRY_INTERVAL).into())
     }
 
     async fn remove_taint(&self, node: &NodeView) -> Result<(), CallError> {

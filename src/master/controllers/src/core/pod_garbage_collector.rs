@@ -21,6 +21,7 @@ use crate::writes::{disruption_target_condition, merge_pod_status};
 const GC_CHECK_PERIOD: Duration = Duration::from_secs(20);
 /// How long a node has to be missing before its pods are deleted (upstream's `quarantineTime`).
 const QUARANTINE_TIME: Duration = Duration::from_secs(40);
+const ORPHANED: (&str, &str) = ("DeletionByPodGC", "PodGC: node no longer exists");
 /// The maximum number of concurrent deletions.
 const DELETIONS_MAX: usize = 256;
 /// The maximum number of terminated pods that are kept (kube-controller-manager's
@@ -112,7 +113,7 @@ pub fn start(context: &ControllerContext) {
                     {
                         let deletions = batch.iter().map(|pod| {
                             let is_orphaned = missing.contains_key(&pod.node_name);
-                            force_delete(&client, pod, is_orphaned, clock.now())
+                            force_delete(&client, pod, is_orphaned.then_some(ORPHANED), clock.now())
                         });
                         join_all(deletions).await;
                     }
@@ -125,8 +126,14 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Deletes a pod. A pod that has not terminated is first marked `Failed`, because no kubelet will
-/// do that and a Job may wait for it.
-pub(super) async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
+/// do that and a Job may wait for it. `disruption` is the reason and the message of its condition
+/// `DisruptionTarget`.
+pub(super) async fn force_delete(
+    client: &Client,
+    pod: &Pod,
+    disruption: Option<(&str, &str)>,
+    now: Timestamp,
+) {
     let m = &pod.metadata;
     let options = DeleteOptions {
         grace_period_seconds: Some(0),
@@ -135,9 +142,8 @@ pub(super) async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, 
     let fail_and_delete = async {
         if !pod.is_terminated() {
             let mut status = json!({"phase": "Failed", "observedGeneration": m.generation});
-            if is_orphaned {
-                let message = "PodGC: node no longer exists";
-                let condition = disruption_target_condition(m, "DeletionByPodGC", message, now);
+            if let Some((reason, message)) = disruption {
+                let condition = disruption_target_condition(m, reason, message, now);
                 PodStatus::of_mut(&mut status)
                     .conditions()
                     .push_json(condition);

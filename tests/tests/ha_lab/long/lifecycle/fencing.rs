@@ -81,6 +81,12 @@ fn a_pod_moves_once_its_node_is_off_and_the_node_returns_without_it() -> Result<
         })?;
         let time = started.elapsed();
         print_line(&format!("{fault}: the pod runs elsewhere after {time:.1?}"));
+        // The pod garbage collector would delete it too, but much later.
+        ensure!(
+            !lab.logs().contains("cannot be garbage collected"),
+            "{}",
+            lab.logs()
+        );
         let taints = format!("get node {node} -o jsonpath={{.spec.taints}}");
         admin.wait_for(&taints, "out-of-service")?;
 
@@ -123,9 +129,35 @@ fn pods_outlive_the_masters_and_the_process_of_their_node() -> Result<()> {
     let stop = "touch /run/hold && pkill -f '^kontiki (agent|join)'";
     lab.run_subcommand("exec", &[&node, "--", "sh", "-c", stop])?;
     all_workers_stay_on(&lab).context("after a crash and a stop")?;
+    // A second stop, as soon as the next process has started the watchdog.
+    let early_stop =
+        format!("rm /run/hold; until [ -e /run/kontiki/watchdog ]; do sleep 0.01; done; {stop}");
+    lab.run_subcommand(
+        "exec",
+        &[&node, "--", "timeout", "60", "sh", "-c", &early_stop],
+    )?;
+    all_workers_stay_on(&lab).context("after a stop during the start")?;
     lab.run_subcommand("exec", &[&node, "--", "rm", "/run/hold"])?;
     wait_for_witnesses(&admin)?;
     let after = admin.kubectl(POD)?;
     ensure!(after == before, "{before} has become {after}");
+    Ok(())
+}
+
+#[test]
+fn down_ends_the_pods_of_a_cut_off_node_although_its_runtime_hangs() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "3"])?;
+    let admin = start(&lab)?;
+    let (node, before) = (node_of_pod(&admin)?, admin.kubectl(POD)?);
+    lab.run_subcommand("cut", &[&node])?;
+    let script = "touch /run/hold; pkill -KILL -f '^kontiki (agent|join)'; pkill -STOP -x containerd; timeout 15 /proc/1/exe down";
+    let _hangs = lab.run_subcommand("exec", &[&node, "--", "sh", "-c", script]);
+    admin.until("the pod is given up", || {
+        ensure!(admin.kubectl(POD)? != before, "it is unchanged");
+        Ok(())
+    })?;
+    let processes = lab.run_subcommand("exec", &[&node, "--", "ps", "-eo", "stat,args"])?;
+    let runs = |line: &str| line.contains("/pause") && !line.starts_with('Z');
+    ensure!(!processes.lines().any(runs), "{processes}");
     Ok(())
 }

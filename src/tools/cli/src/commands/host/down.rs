@@ -166,9 +166,18 @@ async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<Stri
             failures.push(format!("{step}: {e:#}"));
         }
     };
-    // It still runs if the node has stopped without a master.
-    let disarmed = KernelWatchdog::new(&config.run_dir).disarm();
-    check("the watchdog", disarmed.map_err(Into::into));
+    let cgroups = KernelCgroups::default();
+    let remove_cgroups = || {
+        let root = config.kubelet.cgroup_prefix();
+        kontiki_kubelet::runtime::teardown::remove_cgroups(&cgroups, root)
+    };
+    // After a stop without a master the leader may still fence this node. The pods have to end
+    // before the watchdog does, even if the runtime hangs.
+    let watchdog = KernelWatchdog::new(&config.run_dir);
+    if watchdog.is_running() {
+        let killed = remove_cgroups().await.map_err(anyhow::Error::from);
+        check("the watchdog", killed.and_then(|()| Ok(watchdog.disarm()?)));
+    }
     if runtime.root_dir.exists() || runtime.is_externally_managed {
         // Only the container runtime can release the network of a pod, so it is started if it does
         // not run.
@@ -188,12 +197,7 @@ async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<Stri
         KeptFiles::Snapshots | KeptFiles::Nothing => ImageCleanup::Remove,
     };
     kontiki_containerd::teardown::remove_all(&runtime, images).await;
-    let cgroups = KernelCgroups::default();
-    let removed = kontiki_kubelet::runtime::teardown::remove_cgroups(
-        &cgroups,
-        config.kubelet.cgroup_prefix(),
-    )
-    .await;
+    let removed = remove_cgroups().await;
     check("the control groups of pods", removed.map_err(Into::into));
     // `host` must live until the tasks are stopped: dropping it stops its netlink task.
     let tasks = Tasks::default();
