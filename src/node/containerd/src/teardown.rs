@@ -43,18 +43,7 @@ pub async fn remove_all(config: &ContainerdConfig, images: ImageCleanup) {
         return;
     }
     supervisor::stop(config).await;
-    let deadline = tokio::time::Instant::now() + KILL_TIMEOUT;
-    loop {
-        let pids = shims_and_descendants(&list_processes(), &config.socket);
-        if pids.is_empty() || tokio::time::Instant::now() > deadline {
-            break;
-        }
-        for pid in pids.into_iter().filter_map(Pid::from_raw) {
-            // The process may have exited in the meantime.
-            let _ = rustix::process::kill_process(pid, Signal::KILL);
-        }
-        tokio::time::sleep(KILL_POLL_INTERVAL).await;
-    }
+    kill_containers(config).await;
     for dir in [&config.state_dir, &config.root_dir] {
         for mount in KernelMounts
             .mount_points_strictly_below(dir)
@@ -80,6 +69,22 @@ pub async fn remove_all(config: &ContainerdConfig, images: ImageCleanup) {
     }
     if images == ImageCleanup::Remove {
         remove_directory(&config.root_dir);
+    }
+}
+
+/// Kills the shims and their containers, without containerd. Returns whether all have ended.
+pub async fn kill_containers(config: &ContainerdConfig) -> bool {
+    let deadline = tokio::time::Instant::now() + KILL_TIMEOUT;
+    loop {
+        let pids = shims_and_descendants(&list_processes(), &config.socket);
+        if pids.is_empty() || tokio::time::Instant::now() > deadline {
+            return pids.is_empty();
+        }
+        for pid in pids.into_iter().filter_map(Pid::from_raw) {
+            // The process may have exited in the meantime.
+            let _ = rustix::process::kill_process(pid, Signal::KILL);
+        }
+        tokio::time::sleep(KILL_POLL_INTERVAL).await;
     }
 }
 

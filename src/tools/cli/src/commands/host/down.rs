@@ -174,7 +174,7 @@ async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<Stri
     // After a stop without a master the leader may still fence this node. The pods have to end
     // before the watchdog does, even if the runtime hangs.
     let watchdog = KernelWatchdog::new(&config.run_dir);
-    if watchdog.is_running() {
+    if watchdog.is_running() && kontiki_containerd::teardown::kill_containers(&runtime).await {
         let killed = remove_cgroups().await.map_err(anyhow::Error::from);
         check("the watchdog", killed.and_then(|()| Ok(watchdog.disarm()?)));
     }
