@@ -187,6 +187,8 @@ await runAll({
     // The lab's worker becomes an empty machine, and needs the lab's options again.
     const inWorker = "lab exec worker-1 --";
     const [options] = (await kontiki(`${inWorker} ps -ww -e -o args`)).match(/--node-name .*--kubelet-image-gc\S+ \d+/);
+    // Otherwise the lab joins it again, if it has left before the next start of its process.
+    await kontiki(`${inWorker} touch /run/hold`);
     await kontiki(`${inWorker} kontiki leave --yes`);
     await kubectl("delete machine.kontiki.dev worker-1 --ignore-not-found");
     await go(page, "/nodes");
