@@ -8,7 +8,7 @@ import type { KubeObject } from "./api";
 import { Cell, cellTime } from "./cells";
 import { useList } from "./live";
 import { qualifiedName } from "./objects";
-import { Problem } from "./parts";
+import { Filter, Problem } from "./parts";
 import { apiPath, may, objectHref, type Resource } from "./resources";
 import { href, route, namespace, navigate } from "./router";
 import { amountText, boundsText, MEASURES, Meter, podAmount, podBounds, quantity, useUsage } from "./usage";
@@ -143,13 +143,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
             Add a machine
           </a>
         )}
-        <input
-          type="search"
-          aria-label="Filter"
-          placeholder="Filter by text or app=web"
-          value={q}
-          onInput={(event) => navigate({ query: { q: event.currentTarget.value } }, true)}
-        />
+        <Filter value={q} placeholder="Filter by text or app=web" />
       </div>
       <Problem text={error} />
       <div

@@ -5,6 +5,7 @@ import type { ComponentChildren, FunctionComponent } from "preact";
 import { useEffect, useId, useRef, useState } from "preact/hooks";
 import type { KubeObject } from "./api";
 import { byKind, objectHref } from "./resources";
+import { navigate } from "./router";
 
 export type Tone = "good" | "warn" | "bad" | "";
 
@@ -145,3 +146,16 @@ export function lazy<Props extends object>(load: () => Promise<{ default: Functi
 
 /** The value that lets style elements pass the content security policy. */
 export const nonce = document.querySelector("script")!.nonce!;
+
+/** Edits the parameter `q` of the page's address. */
+export function Filter({ value, placeholder = "Filter" }: { value?: string; placeholder?: string }) {
+  return (
+    <input
+      type="search"
+      aria-label="Filter"
+      placeholder={placeholder}
+      value={value}
+      onInput={(event) => navigate({ query: { q: event.currentTarget.value } }, true)}
+    />
+  );
+}

@@ -6,7 +6,7 @@ import { Confirm, useTask } from "../forms";
 import { usePoll } from "../live";
 import { parseDocuments, toYaml, update } from "../manifests";
 import { condition } from "../objects";
-import { Badge, Card, counted, Problem, Prose, sentence, Table, toneOf } from "../parts";
+import { Badge, Card, counted, Filter, Problem, Prose, sentence, Table, toneOf } from "../parts";
 import { apiPath, byId, may } from "../resources";
 import { navigate, route } from "../router";
 import { CHANGE_CONFIG, CONFIG_PATH, Needs, READ_CONFIG, useConfig } from "./common";
@@ -205,13 +205,7 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
               <input type="checkbox" checked={!!set} onChange={() => navigate({ query: { set: set ? "" : "true" } }, true)} /> Only those
               that are set
             </label>
-            <input
-              type="search"
-              aria-label="Filter"
-              placeholder="Filter"
-              value={q}
-              onInput={(event) => navigate({ query: { q: event.currentTarget.value } }, true)}
-            />
+            <Filter value={q} />
           </div>
           <Problem text={task.error?.replace(/^\S+ "\S+" is (forbidden|invalid): (?=spec)/, "")} />
         </div>

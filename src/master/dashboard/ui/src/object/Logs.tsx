@@ -6,7 +6,7 @@ import { ApiError, lines, send, withQuery, type KubeObject } from "../api";
 import { download } from "../forms";
 import { useList } from "../live";
 import { containerStatus } from "../objects";
-import { counted, Problem } from "../parts";
+import { counted, Filter, Problem } from "../parts";
 import { apiPath, byId, selectorText } from "../resources";
 import { route, navigate } from "../router";
 import { connectionEpoch } from "../session";
@@ -138,13 +138,7 @@ function LogView({ name, template, pods, note }: LogProps) {
         {option("previous", previous, "Previous run")}
         {option("times", times, "Timestamps")}
         <span class="quiet">{note}</span>
-        <input
-          type="search"
-          aria-label="Filter"
-          placeholder="Filter"
-          value={q}
-          onInput={(event) => navigate({ query: { q: event.currentTarget.value } }, true)}
-        />
+        <Filter value={q} />
         <button onClick={save}>Download</button>
       </div>
       <Problem text={errors[0] && errors[0] + (errors.length > 1 ? ` (and ${counted(errors.length - 1, "more pod")})` : "")} />
