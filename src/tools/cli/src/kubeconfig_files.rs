@@ -24,7 +24,7 @@ const PATH_FIELDS: [&str; 4] = [
     "tokenFile",
 ];
 
-/// Fields of a cluster or a user that change with whom, or as whom, kubectl speaks.
+/// Fields of a cluster or a user that change the connection or the identity of kubectl.
 const UNSUPPORTED_FIELDS: [&str; 9] = [
     "as",
     "as-groups",
@@ -396,7 +396,7 @@ users:
     fn a_field_that_would_be_ignored_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = write_files(dir.path());
-        let text = SECOND.replace("tokenFile: token", "tokenFile: token, as: nobody");
+        let text = SECOND.replace("tokenFile: token", "tokenFile: token, as: viewer");
         std::fs::write(&paths[1], text).expect("written");
         let files = KubeconfigFiles::read(&paths, None).expect("read");
         let message = files.resolve().expect_err("it is refused").to_string();
