@@ -5,7 +5,6 @@ mod autoscaling;
 pub(crate) mod csr;
 mod daemonset;
 pub(crate) mod job;
-mod node;
 
 // ResourceQuotas.
 mod policy;
@@ -37,7 +36,6 @@ pub use kontiki_reconcile::views::{
     NamespaceView as Namespace, NodeAddress, NodeView, PodDisruptionBudget, ServicePort,
     ServiceView as Service, VolumeAttachment,
 };
-pub use node::Lease;
 pub use policy::ResourceQuota;
 pub use revision::ControllerRevision;
 pub use service::{Endpoint, EndpointPort, EndpointSlice, Endpoints, TargetRef};
@@ -88,7 +86,6 @@ kontiki_reconcile::impl_view!(VolumeSnapshot, VolumeSnapshotClass, VolumeSnapsho
 kontiki_reconcile::impl_view!(
     PartialObjectMetadata,
     ConfigMap,
-    Lease,
     CertificateSigningRequest,
     ControllerRevision,
     CronJob,

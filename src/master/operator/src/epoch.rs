@@ -18,7 +18,7 @@ use kontiki_cluster::{
 };
 use kontiki_config::ApiSettings;
 use kontiki_config::Settings;
-use kontiki_fencing::{FencingLease, void_record_patch};
+use kontiki_fencing::{NodeLease, void_record_patch};
 use kontiki_json::{Value, json};
 use kontiki_pki::{ClusterKeys, Revocation, RotationPhase, ca};
 use kontiki_raft::Store;
@@ -223,7 +223,7 @@ pub async fn begin(records: &RecordStore, master: &MasterMemory) -> Result<(), C
         merged.await.map_err(CallError::Refused)?;
     }
     // Since the snapshot, a node may have chosen other witnesses, or stopped its watchdog.
-    let leases = direct::list::<FencingLease>(store, known::leases());
+    let leases = direct::list::<NodeLease>(store, known::leases());
     let void = void_record_patch();
     for lease in leases.map_err(CallError::Refused)? {
         if lease.is_annotated() {

@@ -13,7 +13,7 @@ use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::record::{FencingLease, Record, WATCHDOG_TIMEOUT};
+use crate::record::{NodeLease, Record, WATCHDOG_TIMEOUT};
 
 /// Added to each wait, for clocks that run at different rates and for the reset itself.
 const MARGIN: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ pub struct Fencer {
 
 #[derive(Clone)]
 struct Observed {
-    lease: Arc<FencingLease>,
+    lease: Arc<NodeLease>,
     record: Record,
     changed_at: Instant,
     /// When the present value of `record.vouches` was first seen.
@@ -68,7 +68,7 @@ impl Fencer {
     }
 
     /// Takes the next version of a node's Lease, or `None` if it was deleted.
-    pub fn observe(&self, node: &str, lease: Option<&Arc<FencingLease>>) {
+    pub fn observe(&self, node: &str, lease: Option<&Arc<NodeLease>>) {
         let (mut nodes, now) = (self.nodes.lock(), Instant::now());
         let old = nodes.remove(node);
         let lease = lease.filter(|lease| !lease.is_fenced());
@@ -124,7 +124,7 @@ impl Fencer {
     }
 
     async fn read_record(&self, node: &str) -> Result<Option<Record>, CallError> {
-        let lease = FencingLease::read(&self.client, node).await?;
+        let lease = NodeLease::read(&self.client, node).await?;
         Ok(lease.and_then(|lease| lease.record()))
     }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::gate::PodGate;
-use crate::record::{FencingLease, Record, WATCHDOG_TIMEOUT, Witnesses};
+use crate::record::{NodeLease, Record, WATCHDOG_TIMEOUT, Witnesses};
 use crate::witness::{Peers, Witness};
 
 const FIELD_MANAGER: &str = "kontiki-fencing";
@@ -164,7 +164,7 @@ impl Guard {
 
     /// Returns whether the node is not fenced.
     async fn remove_record(&self) -> Result<bool, CallError> {
-        match FencingLease::read(&self.client, &self.name).await? {
+        match NodeLease::read(&self.client, &self.name).await? {
             Some(lease) if lease.is_fenced() => Ok(false),
             Some(lease) if lease.is_annotated() => lease.void(&self.client).await.map(|()| true),
             _ => Ok(true),
@@ -174,12 +174,12 @@ impl Guard {
     /// Returns whether the record was renewed.
     async fn renew(&self, fencing: &Fencing) -> Result<bool, CallError> {
         let sent = Instant::now();
-        let lease = FencingLease::read(&self.client, &self.name).await?;
-        if lease.as_ref().is_some_and(FencingLease::is_fenced) {
+        let lease = NodeLease::read(&self.client, &self.name).await?;
+        if lease.as_ref().is_some_and(NodeLease::is_fenced) {
             fencing.state.lock().witnesses = None;
             return Ok(false);
         }
-        let previous = lease.as_ref().and_then(FencingLease::record);
+        let previous = lease.as_ref().and_then(NodeLease::record);
         if previous.is_none() {
             // The leader needs a record, and counts from the time of its write.
             self.opened.cancel();

@@ -2,7 +2,7 @@
 //! its pods run elsewhere. `docs/decisions/0102-a-node-fences-itself.md` has the argument.
 //!
 //! Entry points: [`Guard`] on a node, and [`Fencer`] on the leader. They meet in an annotation of
-//! the node's Lease ([`FencingLease`]).
+//! the node's Lease ([`NodeLease`]).
 //!
 //! Invariants: the guard feeds the watchdog only for a limited time after it has renewed its
 //! record, or after a majority of its witnesses have vouched that they reach no master either. The
@@ -19,5 +19,5 @@ mod witness;
 
 pub use fencer::{Fencer, Progress};
 pub use guard::{Guard, GuardConfig};
-pub use record::{FencingLease, LEASE_NAMESPACE, void_record_patch};
+pub use record::{LEASE_NAMESPACE, NodeLease, void_record_patch};
 pub use witness::{Answer, Peers, WITNESS_PATH, Witness};

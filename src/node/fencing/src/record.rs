@@ -58,9 +58,9 @@ impl Record {
     }
 }
 
-/// The Lease of a node.
+/// The Lease of a node. All controllers use this view, so that they share one informer.
 #[view(of = coordination_v1::Lease)]
-pub struct FencingLease {
+pub struct NodeLease {
     /// Its name is that of the node.
     pub metadata: ObjectMeta,
     spec: LeaseSpec,
@@ -71,19 +71,23 @@ struct LeaseSpec {
     renew_time: Option<String>,
 }
 
-kontiki_reconcile::impl_view!(FencingLease);
+kontiki_reconcile::impl_view!(NodeLease);
 
 /// The merge patch of a Lease that removes all traces of fencing.
 pub fn void_record_patch() -> Value {
-    json!({"metadata": {"annotations": {RECORD_ANNOTATION: null, FENCED_ANNOTATION: null}}})
+    json!({"metadata": {"annotations": no_annotations()}})
 }
 
-impl FencingLease {
+fn no_annotations() -> Value {
+    json!({RECORD_ANNOTATION: null, FENCED_ANNOTATION: null})
+}
+
+impl NodeLease {
     /// Reads the newest state of a node's Lease.
     ///
     /// # Errors
     /// The API refuses the call, or cannot be reached.
-    pub async fn read(client: &Client, node: &str) -> Result<Option<FencingLease>, CallError> {
+    pub async fn read(client: &Client, node: &str) -> Result<Option<NodeLease>, CallError> {
         client.get_opt(known::leases(), LEASE_NAMESPACE, node).await
     }
 
@@ -103,7 +107,8 @@ impl FencingLease {
         mark.is_some_and(|time| time != self.renew_time())
     }
 
-    fn renew_time(&self) -> &str {
+    /// When the kubelet has last renewed it, by its own clock; empty if it never has.
+    pub fn renew_time(&self) -> &str {
         self.spec.renew_time.as_deref().unwrap_or_default()
     }
 
@@ -135,8 +140,7 @@ impl FencingLease {
     /// # Errors
     /// The Lease has changed, or the API cannot be reached.
     pub async fn void(&self, client: &Client) -> Result<(), CallError> {
-        let none = json!({RECORD_ANNOTATION: null, FENCED_ANNOTATION: null});
-        self.annotate(client, none).await
+        self.annotate(client, no_annotations()).await
     }
 
     async fn annotate(&self, client: &Client, annotations: Value) -> Result<(), CallError> {

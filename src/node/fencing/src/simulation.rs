@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::record::WATCHDOG_TIMEOUT;
 use crate::{
-    Answer, Fencer, FencingLease, Guard, GuardConfig, LEASE_NAMESPACE, Peers, Progress, Witness,
+    Answer, Fencer, Guard, GuardConfig, LEASE_NAMESPACE, NodeLease, Peers, Progress, Witness,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(25);
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    fn lease(&self, index: usize) -> Arc<FencingLease> {
+    fn lease(&self, index: usize) -> Arc<NodeLease> {
         let lease = self
             .fake
             .object(known::leases(), LEASE_NAMESPACE, &name(index));

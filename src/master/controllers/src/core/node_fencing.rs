@@ -11,7 +11,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::TaintEffect;
 use kontiki_api::object::time_text;
 use kontiki_api::taints::Taint;
-use kontiki_fencing::{Fencer, FencingLease, LEASE_NAMESPACE, Progress};
+use kontiki_fencing::{Fencer, LEASE_NAMESPACE, NodeLease, Progress};
 use kontiki_json::json;
 use kontiki_reconcile::views::OUT_OF_SERVICE;
 use kontiki_reconcile::{
@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 struct NodeFencingController {
     fencer: Arc<Fencer>,
     client: Client,
-    leases: Informer<FencingLease>,
+    leases: Informer<NodeLease>,
     nodes: CachedClient<NodeView>,
     pods: Informer<Pod>,
     recorder: EventRecorder,
@@ -55,7 +55,7 @@ pub fn start(context: &ControllerContext) {
         namespace: LEASE_NAMESPACE.into(),
         ..Selection::default()
     };
-    let leases = context.filtered_informer::<FencingLease>(known::leases(), selection);
+    let leases = context.filtered_informer::<NodeLease>(known::leases(), selection);
     let nodes = context.cached_client::<NodeView>(known::nodes(), NAME);
     let pods = context.informer::<Pod>(known::pods());
     add_node_indexer(&pods);
@@ -66,7 +66,7 @@ pub fn start(context: &ControllerContext) {
     leases.add_event_handler(move |event| {
         let (lease, exists) = (event.object(), !matches!(event, InformerEvent::Deleted(_)));
         f.observe(&lease.metadata.name, exists.then_some(lease));
-        if lease.is_annotated() || event.changes(FencingLease::is_fenced) {
+        if lease.is_annotated() || event.changes(NodeLease::is_fenced) {
             q.add(lease.metadata.name.clone());
         }
     });
@@ -107,7 +107,7 @@ impl Reconciler<String> for NodeFencingController {
             || (self.leases.get(LEASE_NAMESPACE, name)).is_some_and(|lease| lease.is_fenced())
         {
             // The cache may still show a mark that is gone, and the node may run pods again.
-            match FencingLease::read(&self.client, name).await? {
+            match NodeLease::read(&self.client, name).await? {
                 // The pods that it still has have not been replaced, so it may run them.
                 Some(lease) if lease.has_returned() => {
                     self.remove_taint(&node).await?;

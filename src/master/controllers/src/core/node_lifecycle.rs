@@ -13,6 +13,7 @@ use self::heartbeats::Heartbeats;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_fencing::{LEASE_NAMESPACE, NodeLease};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, ConditionStatus, NodeConditionType, PodConditionType};
 use kontiki_reconcile::{
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
 use crate::controller_utils::{add_node_indexer, pods_on_node};
-use crate::views::{Lease, NodeView, Pod};
+use crate::views::{NodeView, Pod};
 
 use plan::is_eviction_taint;
 use zones::Zones;
@@ -36,8 +37,6 @@ const WORKERS: usize = 4;
 const FIELD_MANAGER: &str = "node-lifecycle-controller";
 /// How often a node that is not ready is checked (upstream's `nodeMonitorPeriod`).
 const NODE_MONITOR_PERIOD: Duration = Duration::from_secs(5);
-/// The namespace of the Leases that kubelets renew.
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The heartbeats and zone states derived from the events of Nodes and Leases.
 #[derive(Default)]
@@ -68,10 +67,10 @@ impl NodeHealth {
         }
     }
 
-    fn observe_lease(&mut self, event: &InformerEvent<Lease>) {
+    fn observe_lease(&mut self, event: &InformerEvent<NodeLease>) {
         let is_renewed = match event {
             InformerEvent::Added(_) => true,
-            InformerEvent::Updated { old, new } => old.spec.renew_time != new.spec.renew_time,
+            InformerEvent::Updated { old, new } => old.renew_time() != new.renew_time(),
             InformerEvent::Deleted(_) => false,
         };
         if is_renewed {
@@ -92,7 +91,7 @@ impl NodeHealth {
 
 struct NodeLifecycleController {
     nodes: CachedClient<NodeView>,
-    leases: CachedClient<Lease>,
+    leases: CachedClient<NodeLease>,
     pods: CachedClient<Pod>,
     recorder: EventRecorder,
     context: ControllerContext,
@@ -107,7 +106,8 @@ pub fn start(context: &ControllerContext) {
         namespace: LEASE_NAMESPACE.into(),
         ..Selection::default()
     };
-    let leases = context.filtered_cached_client::<Lease>(known::leases(), selection, FIELD_MANAGER);
+    let leases =
+        context.filtered_cached_client::<NodeLease>(known::leases(), selection, FIELD_MANAGER);
     add_node_indexer(&pods);
     let queue: WorkQueue<String> = WorkQueue::default();
     let health: Arc<Mutex<NodeHealth>> = Arc::default();
@@ -221,7 +221,7 @@ impl NodeLifecycleController {
         let Some(stored) = self.leases.fetch(LEASE_NAMESPACE, node).await? else {
             return Ok(false);
         };
-        Ok(observed.is_none_or(|l| l.spec.renew_time != stored.spec.renew_time))
+        Ok(observed.is_none_or(|l| l.renew_time() != stored.renew_time()))
     }
 
     /// Sets the `Ready` condition of a node's pods to false, so that Services do not route to them.
