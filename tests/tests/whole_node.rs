@@ -361,6 +361,8 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
     ];
     let before = node.wait_kubectl(&started, MINUTE, |t| t.contains("containerd://"))?;
     let address: SocketAddr = (host::TEST_HOST_IP, 31045).into();
+    // `deploy_sample` has waited for the other Service, whose endpoints can be programmed first.
+    wait::until("the node port answers", MINUTE, || http_get(address, "/"))?;
 
     node.kill()?;
     ensure!(
