@@ -75,7 +75,15 @@ export function Prose({ text }: { text: string }) {
 }
 
 /** A short table. */
-export function Table({ titles, rows, empty = "None." }: { titles: string[]; rows: ComponentChildren[][]; empty?: string }) {
+interface TableProps {
+  titles: string[];
+  rows: ComponentChildren[][];
+  /** What each row shows. With them a row keeps its open dialog and the focus while other rows come and go. */
+  keys?: (string | number)[];
+  empty?: string;
+}
+
+export function Table({ titles, rows, keys, empty = "None." }: TableProps) {
   if (!rows.length) return <p class="quiet">{empty}</p>;
   return (
     <div class="scroll" tabIndex={0} role="group" aria-label={titles.join(", ")}>
@@ -88,8 +96,8 @@ export function Table({ titles, rows, empty = "None." }: { titles: string[]; row
           </tr>
         </thead>
         <tbody>
-          {rows.map((cells) => (
-            <tr>
+          {rows.map((cells, index) => (
+            <tr key={keys?.[index]}>
               {cells.map((cell) => (
                 <td>{cell}</td>
               ))}

@@ -81,6 +81,9 @@ await runAll({
 
     await press(page, "Revoke developer");
     await see(page, "These roles are removed: edit in team");
+    await kubectl("-n team create rolebinding auditor --clusterrole=view --user=auditor");
+    // A row above it must not close the dialog.
+    await page.locator("td").getByText("auditor", { exact: true }).waitFor();
     await inspect(page, "revoke");
     await press(page.getByRole("dialog"), "Revoke");
     await page.getByRole("dialog").waitFor({ state: "detached" });

@@ -235,12 +235,12 @@ function Users({ users }: { users: User[] }) {
       <span class="message">{roles.map((role, index) => [index > 0 && ", ", role])}</span>,
       isRevoked ? <Badge tone="bad">revoked {age(revokedAt)} ago</Badge> : (expires ?? <span class="quiet">not seen yet</span>),
       certificate?.lastSeen.slice(0, 10),
-      <div class="buttons">{name === session.value!.user ? <span class="quiet">you</span> : <Revoke key={name} user={user} />}</div>,
+      <div class="buttons">{name === session.value!.user ? <span class="quiet">you</span> : <Revoke user={user} />}</div>,
     ];
   });
   return (
     <Card wide title="Users">
-      <Table titles={["User", "Roles", "Certificate", "Last used", "Actions"]} rows={rows} />
+      <Table titles={["User", "Roles", "Certificate", "Last used", "Actions"]} rows={rows} keys={users.map(({ name }) => name)} />
     </Card>
   );
 }

@@ -166,7 +166,7 @@ function Tokens({ secrets }: { secrets: KubeObject[] }) {
       !expires ? "never" : Date.parse(expires) > now.value ? `in ${age(expires)}` : "expired",
       <span class="message">{description}</span>,
       <div class="buttons">
-        <ConfirmButton key={id} title={`Delete the token ${id}?`} label={`Delete the token ${id}`} button="Delete" isDanger run={remove}>
+        <ConfirmButton title={`Delete the token ${id}?`} label={`Delete the token ${id}`} button="Delete" isDanger run={remove}>
           <p>No further machine can join with it. Machines that have joined stay in the cluster.</p>
         </ConfirmButton>
       </div>,
@@ -174,7 +174,7 @@ function Tokens({ secrets }: { secrets: KubeObject[] }) {
   });
   return (
     <Card wide title="Join tokens">
-      <Table titles={["ID", "Role", "Expires", "Description", "Actions"]} rows={rows} />
+      <Table titles={["ID", "Role", "Expires", "Description", "Actions"]} rows={rows} keys={secrets.map(({ metadata }) => metadata.name)} />
     </Card>
   );
 }

@@ -46,7 +46,6 @@ export default function History({ resource, workload }: { resource: Resource; wo
   const action = (revision: Revision) =>
     may("patch", resource.id) && (
       <ConfirmButton
-        key={revision.object.metadata.uid}
         title={`Roll ${name} back to revision ${revision.number}?`}
         label={`Roll back to revision ${revision.number}`}
         button="Roll back"
@@ -76,7 +75,7 @@ export default function History({ resource, workload }: { resource: Resource; wo
   return (
     <div class="cards">
       <Card wide title="Revisions">
-        <Table titles={["Revision", "Age", "Images", "Change cause", "Actions"]} rows={rows} />
+        <Table titles={["Revision", "Age", "Images", "Change cause", "Actions"]} rows={rows} keys={revisions.map(({ number }) => number)} />
       </Card>
       {shown && (
         <Card wide title={earlier ? `Changes from revision ${earlier.number} to ${shown.number}` : `Revision ${shown.number}`}>
