@@ -213,7 +213,7 @@ async fn pre_vote(member: &LeaderClient, last: &PreVoteRound) -> PreVoteRound {
         }
         match answers.next().await {
             Some((voter, Ok(PeerResponse::Vote(response)))) => {
-                timing.record(DelaySource::Peer, started.elapsed());
+                timing.record_round_trip(voter, started.elapsed());
                 round.is_unanswered = false;
                 round.term = round.term.max(response.vote.leader_id.term);
                 supporters.extend(response.vote_granted.then_some(voter));

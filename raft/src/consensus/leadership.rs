@@ -1,5 +1,4 @@
-//! Publishes the current Raft leader on a watch channel, and keeps a leader without a quorum from
-//! blocking elections.
+//! Publishes the current Raft leader on a watch channel.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,9 +20,8 @@ use crate::{Leadership, StoreError};
 const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// How often a leader checks whether a quorum still responds.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A leader that no quorum has acknowledged for this long alternates: no heartbeats for twice this
-/// time (enough for an election), then heartbeats for this time. The value exceeds the delays on a
-/// busy machine.
+/// A leader that no quorum has acknowledged for this long refuses reads at once. The value exceeds
+/// the delays on a busy machine.
 const QUORUM_ACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Measures how long the current term has lasted. It holds the term and the time at which it was
@@ -86,32 +84,6 @@ pub(super) async fn publish(raft: &Raft, core: &StoreCore, leadership: &watch::S
     }
 }
 
-/// Pauses heartbeats while no quorum responds to this leader. In a one-way partition, followers
-/// that still receive heartbeats would never elect another leader. Runs until dropped.
-pub(super) async fn pause_heartbeats_without_quorum(raft: &Raft, timing: &Timing) {
-    let mut metrics = raft.server_metrics();
-    loop {
-        let pause = should_pause_heartbeats(time_without_quorum(raft), ack_timeout(timing));
-        raft.runtime_config().heartbeat(!pause);
-        if is_leader_with_peers(raft) {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        } else if metrics.changed().await.is_err() {
-            // Raft has shut down; the caller drops this future.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-fn ack_timeout(timing: &Timing) -> Duration {
-    QUORUM_ACK_TIMEOUT + timing.extension()
-}
-
-/// Counts periods of `ack_timeout`: heartbeats are sent in the first of every three.
-fn should_pause_heartbeats(without_quorum: Duration, ack_timeout: Duration) -> bool {
-    let period = without_quorum.as_millis() / ack_timeout.as_millis();
-    !period.is_multiple_of(3)
-}
-
 fn is_leader_with_peers(raft: &Raft) -> bool {
     raft.is_leader() && raft.voter_ids().count() > 1
 }
@@ -131,9 +103,7 @@ pub(super) fn read_policy(timing: &Timing) -> LinearizerOption {
 
 /// Confirms the leadership of this member.
 pub(super) async fn confirm_as_leader(raft: &Raft, timing: &Timing) -> Result<(), StoreError> {
-    // The confirmation sends heartbeats. Without a quorum they would keep the followers from
-    // electing another leader.
-    if time_without_quorum(raft) >= ack_timeout(timing) {
+    if time_without_quorum(raft) >= QUORUM_ACK_TIMEOUT + timing.extension() {
         return Err(unavailable("no quorum answers this master".to_owned()));
     }
     match raft.ensure_linearizable(read_policy(timing)).await {

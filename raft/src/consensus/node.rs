@@ -154,7 +154,6 @@ impl RaftNode {
             () = self.maintenance.run(raft) => {}
             () = membership.run(raft) => {}
             () = leadership::publish(raft, core, &self.leadership) => {}
-            () = leadership::pause_heartbeats_without_quorum(raft, &core.timing) => {}
             () = replica_check::run(&leader) => {}
             () = upkeep::scrub(core, config.scrub_interval) => {}
             () = upkeep::reclaim_space(&leader) => {}

@@ -53,7 +53,7 @@ pub(super) fn receive_check(core: &StoreCore, log: &RaftLog, check: Check) {
             acknowledged.index
         ));
     }
-    core.timing.record(DelaySource::Peer, check.delay);
+    core.timing.record_leader_delay(check.delay);
     adopt_findings(core, check.findings);
 }
 
@@ -222,7 +222,7 @@ impl Checker<'_> {
                 let Ok(PeerResponse::State(state)) = answer else {
                     return None;
                 };
-                timing.record(DelaySource::RoundTrip, started.elapsed());
+                timing.record_round_trip(target.id, started.elapsed());
                 Some((target.id, *state))
             }
         });

@@ -4,8 +4,11 @@
 //! member therefore measures how late its timers fire and how long its fsyncs and requests take,
 //! and members report that to each other. Delays below the heartbeat interval do not count, so a
 //! quiet cluster has no extension.
+//!
+//! On a slow link every answer is late. After a partition only one is, so a round trip counts only
+//! until the next.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -27,8 +30,6 @@ const ELECTION_HEARTBEATS: f64 = 3.2;
 pub(crate) enum DelaySource {
     Timer,
     Disk,
-    /// Another member has taken this long to answer a check.
-    RoundTrip,
     /// Another member has reported it, or has taken this long to vote.
     Peer,
 }
@@ -42,7 +43,9 @@ pub(crate) struct Timing {
 
 struct Observed {
     /// For each source, its recent delays with their times.
-    delays: [VecDeque<(Instant, Duration)>; 4],
+    delays: [VecDeque<(Instant, Duration)>; 3],
+    /// By the ID of the other member.
+    round_trips: BTreeMap<u64, RoundTrips>,
     is_saving_vote: bool,
     vote_saved_at: Option<Instant>,
     campaigned_at: Instant,
@@ -50,7 +53,21 @@ struct Observed {
     patience: f64,
 }
 
+/// How long a member has taken for its last two answers.
+struct RoundTrips {
+    at: Instant,
+    last: Duration,
+    previous: Duration,
+}
+
 impl Observed {
+    /// The largest of one value for each link.
+    fn slowest_link(&self, delay: fn(&RoundTrips) -> Duration) -> Duration {
+        let recent = self.round_trips.values();
+        let recent = recent.filter(|link| link.at.elapsed() < DELAY_WINDOW);
+        recent.map(delay).max().unwrap_or_default()
+    }
+
     /// The largest and the second largest delay. A single one may have been a suspended machine.
     fn largest(&self, source: DelaySource) -> [Duration; 2] {
         let recent = self.delays[source as usize].iter();
@@ -68,6 +85,7 @@ impl Timing {
             extension_max: config.election_timeout_max,
             observed: Mutex::new(Observed {
                 delays: Default::default(),
+                round_trips: BTreeMap::new(),
                 is_saving_vote: false,
                 vote_saved_at: None,
                 campaigned_at: Instant::now(),
@@ -86,12 +104,32 @@ impl Timing {
         }
     }
 
+    /// Records how long a member has taken for an answer that needs no disk.
+    pub(crate) fn record_round_trip(&self, member: u64, time: Duration) {
+        let links = &mut self.observed.lock().round_trips;
+        links.retain(|_, link| link.at.elapsed() < DELAY_WINDOW);
+        let previous = links.get(&member).map_or(Duration::ZERO, |link| link.last);
+        if time < self.heartbeat {
+            links.remove(&member);
+        } else {
+            let (at, last) = (Instant::now(), time);
+            links.insert(member, RoundTrips { at, last, previous });
+        }
+    }
+
+    /// Records the delay that a leader reports. It replaces the round trips of this member, which
+    /// measures no further ones while it follows.
+    pub(crate) fn record_leader_delay(&self, delay: Duration) {
+        self.observed.lock().round_trips.clear();
+        self.record(DelaySource::Peer, delay);
+    }
+
     /// The recurring delay that this member has measured, which it reports to the others.
     pub(crate) fn own_delay(&self) -> Duration {
         let observed = self.observed.lock();
         let [_, timer] = observed.largest(DelaySource::Timer);
         let [_, disk] = observed.largest(DelaySource::Disk);
-        let [_, round_trip] = observed.largest(DelaySource::RoundTrip);
+        let round_trip = observed.slowest_link(|link| link.last.min(link.previous));
         timer.max(disk).max(round_trip)
     }
 
@@ -105,7 +143,7 @@ impl Timing {
         let observed = self.observed.lock();
         let [timer, _] = observed.largest(DelaySource::Timer);
         let [_, disk] = observed.largest(DelaySource::Disk);
-        let [_, round_trip] = observed.largest(DelaySource::RoundTrip);
+        let round_trip = observed.slowest_link(|link| link.last);
         let [peer, _] = observed.largest(DelaySource::Peer);
         self.extension_for(timer.max(disk).max(round_trip).max(peer))
     }
@@ -129,6 +167,12 @@ impl Timing {
     /// candidate in this time. Nothing but liveness depends on it: there are no lease reads.
     pub(crate) fn lease(&self) -> Duration {
         self.base_timeout() + self.extension() / 2
+    }
+
+    /// How long a leader waits for the answer to a heartbeat before it sends the next. That is
+    /// longer than an election, so a leader that can send but not receive loses its followers.
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
+        self.base_timeout() * 4 + self.extension()
     }
 
     fn extension_for(&self, delay: Duration) -> Duration {
@@ -218,5 +262,24 @@ mod tests {
         // A machine that was suspended does not wait for hours.
         timing.record(DelaySource::Timer, Duration::from_secs(7200));
         assert_eq!(timing.extension(), timing.extension_max);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_is_slow_only_while_its_answers_are_late() {
+        let timing = Timing::new(&StoreConfig::new("", ""));
+        let delays = || (timing.extension(), timing.own_delay());
+        for _partition in 0..3 {
+            timing.record_round_trip(1, ms(400));
+            timing.record_round_trip(2, ms(300));
+            assert_eq!(delays(), (ms(2400), ms(0)));
+            timing.record_round_trip(1, ms(1));
+            timing.record_round_trip(2, ms(1));
+            assert_eq!(delays(), (ms(0), ms(0)));
+        }
+        timing.record_round_trip(1, ms(400));
+        timing.record_round_trip(1, ms(300));
+        assert_eq!(delays(), (ms(1800), ms(300)));
+        timing.record_leader_delay(ms(0));
+        assert_eq!(delays(), (ms(0), ms(0)));
     }
 }

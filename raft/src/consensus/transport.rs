@@ -306,12 +306,12 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        // A late heartbeat is useless. Entries get a longer timeout: they wait for the other
-        // member's disk, and resending would not speed that up.
+        // Entries get a longer timeout: they wait for the other member's disk, and resending would
+        // not speed that up.
         let timeout = if rpc.entries.is_empty() {
-            option.hard_ttl()
+            self.core.timing.heartbeat_timeout()
         } else {
             APPEND_TIMEOUT
         };

@@ -15,31 +15,25 @@ use crate::scenario::{Fault, Target};
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the fault lasts.
 const FAULT_TIME: Duration = Duration::from_secs(3);
-/// The faults, each with the longest allowed time without writes. A leader that can still send
-/// keeps its followers until it steps down.
-const FAULTS: [(Fault, Duration); 3] = [
-    (Fault::Isolate(Target::Leader), Duration::from_millis(800)),
-    (
-        Fault::CutOutbound(Target::Leader),
-        Duration::from_millis(800),
-    ),
-    (
-        Fault::CutInbound(Target::Leader),
-        Duration::from_millis(1500),
-    ),
+const FAULTS: [Fault; 3] = [
+    Fault::Isolate(Target::Leader),
+    Fault::CutOutbound(Target::Leader),
+    Fault::CutInbound(Target::Leader),
 ];
+/// The longest allowed time without writes.
+const GAP_MAX: Duration = Duration::from_millis(800);
 
 /// The times of successful writes.
 type WriteTimes = Arc<Mutex<Vec<Duration>>>;
 
 #[test]
 fn other_masters_accept_writes_soon_after_the_leaders_network_fails() {
-    for (fault, gap_max) in FAULTS {
-        for seed in 1..=2 {
+    for fault in FAULTS {
+        for (seed, stalls) in [(1, 0), (2, 0), (3, 2)] {
             let (directory, runtime) = new_directory_and_runtime();
-            for (name, gap) in runtime.block_on(longest_write_gaps(seed, directory.path(), &fault))
-            {
-                assert!(gap < gap_max, "{fault:?}, seed {seed}: {gap:?} at {name}");
+            let gaps = longest_write_gaps(seed, directory.path(), stalls, &fault);
+            for (name, gap) in runtime.block_on(gaps) {
+                assert!(gap < GAP_MAX, "{fault:?}, seed {seed}: {gap:?} at {name}");
             }
         }
     }
@@ -121,10 +115,31 @@ fn put(key: String) -> Txn {
     }
 }
 
-/// The longest times without a write at each of the other masters.
-async fn longest_write_gaps(seed: u64, directory: &Path, fault: &Fault) -> Vec<(String, Duration)> {
+/// Makes messages arrive late for a moment, as TCP delivers them after a partition.
+async fn stall_network(cluster: &SimulatedCluster) {
+    let (network, delay) = (cluster.simulation.network(), Duration::from_millis(200));
+    network.set_behavior(NetworkBehavior {
+        delay: delay..=delay,
+        ..NetworkBehavior::default()
+    });
+    tokio::time::sleep(Duration::from_millis(520)).await;
+    network.set_behavior(NetworkBehavior::default());
+}
+
+/// The longest times without a write at each of the other masters, for a fault that comes after so
+/// many stalls of the network.
+async fn longest_write_gaps(
+    seed: u64,
+    directory: &Path,
+    stalls: u32,
+    fault: &Fault,
+) -> Vec<(String, Duration)> {
     let cluster = new_cluster(seed, directory, false);
     form_cluster(3, &cluster).await.expect("a cluster");
+    for _ in 0..stalls {
+        stall_network(&cluster).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
     let others = loop {
         if let Some(leader) = cluster.choose(Target::Leader) {
             let mut others = cluster.masters();
