@@ -6,7 +6,7 @@
 //! quiet cluster has no extension.
 //!
 //! On a slow link every answer is late. After a partition only one is, so a round trip counts only
-//! until the next.
+//! until the next. Likewise, one long stop of this machine counts only while it catches up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,6 +18,8 @@ use crate::{StoreConfig, platform};
 
 /// How long a delay stays in effect.
 const DELAY_WINDOW: Duration = Duration::from_secs(60);
+/// A timer that is this late shows that the machine was suspended, unless it has just been.
+const SUSPENSION_MIN: Duration = Duration::from_secs(1);
 const DELAYS_KEPT_MAX: usize = 64;
 /// The extension as a multiple of the delay. An election takes three fsyncs in a row, and members
 /// wait between a half and the whole of the extension, so that they do not campaign together.
@@ -46,6 +48,8 @@ struct Observed {
     delays: [VecDeque<(Instant, Duration)>; 3],
     /// By the ID of the other member.
     round_trips: BTreeMap<u64, RoundTrips>,
+    /// When the last suspension of this machine ended.
+    resumed_at: Option<Instant>,
     is_saving_vote: bool,
     vote_saved_at: Option<Instant>,
     campaigned_at: Instant,
@@ -68,7 +72,7 @@ impl Observed {
         recent.map(delay).max().unwrap_or_default()
     }
 
-    /// The largest and the second largest delay. A single one may have been a suspended machine.
+    /// The largest and the second largest delay. A single one need not recur.
     fn largest(&self, source: DelaySource) -> [Duration; 2] {
         let recent = self.delays[source as usize].iter();
         let recent = recent.filter(|(at, _)| at.elapsed() < DELAY_WINDOW);
@@ -86,6 +90,7 @@ impl Timing {
             observed: Mutex::new(Observed {
                 delays: Default::default(),
                 round_trips: BTreeMap::new(),
+                resumed_at: None,
                 is_saving_vote: false,
                 vote_saved_at: None,
                 campaigned_at: Instant::now(),
@@ -95,13 +100,35 @@ impl Timing {
     }
 
     pub(crate) fn record(&self, source: DelaySource, delay: Duration) {
-        if delay >= self.heartbeat {
-            let delays = &mut self.observed.lock().delays[source as usize];
-            if delays.len() == DELAYS_KEPT_MAX {
-                delays.pop_front();
-            }
-            delays.push_back((Instant::now(), delay));
+        if delay < self.heartbeat {
+            return;
         }
+        let (mut observed, now) = (self.observed.lock(), Instant::now());
+        match source {
+            DelaySource::Timer if delay >= SUSPENSION_MIN => {
+                let is_repeated = self.was_catching_up(&observed, delay);
+                observed.resumed_at = Some(now);
+                if !is_repeated {
+                    // An fsync that has just ended was suspended too.
+                    let fsyncs = &mut observed.delays[DelaySource::Disk as usize];
+                    return fsyncs.retain(|(at, _)| at.elapsed() > self.base_timeout());
+                }
+            }
+            DelaySource::Disk if self.was_catching_up(&observed, Duration::ZERO) => return,
+            _ => {}
+        }
+        let delays = &mut observed.delays[source as usize];
+        if delays.len() == DELAYS_KEPT_MAX {
+            delays.pop_front();
+        }
+        delays.push_back((now, delay));
+    }
+
+    /// Whether this machine had just resumed this long ago. What the others have sent it may still
+    /// be unread then.
+    fn was_catching_up(&self, observed: &Observed, ago: Duration) -> bool {
+        let is_recent = |at: Instant| at.elapsed().saturating_sub(ago) < self.base_timeout() * 2;
+        observed.resumed_at.is_some_and(is_recent)
     }
 
     /// Records how long a member has taken for an answer that needs no disk.
@@ -141,6 +168,9 @@ impl Timing {
     /// The time to add to each time-out for an answer of another member.
     pub(crate) fn extension(&self) -> Duration {
         let observed = self.observed.lock();
+        if self.was_catching_up(&observed, Duration::ZERO) {
+            return self.extension_max;
+        }
         let [timer, _] = observed.largest(DelaySource::Timer);
         let [_, disk] = observed.largest(DelaySource::Disk);
         let round_trip = observed.slowest_link(|link| link.last);
@@ -258,10 +288,28 @@ mod tests {
         );
         advance(DELAY_WINDOW).await;
         assert_eq!(timing.extension(), Duration::ZERO);
+    }
 
-        // A machine that was suspended does not wait for hours.
-        timing.record(DelaySource::Timer, Duration::from_secs(7200));
-        assert_eq!(timing.extension(), timing.extension_max);
+    #[tokio::test(start_paused = true)]
+    async fn a_suspended_machine_is_not_slow_but_one_that_hardly_runs_is() {
+        let timing = Timing::new(&StoreConfig::new("", ""));
+        let stop = async |time| {
+            advance(time).await;
+            timing.record(DelaySource::Disk, time);
+            timing.record(DelaySource::Timer, time);
+            timing.record(DelaySource::Disk, time);
+            assert_eq!(timing.extension(), timing.extension_max);
+        };
+        for seconds in [2, 2, 7200] {
+            stop(Duration::from_secs(seconds)).await;
+            advance(ms(500)).await;
+            assert_eq!((timing.extension(), timing.own_delay()), (ms(0), ms(0)));
+        }
+        for _ in 0..3 {
+            stop(ms(1500)).await;
+        }
+        advance(ms(500)).await;
+        assert_eq!(timing.own_delay(), ms(1500));
     }
 
     #[tokio::test(start_paused = true)]
