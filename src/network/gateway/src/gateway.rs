@@ -13,7 +13,7 @@ use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, Obje
 use crate::certificates;
 use crate::config::{GatewayConfig, SocketPort};
 use crate::observations::{IngressProblems, ObservedProblem};
-use crate::plan::PlanOptions;
+use crate::plan::{GatewayObjectChange, PlanOptions};
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 /// The addresses in the status of Ingresses are derived from this annotation.
@@ -112,7 +112,11 @@ struct NodeObserver {
 #[async_trait]
 impl PlanObserver for NodeObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
-        self.proxy.set_problems(ingress_problems(&update));
+        // Endpoints change most often, and cause no problem of an Ingress.
+        let is_endpoints = |change| matches!(change, &GatewayObjectChange::Endpoints(_));
+        if !update.changes.iter().all(is_endpoints) {
+            self.proxy.set_problems(ingress_problems(&update));
+        }
         if !update.may_change_proxy_config && self.is_applied && self.unbound_ports.is_empty() {
             return;
         }

@@ -182,6 +182,19 @@ fn has_cap_sys_resource(status: &str) -> bool {
         .is_some_and(|caps| caps >> CAP_SYS_RESOURCE_BIT & 1 == 1)
 }
 
+/// Each snapshotter costs a probe at start, and the restart monitor reads all containers every ten
+/// seconds. The kubelet restarts containers itself.
+const UNUSED_PLUGINS: [&str; 8] = [
+    "io.containerd.snapshotter.v1.aufs",
+    "io.containerd.snapshotter.v1.btrfs",
+    "io.containerd.snapshotter.v1.devmapper",
+    "io.containerd.snapshotter.v1.zfs",
+    "io.containerd.internal.v1.tracing",
+    "io.containerd.tracing.processor.v1.otlp",
+    "io.containerd.internal.v1.restart",
+    "io.containerd.monitor.container.v1.restart",
+];
+
 /// The text of containerd's configuration file.
 pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> String {
     let snapshotter = if host.root_is_overlay {
@@ -197,11 +210,7 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     line(format!("# For {}.", toml_string(&config.binary)));
     line(format!("root = {}", toml_string(&config.root_dir)));
     line(format!("state = {}", toml_string(&config.state_dir)));
-    // Each unused snapshotter costs a probe at start.
-    line("disabled_plugins = [\"io.containerd.snapshotter.v1.aufs\", \"io.containerd.snapshotter.v1.btrfs\", \
-          \"io.containerd.snapshotter.v1.devmapper\", \"io.containerd.snapshotter.v1.zfs\", \
-          \"io.containerd.internal.v1.tracing\", \"io.containerd.tracing.processor.v1.otlp\"]"
-        .into());
+    line(format!("disabled_plugins = {UNUSED_PLUGINS:?}"));
     line(format!(
         "\n[grpc]\naddress = {}",
         toml_string(&config.socket)
