@@ -68,3 +68,7 @@ pub fn kubernetes_minor() -> u32 {
 /// The header with the ID of a cluster. Requests name the cluster that they are meant for, if the
 /// client knows it; responses name the cluster of the server.
 pub const CLUSTER_HEADER: &str = "kontiki-cluster";
+
+/// The query parameter with which a list or watch of Nodes asks for only what nodes read of each
+/// other. Such a watch has no events for changes of other fields.
+pub const REDUCED_PARAMETER: &str = "reduced";

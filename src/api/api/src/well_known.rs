@@ -7,6 +7,9 @@ pub const NODES_GROUP: &str = "system:nodes";
 /// A kubelet's user name is this and the name of its node.
 pub const NODE_USER_PREFIX: &str = "system:node:";
 
+/// The namespace of the Leases that are the heartbeats of nodes.
+pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
+
 /// The annotation of a `LoadBalancer` Service with the name of the node that announces its address.
 pub const ANNOUNCED_BY_ANNOTATION: &str = "kontiki.dev/announced-by";
 

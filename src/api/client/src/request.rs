@@ -1,6 +1,6 @@
 //! Builds the HTTP methods, paths and queries of API requests. No I/O.
 
-use kontiki_api::Resource;
+use kontiki_api::{REDUCED_PARAMETER, Resource};
 use kontiki_reconcile::{ListParams, Request, Verb, WatchParams};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -53,6 +53,7 @@ pub(crate) fn list_path(resource: &Resource, params: &ListParams) -> String {
         ("fieldSelector", &params.field_selector),
         ("limit", &limit),
         ("continue", &params.continue_token),
+        reduced(params.is_reduced),
     ];
     with_query(resource.path(non_empty(&params.namespace), None), &query)
 }
@@ -71,8 +72,13 @@ pub(crate) fn watch_path(
         ("labelSelector", &params.label_selector),
         ("fieldSelector", &params.field_selector),
         ("timeoutSeconds", &timeout),
+        reduced(params.is_reduced),
     ];
     with_query(resource.path(non_empty(&params.namespace), None), &query)
+}
+
+fn reduced(is_reduced: bool) -> (&'static str, &'static str) {
+    (REDUCED_PARAMETER, if is_reduced { "true" } else { "" })
 }
 
 fn non_empty(namespace: &str) -> Option<&str> {

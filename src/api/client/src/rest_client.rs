@@ -206,9 +206,10 @@ impl RestClient {
         self.state.timeouts.connect
     }
 
-    /// The TLS configuration for upgraded connections.
-    pub(crate) fn http1_tls(&self) -> Arc<rustls::ClientConfig> {
-        self.state.http1_tls.read().clone()
+    /// The connector for upgraded connections.
+    pub(crate) fn http1_connector(&self) -> Connector {
+        let tls = self.state.http1_tls.read().clone();
+        Connector::direct(tls).with_local_address(self.state.local_address)
     }
 
     /// Creates a client that does not verify the server, for responses that are verified by other

@@ -12,7 +12,7 @@ use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use kontiki_api::CLUSTER_HEADER;
 use kontiki_base::{Backoff, CancellationToken, Tasks, error_chain};
-use kontiki_http::{ConnectError, Connector};
+use kontiki_http::ConnectError;
 use kontiki_reconcile::Api;
 use kontiki_reconcile::sites::Location;
 use kontiki_tunnel::{AddressFilter, PATH, PROTOCOL};
@@ -138,7 +138,7 @@ impl RestClient {
         master: &Uri,
         tasks: &Tasks,
     ) -> Result<TokioIo<hyper::upgrade::Upgraded>, TunnelError> {
-        let connection = Connector::direct(self.http1_tls()).connect(master).await?;
+        let connection = self.http1_connector().connect(master).await?;
         let mut sender = connection.start_http1(tasks, "tunnel connection").await?;
         let authority = master.authority().map(ToString::to_string);
         let mut request = Request::new(Empty::<Bytes>::new());

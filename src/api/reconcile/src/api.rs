@@ -74,6 +74,9 @@ pub struct ListParams {
     pub limit: usize,
     /// The token of the previous page, or empty.
     pub continue_token: String,
+    /// Asks for only the fields of Nodes that `PeerNodeView` has, and for no events about others.
+    /// A server may ignore it.
+    pub is_reduced: bool,
 }
 
 /// A page of a list. Objects are JSON.
@@ -98,6 +101,8 @@ pub struct WatchParams {
     pub field_selector: String,
     /// Events after this revision are sent.
     pub resource_version: String,
+    /// See [`ListParams::is_reduced`].
+    pub is_reduced: bool,
 }
 
 /// An event of a watch. Objects are JSON with their resourceVersion.

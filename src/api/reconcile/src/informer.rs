@@ -48,6 +48,8 @@ pub struct Selection {
     /// Treats a resource that the server does not serve as empty. Objects that were listed before
     /// stay in the cache, because they may still exist in another version.
     pub tolerate_unserved: bool,
+    /// See [`ListParams::is_reduced`](crate::ListParams::is_reduced).
+    pub is_reduced: bool,
 }
 
 impl Selection {

@@ -74,8 +74,13 @@ impl SharedInformerFactory {
         self.get(known::nodes(), selection, tasks.token())
     }
 
+    /// It gets no event for the status reports of the nodes.
     pub fn peer_nodes(&self, tasks: &Tasks) -> Informer<PeerNodeView> {
-        self.get(known::nodes(), Selection::default(), tasks.token())
+        let selection = Selection {
+            is_reduced: true,
+            ..Selection::default()
+        };
+        self.get(known::nodes(), selection, tasks.token())
     }
 }
 
@@ -440,7 +445,8 @@ impl NodeView {
     }
 }
 
-/// What every node keeps of every other, which is far less than a [`NodeView`].
+/// What every node keeps of every other, which is far less than a [`NodeView`]. A further field
+/// has to be added to the API server's `Reduction::Node` too.
 #[view(of = core_v1::Node, PartialEq)]
 pub struct PeerNodeView {
     pub metadata: ObjectMeta,

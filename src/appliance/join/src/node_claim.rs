@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_base::Backoff;
 use kontiki_json::{Value, json};
 use kontiki_model::coordination_v1::Lease;
@@ -23,7 +24,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 const HOST_ANNOTATION: &str = "kontiki.dev/host-address";
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Twice the interval in which a kubelet renews its Lease.
 const SILENCE_MIN: Duration = Duration::from_secs(20);
 /// One change of the Lease can be a late request of this host, or a restore.
@@ -195,7 +195,7 @@ impl NodeClaim {
     async fn renew_time(&self) -> Result<Option<String>, CallError> {
         let lease = self
             .client
-            .get_opt::<Value>(known::leases(), LEASE_NAMESPACE, &self.name);
+            .get_opt::<Value>(known::leases(), NODE_LEASE_NAMESPACE, &self.name);
         let time = |lease: Value| Some(Lease::of(&lease).spec().renew_time().opt()?.to_owned());
         Ok(lease.await?.and_then(time))
     }
@@ -245,7 +245,7 @@ mod tests {
         tasks.spawn_until_cancelled("lease", async move {
             for round in 0..u32::MAX {
                 if sees_pods(&own).await {
-                    let metadata = json!({"namespace": LEASE_NAMESPACE, "name": "w"});
+                    let metadata = json!({"namespace": NODE_LEASE_NAMESPACE, "name": "w"});
                     let time = format!("{n}-{round}");
                     fake.put(
                         known::leases(),

@@ -1,7 +1,7 @@
 //! [`Clock`]: the wall clock as a trait, with the system's implementation and a fake for tests.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -20,6 +20,19 @@ impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
         Timestamp::now()
     }
+}
+
+/// The time between two results of [`round_up_to_tick`].
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// Delays a deadline by less than a [`TICK`], so that timers of this process fire together. Most of
+/// the cost of small periodic work is its wake-up, and that of a small write its fsync.
+pub fn round_up_to_tick(deadline: Instant) -> Instant {
+    static FIRST: OnceLock<Instant> = OnceLock::new();
+    let first = *FIRST.get_or_init(Instant::now);
+    let nanos = deadline.saturating_duration_since(first).as_nanos();
+    let nanos = nanos.next_multiple_of(TICK.as_nanos());
+    u64::try_from(nanos).map_or(deadline, |nanos| first + Duration::from_nanos(nanos))
 }
 
 /// How often a [`JumpDetector`] reads the clock.

@@ -1,12 +1,17 @@
 //! The master's end of a reverse tunnel: opens TCP connections from the node by sending HTTP/2
 //! `CONNECT` requests over the node's connection.
 
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Collected, Empty, Limited};
 use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper::rt::{Sleep, Timer};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kontiki_base::clock::round_up_to_tick;
 use kontiki_base::{Tasks, error_chain};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -17,6 +22,27 @@ use crate::{
 
 /// The maximum length of the error text that is read from a rejection.
 const REASON_BYTES_MAX: usize = 1000;
+
+/// Makes a master ping many nodes in one wake-up.
+struct CoarseTimer(TokioTimer);
+
+impl Timer for CoarseTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        self.sleep_until(self.now() + duration)
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        self.0.sleep_until(round_up_to_tick(deadline))
+    }
+
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn reset(&self, sleep: &mut Pin<Box<dyn Sleep>>, deadline: Instant) {
+        self.0.reset(sleep, round_up_to_tick(deadline));
+    }
+}
 
 /// A connection through a tunnel.
 pub type TunnelStream = TokioIo<Upgraded>;
@@ -56,7 +82,7 @@ impl Dialer {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let (sender, driver) = Builder::new(TaskExecutor(tasks.clone()))
-            .timer(TokioTimer::new())
+            .timer(CoarseTimer(TokioTimer::new()))
             .keep_alive_interval(MASTER_KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(MASTER_KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)

@@ -16,7 +16,7 @@ use http::{Method, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use kontiki_api::catalogue::known;
-use kontiki_api::{ApiError, Reason, UserInfo};
+use kontiki_api::{ApiError, REDUCED_PARAMETER, Reason, UserInfo};
 use kontiki_auth::authenticator::RequestAuthenticator;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::reviews::{Reviewer, is_review};
@@ -40,6 +40,7 @@ use crate::kinds::api_services::{ApiService, METRICS_GROUP_VERSION};
 use crate::kinds::kind::Kind;
 use crate::server::flowcontrol::FlowControlRequest;
 use crate::server::negotiate::{self, AcceptedMediaType, OfferedRepresentations, Transform};
+use crate::storage::cache::Reduction;
 
 mod connect;
 mod decode;
@@ -255,7 +256,11 @@ impl Dispatcher {
             response.accepted_media_type = accepted;
             return Ok(Reply::Value(StatusCode::OK, value));
         }
-        let pods_path = pods_behind_pod_addresses(path, verb, query)?;
+        let reduction = requested_reduction(path, verb, query)?;
+        let pods_path = (reduction == Some(Reduction::Pod)).then(|| ResourcePath {
+            resource: known::pods().plural.into(),
+            ..path.clone()
+        });
         let path = pods_path.as_ref().unwrap_or(path);
         let kind = self.find_kind(path)?;
         if path.is_streaming_subresource() {
@@ -274,10 +279,10 @@ impl Dispatcher {
             has_tables: is_stored && kind.is_stored() || path.subresource == "scale",
             has_protobuf: kind.custom_resource().is_none(),
         };
-        response.accepted_media_type = match pods_path {
+        response.accepted_media_type = match reduction {
             None => negotiate::negotiate(request.accept, query, offered)?,
-            Some(_) => AcceptedMediaType {
-                transform: Transform::PodAddresses,
+            Some(reduction) => AcceptedMediaType {
+                transform: Transform::Reduced(reduction),
                 ..AcceptedMediaType::JSON
             },
         };
@@ -355,26 +360,27 @@ impl Dispatcher {
     }
 }
 
-/// The path of `pods` for an authorized request for `podaddresses`; `None` for other resources.
-fn pods_behind_pod_addresses(
+/// The reduced form that a request asks for. That of pods is a resource of its own, because nodes
+/// may not read all pods.
+fn requested_reduction(
     path: &ResourcePath,
     verb: &str,
     query: &RequestQuery,
-) -> Result<Option<ResourcePath>, ApiError> {
-    if (&*path.group, &*path.resource) != ("", known::podaddresses().plural) {
-        return Ok(None);
-    }
+) -> Result<Option<Reduction>, ApiError> {
+    let reduction = match (&*path.group, &*path.resource) {
+        ("", resource) if resource == known::podaddresses().plural => Reduction::Pod,
+        ("", "nodes") if query.flag(REDUCED_PARAMETER) => Reduction::Node,
+        _ => return Ok(None),
+    };
     if !matches!(verb, "list" | "watch") || !path.name.is_empty() {
         return Err(method_not_allowed());
     }
     // A selector would reveal the fields that are left out.
     if !query.get("fieldSelector").is_empty() {
-        return Err(ApiError::bad_request("podaddresses has no field selectors"));
+        let message = format!("reduced {} have no field selectors", path.resource);
+        return Err(ApiError::bad_request(message));
     }
-    Ok(Some(ResourcePath {
-        resource: known::pods().plural.into(),
-        ..path.clone()
-    }))
+    Ok(Some(reduction))
 }
 
 fn record_result_in_audit(audit: &RequestAudit, result: &Result<Reply, DispatchError>) {
@@ -593,6 +599,7 @@ impl AuthorizedOperation<'_> {
 
     async fn watch(&self) -> Result<Reply, ApiError> {
         let mut options = WatchOptions::from_query(self.query, self.kind)?;
+        options.reduction = self.accepted_media_type.transform.reduction();
         if !self.path.name.is_empty() {
             options
                 .fields

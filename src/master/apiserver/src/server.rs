@@ -12,7 +12,6 @@ mod list_body;
 pub(crate) mod listener;
 pub(crate) mod negotiate;
 pub(crate) mod openapi;
-mod pod_addresses;
 mod pretty;
 pub(crate) mod respond;
 pub(crate) mod router;

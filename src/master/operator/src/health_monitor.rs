@@ -27,6 +27,9 @@ use crate::probe_pod::{self, PodProber, UNSCHEDULED};
 
 /// Further requests wait.
 const CONCURRENT_CHECKS_MAX: usize = 64;
+/// In a large cluster nodes are asked at this rate, but often enough that no result gets stale.
+const IDLE_CHECKS_PER_SECOND: u64 = 25;
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// While a gate waits, nodes are asked at this rate, and each at most once a second.
 const GATE_CHECKS_PER_SECOND: u64 = 100;
 /// A probe has the time of a trial, but at least this.
@@ -244,7 +247,8 @@ pub(crate) fn follow_machines(
 
 pub(crate) fn check_interval(nodes: &ClusterHealth, verdict: &Verdict) -> Duration {
     if *verdict == Verdict::Open {
-        CHECK_INTERVAL
+        let interval = Duration::from_secs(nodes.len() as u64 / IDLE_CHECKS_PER_SECOND);
+        interval.clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX)
     } else {
         let seconds = 1 + nodes.len() as u64 / GATE_CHECKS_PER_SECOND;
         CHECK_INTERVAL.min(Duration::from_secs(seconds))

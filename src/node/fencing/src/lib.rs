@@ -19,5 +19,5 @@ mod witness;
 
 pub use fencer::{Fencer, Progress};
 pub use guard::{Guard, GuardConfig};
-pub use record::{LEASE_NAMESPACE, NodeLease, void_record_patch};
+pub use record::{NodeLease, void_record_patch};
 pub use witness::{Answer, Peers, WITNESS_PATH, Witness};

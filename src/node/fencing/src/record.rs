@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_api::{ObjectMeta, view};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{CallError, Client, NO_SUBRESOURCE, PatchKind};
 use serde::{Deserialize, Serialize};
 
-/// The namespace of the Leases of nodes.
-pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Holds a [`Record`] as JSON.
 const RECORD_ANNOTATION: &str = "kontiki.dev/fencing";
 /// The leader's mark. Its value is the last `renewTime` before it.
@@ -88,7 +87,9 @@ impl NodeLease {
     /// # Errors
     /// The API refuses the call, or cannot be reached.
     pub async fn read(client: &Client, node: &str) -> Result<Option<NodeLease>, CallError> {
-        client.get_opt(known::leases(), LEASE_NAMESPACE, node).await
+        client
+            .get_opt(known::leases(), NODE_LEASE_NAMESPACE, node)
+            .await
     }
 
     /// Whether it has a record or a mark.
@@ -146,7 +147,7 @@ impl NodeLease {
     async fn annotate(&self, client: &Client, annotations: Value) -> Result<(), CallError> {
         let version = &self.metadata.resource_version;
         let patch = json!({"metadata": {"resourceVersion": version, "annotations": annotations}});
-        let key = (LEASE_NAMESPACE, self.metadata.name.as_str());
+        let key = (NODE_LEASE_NAMESPACE, self.metadata.name.as_str());
         let kind = PatchKind::Merge;
         let patched = client.patch(known::leases(), key, NO_SUBRESOURCE, kind, &patch);
         patched.await.map(drop)

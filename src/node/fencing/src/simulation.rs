@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_base::Tasks;
 use kontiki_host::watchdog::Watchdog;
 use kontiki_json::json;
@@ -24,9 +25,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::record::WATCHDOG_TIMEOUT;
-use crate::{
-    Answer, Fencer, Guard, GuardConfig, LEASE_NAMESPACE, NodeLease, Peers, Progress, Witness,
-};
+use crate::{Answer, Fencer, Guard, GuardConfig, NodeLease, Peers, Progress, Witness};
 
 const TIMEOUT: Duration = Duration::from_secs(25);
 const STEP: Duration = Duration::from_millis(500);
@@ -167,7 +166,7 @@ impl World {
         };
         world.elect_leader();
         for index in 0..nodes {
-            let metadata = json!({"namespace": LEASE_NAMESPACE, "name": name(index)});
+            let metadata = json!({"namespace": NODE_LEASE_NAMESPACE, "name": name(index)});
             let lease = json!({"metadata": metadata});
             world.fake.put(known::leases(), lease);
             world.start_process(index, true);
@@ -264,7 +263,7 @@ impl World {
     fn lease(&self, index: usize) -> Arc<NodeLease> {
         let lease = self
             .fake
-            .object(known::leases(), LEASE_NAMESPACE, &name(index));
+            .object(known::leases(), NODE_LEASE_NAMESPACE, &name(index));
         Arc::new(kontiki_json::from_value(lease.expect("it exists")).expect("a Lease"))
     }
 

@@ -9,7 +9,7 @@ use kontiki_api::ObjectReader;
 use kontiki_api::field::selector;
 use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
-use kontiki_api::well_known::{NODE_USER_PREFIX, NODES_GROUP};
+use kontiki_api::well_known::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, NODES_GROUP};
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
@@ -18,9 +18,6 @@ use kontiki_model::storage_v1::VolumeAttachment;
 
 use super::rbac::{PolicyRule, bootstrap_policy};
 use super::{Attributes, gateway_references};
-
-/// The namespace of the leases of nodes.
-pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The rules that apply to all nodes.
 static NODE_RULES: Lazy<Vec<PolicyRule>> = Lazy::new(bootstrap_policy::node_rules);

@@ -126,8 +126,14 @@ impl<V: View> Informer<V> {
             namespace: selection.namespace.clone(),
             label_selector: selection.label_selector.clone(),
             field_selector: selection.field_selector.clone(),
-            limit: LIST_PAGE_OBJECTS,
+            // Pages after the first are read from the store, with all fields.
+            limit: if selection.is_reduced {
+                0
+            } else {
+                LIST_PAGE_OBJECTS
+            },
             continue_token: String::new(),
+            is_reduced: selection.is_reduced,
         };
         // The list has all earlier writes, unless a restore has undone them.
         self.0.progress.lock().own_writes.clear();
@@ -200,6 +206,7 @@ impl<V: View> Informer<V> {
             label_selector: selection.label_selector.clone(),
             field_selector: selection.field_selector.clone(),
             resource_version: revision.clone(),
+            is_reduced: selection.is_reduced,
         };
         let mut stream = api.watch(resource, params).await?;
         while let Some(event) = stream.next().await {

@@ -18,7 +18,9 @@ use super::list::{parse_revision, parse_selectors};
 use crate::engine::options::refuse_if_invalid;
 use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
-use crate::storage::cache::{CacheFilter, ResourceScope, Subscription, WatchStart, WatcherEvent};
+use crate::storage::cache::{
+    CacheFilter, Reduction, ResourceScope, Subscription, WatchStart, WatcherEvent,
+};
 
 mod conversion;
 mod replay;
@@ -46,6 +48,8 @@ pub(crate) struct WatchOptions {
     /// `sendInitialEvents`; with `None` the revision decides.
     pub(crate) initial_events: Option<bool>,
     pub(crate) timeout: Option<Duration>,
+    /// Leaves out the changes that this form does not show. It takes no field selector.
+    pub(crate) reduction: Option<Reduction>,
 }
 
 impl WatchOptions {
@@ -99,6 +103,7 @@ impl WatchOptions {
             bookmarks: query.flag("allowWatchBookmarks"),
             initial_events: initial,
             timeout,
+            reduction: None,
         })
     }
 }
@@ -156,6 +161,7 @@ impl Engine {
             options.fields,
             ResourceScope::of(kind.resource),
         );
+        filter.reduction = options.reduction;
         let mut conversion = WatchConversion::new(&self.converter, kind, filter.clone());
         if conversion.is_some() {
             // Labels and fields can differ between versions: objects are selected after their

@@ -8,8 +8,9 @@ use http::Method;
 use jiff::Timestamp;
 use kontiki_api::ObjectReader;
 use kontiki_api::user::UserInfo;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_auth::authenticator::ClientCertificate;
-use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
+use kontiki_auth::authorizer::node::node_identity;
 use kontiki_model::metadata;
 
 use kontiki_pki::rotation::Validity;

@@ -104,6 +104,9 @@ impl ListBody {
     ) -> ListBody {
         let head = json_head(&kind, meta, &accepted);
         let put_item = move |out: &mut Vec<u8>, entry: &Entry| {
+            if let Some(reduction) = accepted.transform.reduction() {
+                return out.extend_from_slice(entry.reduced_json(reduction));
+            }
             let object = kind.decode_served(&entry.bytes());
             table::list_item(&kind, object, &accepted, now).write_to(out);
         };

@@ -5,6 +5,7 @@ use http::header::{ACCEPT, AsHeaderName, HeaderMap};
 use kontiki_api::{ApiError, Reason};
 
 use crate::engine::request::RequestQuery;
+use crate::storage::cache::Reduction;
 
 /// A media type that is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,8 +41,16 @@ pub(crate) enum Transform {
     Table,
     PartialMetadata,
     PartialMetadataList,
-    /// The form of the resource `podaddresses`.
-    PodAddresses,
+    Reduced(Reduction),
+}
+
+impl Transform {
+    pub(crate) fn reduction(self) -> Option<Reduction> {
+        match self {
+            Transform::Reduced(reduction) => Some(reduction),
+            _ => None,
+        }
+    }
 }
 
 /// How much of an object a table's row carries.

@@ -14,12 +14,15 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use jiff::Timestamp;
 use kontiki_api::user::ANONYMOUS;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo, go_duration};
 use kontiki_auth::authenticator::{
     ClientCertificate, ClientCertificateVerifier, RecentClients, RequestAuthenticator,
 };
+use kontiki_auth::authorizer::node::node_identity;
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
+use kontiki_base::clock::round_up_to_tick;
 use kontiki_base::{Clock, Tasks};
 use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use kontiki_listener::HttpRequest;
@@ -481,8 +484,21 @@ impl Router {
         if path.verb(req.method(), query) == "watch" {
             return Box::pin(dispatched(req)).await;
         }
+        if is_mutating && self.is_one_of_many_heartbeats(user, path) {
+            tokio::time::sleep_until(round_up_to_tick(Instant::now()).into()).await;
+        }
         let _gauge = self.metrics.track_inflight(is_mutating);
         with_deadline(query, dispatched(req)).await
+    }
+
+    /// Whether a write renews the Lease of a node in a large cluster. Those that wait for the same
+    /// tick share a log entry, its replication and its fsync.
+    fn is_one_of_many_heartbeats(&self, user: &UserInfo, path: &ResourcePath) -> bool {
+        const NODES_MIN: usize = 200;
+        let nodes = || self.dispatcher.engine.kinds().built_in_kind("", "nodes");
+        path.namespace == NODE_LEASE_NAMESPACE
+            && node_identity(user) == Some(&path.name)
+            && nodes().cache.count() >= NODES_MIN
     }
 
     async fn dispatch(

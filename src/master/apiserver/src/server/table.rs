@@ -7,7 +7,6 @@ use kontiki_registry::Strategy;
 
 use crate::kinds::kind::Kind;
 use crate::server::negotiate::{AcceptedMediaType, IncludeObject, Transform};
-use crate::server::pod_addresses;
 
 /// The kind, as in `Pod`, and the strategy that makes its tables.
 pub(crate) type Printer<'a> = (&'a str, &'a dyn Strategy);
@@ -116,7 +115,7 @@ pub(crate) fn in_requested_representation(
 ) -> Value {
     match accepted.transform {
         Transform::None => value,
-        Transform::PodAddresses => pod_addresses::reduce(&value),
+        Transform::Reduced(reduction) => reduction.apply(&value),
         Transform::PartialMetadata | Transform::PartialMetadataList => {
             partial_metadata(printer.1, value, accepted)
         }
@@ -157,8 +156,7 @@ pub(crate) fn list_without_items(
             "PartialObjectMetadataList".to_owned(),
             format!("meta.k8s.io/{}", accepted.meta_version),
         ),
-        Transform::PodAddresses => ("PodList".to_owned(), "v1".to_owned()),
-        Transform::None => (
+        Transform::None | Transform::Reduced(_) => (
             kind.list_kind().to_string(),
             kind.resource.api_version().to_string(),
         ),

@@ -61,15 +61,15 @@ impl WatchEncoder {
                         protobuf::envelope(&resource.api_version(), resource.kind, &message);
                     return protobuf::watch_frame(delivery.event_type.as_str(), &object).into();
                 }
-                let is_pod_addresses = self.accepted.transform == Transform::PodAddresses;
+                let is_reduced = self.accepted.transform.reduction().is_some();
                 let mut encode = || {
                     let v = self.kind.decode_served(&delivery.object());
                     self.encode_event(delivery.event_type.as_str(), v)
                 };
                 if is_shared {
                     delivery.shared_protobuf_frame(encode)
-                } else if is_pod_addresses {
-                    delivery.shared_pod_addresses_frame(encode)
+                } else if is_reduced {
+                    delivery.shared_reduced_frame(encode)
                 } else {
                     encode()
                 }

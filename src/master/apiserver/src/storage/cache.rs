@@ -24,6 +24,7 @@ mod event;
 mod filter;
 // The callbacks for state that is derived from a cache, such as the RBAC index.
 mod follower;
+mod reduction;
 // Measures the bytes of cached objects, from which flow control estimates the cost of a list.
 mod size;
 
@@ -38,6 +39,7 @@ pub(crate) use event::{CacheEvent, EventKind, WatcherEvent};
 use filter::WatchScope;
 pub(crate) use filter::{CacheFilter, ResourceScope};
 pub(crate) use follower::CacheFollower;
+pub(crate) use reduction::Reduction;
 use watchers::Watchers;
 
 use crate::storage::keys;

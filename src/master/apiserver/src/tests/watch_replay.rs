@@ -35,6 +35,7 @@ async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
             label_selector: label_selector.into(),
             field_selector: field_selector.into(),
             resource_version: before.clone(),
+            is_reduced: false,
         };
         let mut watch = api.watch(known::configmaps(), params).await?;
         match tokio::time::timeout(DEADLINE, watch.next()).await {

@@ -5,7 +5,8 @@ use http::Method;
 use http_body_util::{BodyExt, Full};
 use kontiki_api::catalogue::known;
 use kontiki_json::{Value, json};
-use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
+use kontiki_reconcile::views::PeerNodeView;
+use kontiki_reconcile::{Client, ListParams, PatchKind, WatchEvent, WatchParams, WatchStream};
 
 use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_apiserver};
 
@@ -157,5 +158,61 @@ async fn a_watch_gets_a_bookmark_before_its_timeout() {
     let event = response.json();
     assert_eq!(event["type"], "BOOKMARK");
     assert!(revision(&event["object"]) >= revision(&created));
+    c.tasks.stop().await;
+}
+
+/// Every node has such a watch, so an event for each status report would grow with the square of
+/// the nodes.
+#[tokio::test]
+async fn a_reduced_watch_has_only_the_changes_that_nodes_read() {
+    let c = start_apiserver().await;
+    let client = Client::new(c.server.in_process.clone(), "test");
+    let get = async |path: &str| c.send_as_admin(Method::GET, path, Value::Null).await;
+    let account = json!({"metadata": {"name": "default"}});
+    let _may_exist = client
+        .create(known::serviceaccounts(), "default", &account)
+        .await;
+    let node = json!({"metadata": {"name": "a", "annotations": {"a": "b"}}, "spec": {
+        "podCIDR": "10.1.0.0/24", "taints": [{"key": "a", "effect": "NoSchedule"}]}});
+    let containers = json!([{"name": "c", "image": "i"}]);
+    let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": containers}});
+    let address = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
+    let pod_ip = json!({"podIP": "10.1.0.2", "podIPs": [{"ip": "10.1.0.2"}]});
+    for (resource, namespace, path, object, visible) in [
+        (known::nodes(), "", "nodes?reduced=true", node, address),
+        (known::pods(), "default", "podaddresses?", pod, pod_ip),
+    ] {
+        let revision = |object: &Value| object["metadata"]["resourceVersion"].clone();
+        let created = client.create(resource, namespace, &object).await;
+        let before = revision(&created.expect("created"));
+        let before = before.as_str().expect("a version");
+        let patch = async |status: Value| {
+            let (key, patch) = ((namespace, "a"), json!({"status": status}));
+            let patched = client.patch(resource, key, "status", PatchKind::Merge, &patch);
+            revision(&patched.await.expect("patched"))
+        };
+        let condition =
+            |why| json!({"conditions": [{"type": "A", "status": "True", "reason": why}]});
+        let path = format!("/api/v1/{path}&watch=1&resourceVersion={before}&timeoutSeconds=");
+        let request = http::Request::get(format!("{path}60")).header("host", "localhost");
+        let mut connection = c.connect(Some(&c.admin_identity())).await;
+        let live = connection.send_request(request.body(Full::default()).expect("a request"));
+        let mut live = live.await.expect("an answer").into_body();
+
+        patch(condition("Before")).await;
+        let changed = patch(visible).await;
+        patch(condition("After")).await;
+        let frame = live.frame().await.expect("an event").expect("read");
+        let replayed = get(&format!("{path}1")).await.body;
+        for events in [frame.into_data().expect("data"), replayed] {
+            let event: Value = serde_json::from_slice(&events).expect("one event");
+            assert_eq!(revision(&event["object"]), changed, "{event}");
+            assert!(event["object"]["status"].get("conditions").is_none());
+        }
+    }
+    let [whole, reduced] = ["/api/v1/nodes", "/api/v1/nodes?reduced=true"].map(get);
+    let view = |list: Value| kontiki_json::from_value::<PeerNodeView>(list["items"][0].clone());
+    let [whole, reduced] = [whole.await, reduced.await].map(|r| view(r.json()).expect("a Node"));
+    assert_eq!(whole, reduced);
     c.tasks.stop().await;
 }

@@ -11,7 +11,8 @@ use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::TaintEffect;
 use kontiki_api::object::time_text;
 use kontiki_api::taints::Taint;
-use kontiki_fencing::{Fencer, LEASE_NAMESPACE, NodeLease, Progress};
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
+use kontiki_fencing::{Fencer, NodeLease, Progress};
 use kontiki_json::json;
 use kontiki_reconcile::views::OUT_OF_SERVICE;
 use kontiki_reconcile::{
@@ -52,7 +53,7 @@ fn is_own_taint(taint: &Taint) -> bool {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let selection = Selection {
-        namespace: LEASE_NAMESPACE.into(),
+        namespace: NODE_LEASE_NAMESPACE.into(),
         ..Selection::default()
     };
     let leases = context.filtered_informer::<NodeLease>(known::leases(), selection);
@@ -104,7 +105,7 @@ impl Reconciler<String> for NodeFencingController {
             return Ok(Action::AwaitChange);
         };
         if node.spec.taints.iter().any(is_own_taint)
-            || (self.leases.get(LEASE_NAMESPACE, name)).is_some_and(|lease| lease.is_fenced())
+            || (self.leases.get(NODE_LEASE_NAMESPACE, name)).is_some_and(|lease| lease.is_fenced())
         {
             // The cache may still show a mark that is gone, and the node may run pods again.
             match NodeLease::read(&self.client, name).await? {

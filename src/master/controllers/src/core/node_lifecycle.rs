@@ -13,7 +13,8 @@ use self::heartbeats::Heartbeats;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_fencing::{LEASE_NAMESPACE, NodeLease};
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
+use kontiki_fencing::NodeLease;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, ConditionStatus, NodeConditionType, PodConditionType};
 use kontiki_reconcile::{
@@ -103,7 +104,7 @@ pub fn start(context: &ControllerContext) {
     let nodes = context.cached_client::<NodeView>(known::nodes(), FIELD_MANAGER);
     let pods = context.cached_client::<Pod>(known::pods(), FIELD_MANAGER);
     let selection = Selection {
-        namespace: LEASE_NAMESPACE.into(),
+        namespace: NODE_LEASE_NAMESPACE.into(),
         ..Selection::default()
     };
     let leases =
@@ -217,8 +218,8 @@ impl Reconciler<String> for NodeLifecycleController {
 impl NodeLifecycleController {
     /// Whether the store has a newer Lease than the informer, which lags on a busy master.
     async fn has_unobserved_renewal(&self, node: &str) -> Result<bool, CallError> {
-        let observed = self.leases.get(LEASE_NAMESPACE, node);
-        let Some(stored) = self.leases.fetch(LEASE_NAMESPACE, node).await? else {
+        let observed = self.leases.get(NODE_LEASE_NAMESPACE, node);
+        let Some(stored) = self.leases.fetch(NODE_LEASE_NAMESPACE, node).await? else {
             return Ok(false);
         };
         Ok(observed.is_none_or(|l| l.renew_time() != stored.renew_time()))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object::micro_time_text;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_json::json;
 use kontiki_reconcile::OwnershipView;
@@ -15,7 +16,6 @@ use crate::pod::workers::WorkerContext;
 const LEASE_DURATION_SECONDS: u32 = 40;
 /// Fewer failures in a row pass with a change of leader or a restart of a master.
 const FAILURES_PER_WARNING: u32 = 8;
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Starts to renew the lease.
 pub(crate) fn start(node: &Arc<WorkerContext>, tasks: &Tasks) {
@@ -70,7 +70,7 @@ async fn renew(node: &WorkerContext) -> Result<(), CallError> {
         "renewTime": micro_time_text(node.clock.now()),
     });
     let patch = json!({"spec": spec});
-    let (client, key) = (&node.client, (LEASE_NAMESPACE, name));
+    let (client, key) = (&node.client, (NODE_LEASE_NAMESPACE, name));
     let patched = client.patch(leases, key, "", PatchKind::Merge, &patch);
     match patched.await {
         Err(e) if e.is_not_found() => {}
@@ -81,11 +81,11 @@ async fn renew(node: &WorkerContext) -> Result<(), CallError> {
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
-        "metadata": {"name": name, "namespace": LEASE_NAMESPACE, "ownerReferences": [
+        "metadata": {"name": name, "namespace": NODE_LEASE_NAMESPACE, "ownerReferences": [
             {"apiVersion": "v1", "kind": "Node", "name": name, "uid": owner.metadata.uid}]},
         "spec": spec,
     });
-    match client.create(leases, LEASE_NAMESPACE, &lease).await {
+    match client.create(leases, NODE_LEASE_NAMESPACE, &lease).await {
         Err(e) if e.is_already_exists() => Ok(()),
         other => other.map(drop),
     }

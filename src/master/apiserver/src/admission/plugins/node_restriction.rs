@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use kontiki_api::object::{self, text};
 use kontiki_api::own_kinds;
-use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_USER_PREFIX};
+use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_LEASE_NAMESPACE, NODE_USER_PREFIX};
 use kontiki_api::{ApiError, catalogue};
 use kontiki_json::Value;
 use kontiki_model::authentication_v1::TokenRequest;
@@ -17,7 +17,7 @@ use kontiki_model::storage_v1::CSIDriver;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_auth::authorizer::Attributes;
-use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
+use kontiki_auth::authorizer::node::node_identity;
 use kontiki_model::pod_references::{claim_of, needed_resource};
 use kontiki_registry::read_certificate_request;
 

@@ -5,8 +5,9 @@
 //! could restrain that user anyway.
 
 use kontiki_api::own_kinds::GROUP;
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_auth::authorizer::Attributes;
-use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
+use kontiki_auth::authorizer::node::node_identity;
 use kontiki_json::Value;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
 use kontiki_model::core_v1::Node;

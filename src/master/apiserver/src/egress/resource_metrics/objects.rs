@@ -255,7 +255,7 @@ fn list_of(
     now: Timestamp,
 ) -> Value {
     match accepted.transform {
-        Transform::None | Transform::PodAddresses => json!({
+        Transform::None | Transform::Reduced(_) => json!({
             "kind": format!("{}List", kind_of(resource)), "apiVersion": api_version(), "metadata": {}, "items": objects,
         }),
         Transform::Table => {

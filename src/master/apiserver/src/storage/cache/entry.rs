@@ -16,6 +16,7 @@ use kontiki_json::Value;
 use lz4_flex::block::{compress_with_dict, decompress_with_dict};
 
 use super::conversion_budget::ConversionMemoryBudget;
+use super::reduction::Reduction;
 
 use crate::storage::keys;
 use crate::storage::stored::{self, FormatError, ServedJson};
@@ -45,6 +46,8 @@ pub(crate) struct Entry {
     referenced_objects: OnceLock<Box<str>>,
     /// See [`Entry::protobuf_message`].
     protobuf_message: OnceLock<Box<[u8]>>,
+    /// See [`Entry::reduced_json`].
+    reduced_json: OnceLock<Box<[u8]>>,
     /// The API version and CustomResourceDefinition revision of a custom resource (its *form*),
     /// with its cached conversions to other forms; `None` for built-in kinds.
     pub(super) forms: Option<Box<Forms>>,
@@ -160,6 +163,7 @@ impl Entry {
             layout: format.layout.clone(),
             referenced_objects: OnceLock::new(),
             protobuf_message: OnceLock::new(),
+            reduced_json: OnceLock::new(),
             forms: form.map(Forms::new),
         })
     }
@@ -197,6 +201,7 @@ impl Entry {
             },
             referenced_objects: OnceLock::new(),
             protobuf_message: OnceLock::new(),
+            reduced_json: OnceLock::new(),
             forms: Some(Forms::with_growth(form, growth)),
         })
     }
@@ -274,6 +279,12 @@ impl Entry {
             self.protobuf_len.store(length, Ordering::Relaxed);
         }
         Ok(length as usize)
+    }
+
+    /// The reduced form. It is kept from its first use, because every node lists the same objects.
+    pub(crate) fn reduced_json(&self, reduction: Reduction) -> &[u8] {
+        let reduce = || reduction.apply(&self.decode()).to_vec().as_slice().into();
+        self.reduced_json.get_or_init(reduce)
     }
 
     /// The object with its resourceVersion. Its parts are decoded when they are read.

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::entry::{Entry, EntryError, EntryFormat};
+use super::reduction::Reduction;
 use crate::storage::cache::entry::forms::FormId;
 use crate::storage::stored::ServedJson;
 
@@ -56,8 +57,10 @@ pub(crate) struct CacheEvent {
     as_deleted: OnceLock<(Bytes, Bytes)>,
     /// `frame` as protobuf, encoded on first use.
     as_protobuf: OnceLock<Bytes>,
-    /// `frame` in the form of the resource `podaddresses`, encoded on first use.
-    as_pod_addresses: OnceLock<Bytes>,
+    /// `frame` with the reduced form, encoded on first use.
+    as_reduced: OnceLock<Bytes>,
+    /// See [`CacheEvent::changes_reduced_form`].
+    changes_reduced_form: OnceLock<bool>,
 }
 
 impl CacheEvent {
@@ -96,7 +99,8 @@ impl CacheEvent {
             as_added: OnceLock::new(),
             as_deleted: OnceLock::new(),
             as_protobuf: OnceLock::new(),
-            as_pod_addresses: OnceLock::new(),
+            as_reduced: OnceLock::new(),
+            changes_reduced_form: OnceLock::new(),
         })
     }
 
@@ -114,8 +118,18 @@ impl CacheEvent {
             as_added: OnceLock::new(),
             as_deleted,
             as_protobuf: OnceLock::new(),
-            as_pod_addresses: OnceLock::new(),
+            as_reduced: OnceLock::new(),
+            changes_reduced_form: OnceLock::new(),
         }
+    }
+
+    /// Whether watchers of the reduced form get this event.
+    pub(super) fn changes_reduced_form(&self, reduction: Reduction) -> bool {
+        let (Some(old), Some(new)) = (&self.old, &self.new) else {
+            return true;
+        };
+        let compare = || reduction.differs(&old.decode(), &new.decode());
+        *self.changes_reduced_form.get_or_init(compare)
     }
 
     /// The memory that the event keeps in use, in bytes; an estimate.
@@ -252,10 +266,9 @@ impl WatcherEvent {
         self.shared_frame(|e| &e.as_protobuf, encode)
     }
 
-    /// As [`Self::shared_protobuf_frame`], for the resource `podaddresses`, which every node
-    /// watches.
-    pub(crate) fn shared_pod_addresses_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
-        self.shared_frame(|e| &e.as_pod_addresses, encode)
+    /// As [`Self::shared_protobuf_frame`], for the reduced form.
+    pub(crate) fn shared_reduced_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
+        self.shared_frame(|e| &e.as_reduced, encode)
     }
 
     fn shared_frame(

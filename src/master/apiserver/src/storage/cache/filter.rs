@@ -8,6 +8,7 @@ use kontiki_api::{Resource, labels};
 
 use super::entry::Entry;
 use super::event::{CacheEvent, EventKind, WatcherEvent};
+use super::reduction::Reduction;
 use crate::storage::keys;
 
 /// Namespace, labels and fields that an object must have.
@@ -17,6 +18,8 @@ pub(crate) struct CacheFilter {
     labels: labels::Selector,
     fields: selector::Selector,
     cluster_scoped: bool,
+    /// The form in which the watcher gets the objects.
+    pub(crate) reduction: Option<Reduction>,
 }
 
 /// The most selective part of a filter that watchers are indexed by.
@@ -64,6 +67,7 @@ impl CacheFilter {
             labels,
             fields,
             cluster_scoped,
+            reduction: None,
         }
     }
 
@@ -86,6 +90,7 @@ impl CacheFilter {
             labels: labels::Selector::default(),
             fields,
             cluster_scoped: self.cluster_scoped,
+            reduction: self.reduction,
         }
     }
 
@@ -144,7 +149,8 @@ impl CacheFilter {
     /// The event as a watcher with this filter gets it, or `None`.
     pub(crate) fn event_for_watcher(&self, event: &Arc<CacheEvent>) -> Option<WatcherEvent> {
         let kind = self.event_kind(event.old.as_deref(), event.new.as_deref())?;
-        Some(WatcherEvent::for_change(kind, event.clone()))
+        let is_visible = self.reduction.is_none_or(|r| event.changes_reduced_form(r));
+        is_visible.then(|| WatcherEvent::for_change(kind, event.clone()))
     }
 
     /// The type of a change for a watcher with this filter; `None` if the change does not concern

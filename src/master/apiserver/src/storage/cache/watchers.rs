@@ -23,6 +23,8 @@ pub(super) struct Watchers {
     next_id: u64,
     scopes: HashMap<u64, WatchScope>,
     unindexed: WatcherSet,
+    /// Unindexed watchers of the reduced form. Most events concern none of them.
+    reduced: WatcherSet,
     by_namespace: HashMap<Box<str>, WatcherSet>,
     /// Watchers of a single object, by `NAMESPACE/NAME` or, if it is cluster-scoped, `NAME`.
     by_object_key: HashMap<Box<str>, WatcherSet>,
@@ -40,6 +42,7 @@ impl Watchers {
         let id = self.next_id;
         let scope = filter.index_scope();
         let set = match &scope {
+            WatchScope::All if filter.reduction.is_some() => &mut self.reduced,
             WatchScope::All => &mut self.unindexed,
             WatchScope::Namespace(k) => self.by_namespace.entry(k.clone()).or_default(),
             WatchScope::Object(k) => self.by_object_key.entry(k.clone()).or_default(),
@@ -60,7 +63,7 @@ impl Watchers {
             }
         };
         match self.scopes.remove(&id) {
-            Some(WatchScope::All) => drop(self.unindexed.remove(&id)),
+            Some(WatchScope::All) => drop((self.unindexed.remove(&id), self.reduced.remove(&id))),
             Some(WatchScope::Namespace(k)) => drop_from(&mut self.by_namespace, k),
             Some(WatchScope::Object(k)) => drop_from(&mut self.by_object_key, k),
             Some(WatchScope::Node(k)) => drop_from(&mut self.by_node, k),
@@ -85,6 +88,10 @@ impl Watchers {
             return;
         };
         send_to_matching_watchers(&mut self.unindexed, event, queued_max);
+        let reduction = self.reduced.values().find_map(|w| w.filter.reduction);
+        if reduction.is_some_and(|reduction| event.changes_reduced_form(reduction)) {
+            send_to_matching_watchers(&mut self.reduced, event, queued_max);
+        }
         if let Some(list) = self.by_namespace.get_mut(&object.namespace) {
             send_to_matching_watchers(list, event, queued_max);
         }
