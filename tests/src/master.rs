@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -69,6 +69,17 @@ impl TestMaster {
         self.wait_until(START_DEADLINE, || {
             run_with_kubeconfig(&program, &config, &status).map(drop)
         })
+    }
+
+    /// Writes the certificate and the key of the cluster's CA to a file, for fake nodes.
+    ///
+    /// # Errors
+    /// The master has not started.
+    pub fn write_ca_file(&self) -> Result<PathBuf> {
+        let keys = kontiki_pki::ClusterKeys::load(&self.path("config/pki"))?;
+        let (keys, path) = (keys.context("the master has no CA")?, self.path("ca.pem"));
+        std::fs::write(&path, keys.ca_cert_pem + &keys.ca_key_pem)?;
+        Ok(path)
     }
 
     /// Runs an administrative `kontiki` command with this master's kubeconfig.

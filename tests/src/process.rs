@@ -81,7 +81,39 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
 /// # Errors
 /// There is no such process.
 pub fn rss_kib(pid: u32) -> Result<u64> {
-    status_kib(pid, "VmRSS:")
+    number_in(pid, "status", "VmRSS:")
+}
+
+/// The proportional set size of a process in KiB, which counts a shared page in part.
+///
+/// # Errors
+/// There is no such process.
+pub fn pss_kib(pid: u32) -> Result<u64> {
+    number_in(pid, "smaps_rollup", "Pss:")
+}
+
+/// The bytes that a process has caused to be written to disks.
+///
+/// # Errors
+/// There is no such process.
+pub fn written_bytes(pid: u32) -> Result<u64> {
+    number_in(pid, "io", "write_bytes:")
+}
+
+/// CPU time of the children that a process has waited for, in steps of 10 ms.
+///
+/// # Errors
+/// There is no such process.
+pub fn children_cpu_time(pid: u32) -> Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let (_, fields) = stat.rsplit_once(')').context("a process has a name")?;
+    // The fields `cutime` and `cstime` of proc_pid_stat(5).
+    let ticks = fields
+        .split_whitespace()
+        .skip(13)
+        .take(2)
+        .map(str::parse::<u64>);
+    Ok(Duration::from_millis(10 * ticks.sum::<Result<u64, _>>()?))
 }
 
 /// The most memory that a process has had resident.
@@ -89,11 +121,11 @@ pub fn rss_kib(pid: u32) -> Result<u64> {
 /// # Errors
 /// The process has ended.
 pub fn peak_rss_kib(pid: u32) -> Result<u64> {
-    status_kib(pid, "VmHWM:")
+    number_in(pid, "status", "VmHWM:")
 }
 
-fn status_kib(pid: u32, field: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+fn number_in(pid: u32, file: &str, field: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let line = status
         .lines()
         .find(|l| l.starts_with(field))
@@ -113,6 +145,17 @@ pub fn available_memory_kib() -> Result<u64> {
     let amount = info.lines().find_map(|l| l.strip_prefix("MemAvailable:"));
     let kib = amount.and_then(|a| a.split_whitespace().next()?.parse().ok());
     kib.context("/proc/meminfo has MemAvailable")
+}
+
+/// A child process that is killed when this is dropped.
+#[derive(Debug)]
+pub struct KillOnDrop(pub std::process::Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
 }
 
 /// The first process for which `is_wanted(parent id, command line)` is true.

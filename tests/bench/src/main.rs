@@ -24,6 +24,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The parts of `make bench`, by their names for `--only`.
 const PARTS: &[&str] = &[
+    "summary",
     "server",
     "instructions",
     "definitions",
@@ -40,6 +41,7 @@ const PARTS: &[&str] = &[
     "scheduler",
     "scale",
     "master",
+    "nodes",
     "gateway",
     "lifecycle",
     "dashboard",
@@ -92,12 +94,12 @@ fn usage() -> String {
         "Usage: bench [OPTIONS]
 
   --kontiki FILE    the program to measure [default: kontiki]
-  --baseline FILE   an earlier build, for the parts server, instructions, definitions and master
-  --reference FILE  a kube-apiserver to measure beside it; the part master needs the rest of the control plane in its directory
+  --baseline FILE   an earlier build, for the parts summary, server, instructions, definitions, master and nodes
+  --reference FILE  a kube-apiserver to measure beside it; the parts summary and master need the other programs of Kubernetes in its directory
   --only PARTS      the parts to measure [default: {parts}]
   --ha              the same as --only {ha_parts}
   --steps STEPS     the steps of the part scale [default: {steps}]
-  --nodes N         the fake nodes of these steps [default: a number for each step]
+  --nodes N         the fake nodes of these steps and of the part nodes [default: a number for each step]
   --dir DIR         the directory for profiles and the data of the --ha parts [default: the temporary directory]
   --seconds N       for how long a rate is measured [default: 10]
   --megabytes N     the size of a large state [default: 1024]
@@ -160,6 +162,8 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "scheduler" => run_example("scheduling_throughput"),
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
         "master" => scale::compare(programs, o.measurement_duration, print),
+        "nodes" => scale::compare_at_rest(programs, o.nodes, o.measurement_duration, print),
+        "summary" => scale::summary::run(programs, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
         "lifecycle" => lifecycle::run(&o.kontiki, print),
         "dashboard" => browser::run(&browser::start_lab(&o.kontiki, 1)?, "figures.mjs"),

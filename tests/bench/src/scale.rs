@@ -7,6 +7,8 @@
 
 mod cluster;
 mod outages;
+pub mod summary;
+mod upstream_worker;
 mod write_probe;
 
 use std::path::Path;
@@ -14,8 +16,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use kontiki_json::{Value, json};
+use rustix::process::{Resource, getrlimit};
 
-use self::cluster::{FakeNodeCluster, Progress};
+use self::cluster::{Candidate, FakeNodeCluster, Progress};
 use self::write_probe::WriteProbe;
 use super::Programs;
 use super::rounds::{self, Estimate};
@@ -42,6 +45,10 @@ const AVAILABLE_KIB_MIN: u64 = 2 << 20;
 /// The longest time for which the fake nodes are paused with SIGSTOP. They count as lost after 50
 /// seconds minus the age of their Leases, so the pause must be shorter.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
+
+const SERVICES_PATH: &str = "/api/v1/namespaces/default/services";
+/// The option of fake nodes with which upstream and Kontiki get the same requests.
+const KUBELET_ONLY: &str = "--kubelet-only";
 
 type Print<'a> = &'a mut dyn FnMut(&str);
 
@@ -83,6 +90,84 @@ pub fn run(
     Ok(())
 }
 
+/// The control planes that can be compared, with their names.
+fn candidates<'a>(programs: Programs<'a>, print: Print<'_>) -> Vec<(&'static str, Candidate<'a>)> {
+    let mut all = vec![("Kontiki", Candidate::Kontiki(programs.kontiki))];
+    match programs.baseline {
+        Some(program) => all.push(("baseline", Candidate::Kontiki(program))),
+        None => print("LEFT OUT: an earlier build (make bench BASELINE=PATH/TO/kontiki)"),
+    }
+    match programs
+        .reference
+        .filter(|program| UpstreamServer::has_controllers(program))
+    {
+        Some(program) => all.push(("upstream", Candidate::Upstream(program))),
+        None => print(
+            "LEFT OUT: upstream (REFERENCE=PATH/TO/kube-apiserver, beside kube-controller-manager and kube-scheduler)",
+        ),
+    }
+    all
+}
+
+/// Compares the CPU of an idle master with that of an earlier build, under the same fake agents and
+/// 1,000 Services. `nodes` replaces the sizes of the clusters.
+///
+/// # Errors
+/// A master of this build does not start, or does not get all its nodes.
+pub fn compare_at_rest(
+    programs: Programs<'_>,
+    nodes: Option<u64>,
+    span: Duration,
+    print: Print<'_>,
+) -> Result<()> {
+    let measure = |program, nodes| {
+        let _host = TestHost::enter_new_network_namespace()?;
+        let mut cluster = FakeNodeCluster::start_without_nodes(Candidate::Kontiki(program))?;
+        create_services(&cluster)?;
+        cluster.add_fake_nodes(programs.kontiki, nodes, &[])?;
+        // Each watches its own Node and all Nodes.
+        let count = || Ok(cluster.count_watches("nodes")?.saturating_sub(nodes));
+        cluster.wait_for_count("nodes watch the others", nodes, count)?;
+        master_load(&cluster, span)?;
+        let load = master_load(&cluster, 6 * span)?;
+        let (memory, lost) = (cluster.memory_mb()?.0, cluster.nodes_ever_lost()?);
+        anyhow::Ok(format!(
+            "{load:.1} % of a core, {:.0} µs a second for each node; {memory} MB; {lost} nodes were lost",
+            load * 1e4 / nodes as f64
+        ))
+    };
+    // A master gives half of its files to connections, and a node has two.
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let largest = (files / 4).saturating_sub(100).min(5000);
+    for nodes in nodes.map_or(vec![500, largest], |nodes| vec![nodes]) {
+        let load = measure(programs.kontiki, nodes)?;
+        print(&format!("idle master of {nodes} nodes: {load}"));
+        if let Some(baseline) = programs.baseline {
+            let load = measure(baseline, nodes).unwrap_or_else(|e| format!("{e:#}"));
+            print(&format!("  baseline: {load}"));
+        }
+    }
+    Ok(())
+}
+
+/// Creates 1,000 Services with three endpoints each.
+fn create_services(cluster: &FakeNodeCluster) -> Result<()> {
+    const SERVICES: u32 = 1000;
+    let ports = json!([{"port": 80}]);
+    let service = |n| json!({"metadata": {"name": format!("s-{n}")}, "spec": {"ports": ports}});
+    let slice = |n: u32| {
+        let endpoint = |i| json!({"addresses": [format!("10.{i}.{}.{}", n / 250, 1 + n % 250)]});
+        let labels = json!({"kubernetes.io/service-name": format!("s-{n}")});
+        json!({
+            "metadata": {"name": format!("s-{n}"), "labels": labels},
+            "addressType": "IPv4", "ports": ports, "endpoints": ([224, 225, 226].map(endpoint)),
+        })
+    };
+    let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+    cluster.create_all(SERVICES_PATH, (0..SERVICES).map(service))?;
+    cluster.create_all(slices, (0..SERVICES).map(slice))
+}
+
 /// Compares the master's CPU time for a pod with that of an earlier build, and with upstream's
 /// whole control plane. The clusters take turns with small Deployments, and then with small Jobs.
 ///
@@ -90,26 +175,13 @@ pub fn run(
 /// A cluster does not start, a master refuses a request, or pods do not start in time.
 pub fn compare(programs: Programs<'_>, span: Duration, print: Print<'_>) -> Result<()> {
     const NODES: u64 = 100;
-    let _host = TestHost::enter_new_network_namespace()?;
-    let mut clusters = vec![(
-        "Kontiki",
-        FakeNodeCluster::start(programs.kontiki, 1, NODES)?,
-    )];
-    match programs.baseline {
-        Some(program) => clusters.push(("baseline", FakeNodeCluster::start(program, 1, NODES)?)),
-        None => print("LEFT OUT: an earlier build (make bench BASELINE=PATH/TO/kontiki)"),
-    }
-    match programs
-        .reference
-        .filter(|program| UpstreamServer::has_controllers(program))
-    {
-        Some(program) => clusters.push((
-            "upstream",
-            FakeNodeCluster::start_upstream(programs.kontiki, program, NODES)?,
-        )),
-        None => print(
-            "LEFT OUT: upstream (REFERENCE=PATH/TO/kube-apiserver, beside kube-controller-manager and kube-scheduler)",
-        ),
+    // The clusters are dropped before their hosts.
+    let (mut hosts, mut clusters) = (Vec::new(), Vec::new());
+    for (name, candidate) in candidates(programs, print) {
+        hosts.insert(0, TestHost::enter_new_network_namespace()?);
+        let mut cluster = FakeNodeCluster::start_without_nodes(candidate)?;
+        cluster.add_fake_nodes(programs.kontiki, NODES, &[KUBELET_ONLY])?;
+        clusters.push((name, cluster));
     }
     print(&format!(
         "Control plane's CPU, median of {COMPARED_ROUNDS} rounds of {ROUND_PODS} pods on {NODES} fake nodes:"
@@ -264,13 +336,17 @@ fn add_pods(
     Ok(progress.is_complete())
 }
 
-/// The share of a core that the master uses in this time, in percent.
-fn master_load(cluster: &FakeNodeCluster, span: Duration) -> Result<f64> {
-    let start = cluster.cpu_usage()?;
-    let end = Instant::now() + span;
+fn pause(time: Duration) {
+    let end = Instant::now() + time;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
         std::thread::park_timeout(left);
     }
+}
+
+/// The share of a core that the master uses in this time, in percent.
+fn master_load(cluster: &FakeNodeCluster, span: Duration) -> Result<f64> {
+    let start = cluster.cpu_usage()?;
+    pause(span);
     let used = cluster
         .cpu_usage()?
         .master_cpu

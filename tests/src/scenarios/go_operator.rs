@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,20 +13,12 @@ use xtask::process::Run;
 
 use super::{expect, get};
 use crate::lab::TestLab;
+use crate::process::KillOnDrop;
 use crate::process::log_tail;
 use crate::wait;
 
 const OBJECTS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(90);
-
-/// A process of the operator, which is killed when it is dropped.
-struct Instance(Child);
-
-impl Drop for Instance {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).ok();
-    }
-}
 
 /// `operator` is the path of the program.
 ///
@@ -49,7 +41,7 @@ fn lose_leaders(lab: &TestLab, operator: &str) -> Result<()> {
         let log = File::create(lab.path().join(instance))?;
         let mut command = Command::new(operator);
         command.arg(lab.lab().kubeconfig()).arg(instance);
-        command.stderr(log).spawn().map(Instance)
+        command.stderr(log).spawn().map(KillOnDrop)
     };
     lab.kubectl_command("apply -f tests/go-operator/greetings.yaml")
         .run()?;

@@ -52,14 +52,6 @@ fn each_rule_fires_and_has_a_section() -> Result<()> {
     .map(drop)
 }
 
-struct Prometheus(std::process::Child);
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _has_ended = (self.0.kill(), self.0.wait());
-    }
-}
-
 #[test]
 fn a_healthy_lab_has_all_metrics_and_no_alert_and_a_dead_master_fires() -> Result<()> {
     let program = xtask::artefacts::prometheus()?.join("prometheus");
@@ -97,7 +89,7 @@ fn a_healthy_lab_has_all_metrics_and_no_alert_and_a_dead_master_fires() -> Resul
         .env_clear()
         .current_dir(&dir)
         .stderr(Stdio::null());
-    let _prometheus = Prometheus(
+    let _prometheus = process::KillOnDrop(
         command
             .args(["--config.file=config.yaml", "--storage.tsdb.path=data"])
             .spawn()?,

@@ -1,13 +1,27 @@
 //! A lab (a local cluster of `kontiki lab`) with fake nodes: they run the pods of a Deployment and
 //! a Job, and the master treats them like real kubelets.
 
+use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_api::object::text;
+use kontiki_json::Value;
+use kontiki_tests::host::TestHost;
 use kontiki_tests::lab::TestLab;
+use kontiki_tests::master::TestMaster;
+use kontiki_tests::process::KillOnDrop;
+use kontiki_tests::worker::TestWorker;
 use kontiki_tests::{process, wait};
 
 const DEADLINE: Duration = Duration::from_secs(60);
+const AUDIT_NODES: &str = "
+apiVersion: audit.k8s.io/v1
+kind: Policy
+omitStages: [ResponseStarted, ResponseComplete]
+rules: [{level: Metadata, userGroups: ['system:nodes']}]
+";
 const NO_TOKENS: &str = "
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -65,7 +79,7 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
         &format!("jsonpath={fields}"),
     ])?;
     ensure!(
-        std::collections::BTreeSet::from_iter(addresses.lines()).len() == 20,
+        BTreeSet::from_iter(addresses.lines()).len() == 20,
         "{addresses}"
     );
     kubectl("delete deployment web")?;
@@ -165,4 +179,72 @@ fn fake_nodes_repeat_a_token_request_that_was_refused() -> Result<()> {
     wait_for_more("the pod's token is refused", 1)?;
     kubectl(&format!("delete -f {manifest}"))?;
     wait_for_more("the pod's token is issued", 0)
+}
+
+/// The requests of a node in an audit log, without what differs between nodes and times.
+fn requests_of(node: &str, log: &str) -> Result<Vec<String>> {
+    let mut requests = Vec::new();
+    // The last line may be incomplete.
+    for line in log.split_inclusive('\n').filter(|l| l.ends_with('\n')) {
+        let event: Value = serde_json::from_str(line)?;
+        if text(&event, &["user", "username"]) == format!("system:node:{node}") {
+            let varies = |part: &&str| {
+                part.starts_with("resourceVersion=") || part.starts_with("timeoutSeconds=")
+            };
+            let parts = text(&event, &["requestURI"]).split(['?', '&']);
+            let uri = Vec::from_iter(parts.filter(|part| !varies(part))).join(" ");
+            let verb = text(&event, &["verb"]);
+            requests.push(format!("{verb} {}", uri.replace(node, "NAME")));
+        }
+    }
+    Ok(requests)
+}
+
+/// The figures of large clusters are only as good as this likeness.
+#[test]
+fn a_fake_node_has_the_watches_the_tunnel_and_the_heartbeats_of_an_agent() -> Result<()> {
+    let (_host, program) = (
+        TestHost::enter_new_network_namespace()?,
+        process::kontiki_path()?,
+    );
+    let mut master = TestMaster::new(&program, 1)?;
+    let (policy, log) = (master.path("policy.yaml"), master.path("audit.log"));
+    std::fs::write(&policy, AUDIT_NODES)?;
+    let audit = [("policy", &policy), ("path", &log)];
+    let audit = audit.map(|(name, path)| format!("--audit-{name}={}", path.display()));
+    master.start(&["server", "--controllers", "*", &audit[0], &audit[1]])?;
+    let join = master.run_kontiki(&["token", "create", "--print-join-command"])?;
+    let mut worker = TestWorker::new(&program, 1)?;
+    worker.start(&Vec::from_iter(join.split_whitespace().skip(1)), &master)?;
+    let fake = Command::new(&program)
+        .args(["lab", "fake-nodes", "1", "--address=127.0.0.1", "--ca"])
+        .arg(master.write_ca_file()?)
+        .arg(format!("--master=https://{}", master.endpoint()))
+        .spawn();
+    let _fake = KillOnDrop(fake?);
+
+    let requests = |node| requests_of(node, &std::fs::read_to_string(&log)?);
+    wait::until("both hold the same connections", DEADLINE, || {
+        let [real, fake] = [worker.name(), "fake-1"].map(|node| {
+            let mut lasting = requests(node)?;
+            lasting.retain(|r| r.starts_with("watch ") || r.contains("/tunnel"));
+            anyhow::Ok(BTreeSet::from_iter(lasting))
+        });
+        let (real, fake) = (real?, fake?);
+        let different = Vec::from_iter(real.symmetric_difference(&fake));
+        ensure!(different.is_empty(), "only one sends {different:#?}");
+        ensure!(real.iter().any(|r| r.contains("reduced=true")), "{real:#?}");
+        Ok(())
+    })?;
+    wait::until("the agent sends nothing else at rest", 2 * DEADLINE, || {
+        let (real, fake) = (requests(worker.name())?, requests("fake-1")?);
+        let is_renewal = |r: &String| r.starts_with("patch ") && r.contains("/leases/NAME");
+        let renewals = Vec::from_iter((0..real.len()).filter(|i| is_renewal(&real[*i])));
+        let [.., from, _, to] = renewals[..] else {
+            anyhow::bail!("it has not renewed its Lease three times");
+        };
+        let others = Vec::from_iter(real[from..to].iter().filter(|r| !fake.contains(r)));
+        ensure!(others.is_empty(), "it also sends {others:#?}");
+        Ok(())
+    })
 }

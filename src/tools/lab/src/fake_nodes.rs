@@ -1,6 +1,7 @@
 //! Fake nodes, which test a control plane at scale. Each has its own certificate and connection,
-//! and sends the requests of a kubelet, but runs nothing. One process has all fake nodes of a lab.
+//! and sends the requests of an agent, but runs nothing. One process has all fake nodes of a lab.
 
+mod agent;
 mod node;
 mod pods;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use http::Method;
 use kontiki_api::catalogue;
 use kontiki_api::well_known::{NODE_USER_PREFIX, NODES_GROUP};
@@ -21,7 +23,7 @@ use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{Ca, CertificateProfile, Identity};
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
-    Api, Client, EventRecorder, OwnershipView, Selection, SharedInformerFactory,
+    Api, Client, EventRecorder, Informer, OwnershipView, Selection, SharedInformerFactory,
 };
 use serde::Deserialize;
 use tokio::process::{Child, Command};
@@ -39,15 +41,13 @@ pub(crate) const FAKE_NODES_MAX: u32 = 5000;
 /// The time limit of the start, and the interval of polls, count once for this many nodes.
 const NODES_PER_INTERVAL: u32 = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the thread of the nodes sleeps when it has nothing to do. Most of the cost of a single
-/// message is the wake-up and the cache misses after it, which messages that wait together share.
+/// How long the thread of mere kubelets sleeps when it has nothing to do, so that their messages
+/// share a wake-up. That spares the master too, which real nodes would not.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// The nodes that list all Nodes at the same time.
+const AGENT_STARTS_MAX: usize = 8;
 /// What every kubelet watches beside its own Node and pods, by group and resource.
-const WATCHED: [(&str, &str); 3] = [
-    ("", "services"),
-    ("node.k8s.io", "runtimeclasses"),
-    ("storage.k8s.io", "csidrivers"),
-];
+const WATCHED: [(&str, &str); 2] = [("", "services"), ("node.k8s.io", "runtimeclasses")];
 
 /// The directory of the process, and the prefix of the names of its nodes.
 pub(crate) const NAME: &str = "fake";
@@ -64,6 +64,8 @@ pub struct FakeNodesConfig {
     /// The local addresses that the nodes connect from, in turn. There has to be one for every 250
     /// nodes, because masters limit the connections from one address.
     pub addresses: Vec<IpAddr>,
+    /// Leaves out what only Kontiki's masters allow a node: tunnels, and further watches.
+    pub is_kubelet_only: bool,
 }
 
 /// Starts fake nodes, all at once, and runs them on the calling thread until the process ends.
@@ -75,19 +77,22 @@ pub struct FakeNodesConfig {
     reason = "the sleep has to hold up all tasks"
 )]
 pub fn run_fake_nodes(config: &FakeNodesConfig) -> Result<(), Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    if config.is_kubelet_only {
+        builder.on_thread_park(|| std::thread::sleep(BATCH_DELAY));
+    }
+    let runtime = builder
         .enable_all()
-        .on_thread_park(|| std::thread::sleep(BATCH_DELAY))
         .build()
         .map_err(Error::system("start the runtime of the fake nodes"))?;
     runtime.block_on(async {
         let tasks = Tasks::default();
-        start_nodes(config, &tasks)?;
+        start_nodes(config, &tasks).await?;
         std::future::pending().await
     })
 }
 
-fn start_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
+async fn start_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
     let path = &config.ca_file;
     let text = std::fs::read_to_string(path).map_err(Error::file("read", path))?;
     let keys = Identity::from_pem(&text).ok_or_else(|| {
@@ -113,20 +118,45 @@ fn start_nodes(config: &FakeNodesConfig, tasks: &Tasks) -> Result<(), Error> {
         // The next node prefers the next master.
         masters.rotate_left(1);
     }
+    let mut started = Vec::new();
     for (name, address, client) in clients {
-        start_fake_node(name, address, Arc::new(client), &tasks.child());
+        let (api, tasks) = (Arc::new(client.clone()), tasks.child());
+        let own_node = start_fake_node(name.clone(), address, api, &tasks);
+        started.push((name, address, client, own_node, tasks));
     }
+    if config.is_kubelet_only {
+        return Ok(());
+    }
+    // Each node would otherwise receive the registration of every other, all on this thread.
+    for (name, _, _, own_node, _) in &started {
+        while !own_node.get("", name).is_some_and(|node| node.is_ready()) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    let start = async |(name, address, client, _, tasks): (String, _, _, _, Tasks)| {
+        agent::start(&name, address, client, &tasks).await;
+    };
+    stream::iter(started)
+        .for_each_concurrent(AGENT_STARTS_MAX, start)
+        .await;
     Ok(())
 }
 
-/// Starts one fake node, which registers itself through this API.
-pub fn start_fake_node(name: String, address: IpAddr, api: Arc<dyn Api>, tasks: &Tasks) {
+/// Starts the kubelet of one fake node, which registers itself through this API. Returns the
+/// informer of its Node.
+pub fn start_fake_node(
+    name: String,
+    address: IpAddr,
+    api: Arc<dyn Api>,
+    tasks: &Tasks,
+) -> Informer<NodeView> {
     let client = Client::new(api.clone(), "kubelet");
-    let informers = SharedInformerFactory::new(api, tasks.clone());
+    let discarding: Arc<dyn Api> = Arc::new(agent::Discarding(api.clone()));
     for (group, plural) in WATCHED {
         let resource = catalogue::by_name(group, "v1", plural).expect("it is in the catalogue");
-        informers.get::<OwnershipView>(resource, Selection::default(), tasks.token());
+        Informer::<OwnershipView>::start(tasks, &discarding, resource, Selection::default());
     }
+    let informers = SharedInformerFactory::new(api, tasks.clone());
     let own_node = informers.own_node(&name, tasks);
     let clock = Arc::new(SystemClock);
     let node = Arc::new(FakeNode {
@@ -136,9 +166,11 @@ pub fn start_fake_node(name: String, address: IpAddr, api: Arc<dyn Api>, tasks: 
         client,
     });
     pods::start(node.clone(), informers, tasks);
+    let watched = own_node.clone();
     tasks.spawn_until_cancelled("heartbeats", async move {
-        node.send_heartbeats(own_node).await;
+        node.send_heartbeats(watched).await;
     });
+    own_node
 }
 
 fn log_path(dir: &LabDir) -> PathBuf {

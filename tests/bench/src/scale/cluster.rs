@@ -1,9 +1,10 @@
-//! [`FakeNodeCluster`]: a lab (a local cluster of `kontiki lab`) or upstream's control plane, with
-//! fake nodes, an API client for it, and the CPU and memory usage of its processes.
+//! [`FakeNodeCluster`]: a lab (a local cluster of `kontiki lab`), one master or upstream's control
+//! plane, with fake nodes, an API client for it, and the CPU and memory usage of its processes.
 
 use std::fmt;
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,6 +19,8 @@ use tokio::runtime::Runtime;
 
 use crate::server::wait_until_served;
 use kontiki_tests::lab::TestLab;
+use kontiki_tests::master::TestMaster;
+use kontiki_tests::process::KillOnDrop;
 use kontiki_tests::reference::UpstreamServer;
 use kontiki_tests::{process, wait};
 
@@ -51,6 +54,10 @@ impl Progress {
         self.done >= self.target
     }
 
+    pub(super) fn seconds(&self) -> f64 {
+        (self.end.sampled_at - self.start.sampled_at).as_secs_f64()
+    }
+
     pub(super) fn master_ms_each(&self) -> f64 {
         let cpu = self.end.master_cpu.saturating_sub(self.start.master_cpu);
         cpu.as_secs_f64() * 1e3 / self.done as f64
@@ -60,8 +67,7 @@ impl Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start, end) = (self.start, self.end);
-        let seconds = (end.sampled_at - start.sampled_at).as_secs_f64();
-
+        let seconds = self.seconds();
         let (done, target, rate) = (self.done, self.target, self.done as f64 / seconds);
         write!(f, "{done} of {target} in {seconds:.1} s, {rate:.0}/s; ")?;
         if !self.is_complete() {
@@ -85,33 +91,35 @@ pub(super) struct FakeNodeCluster {
     pub(super) ready_after: Duration,
     pub(super) runtime: Runtime,
     api: RestClient,
-    master_pids: Vec<u32>,
+    pub(super) master_pids: Vec<u32>,
     node_pids: Vec<u32>,
-    control_plane: ControlPlane,
+    /// The process of the fake nodes; a lab runs its own.
+    fake_nodes: Option<KillOnDrop>,
+    pub(super) control_plane: ControlPlane,
 }
 
-enum ControlPlane {
+pub(super) enum ControlPlane {
     Lab(TestLab),
-    /// With the process of the fake nodes.
-    Upstream(Box<UpstreamServer>, Child),
+    Master(Box<TestMaster>),
+    Upstream(Box<UpstreamServer>),
 }
 
 impl ControlPlane {
-    fn kubeconfig(&self) -> PathBuf {
+    pub(super) fn kubeconfig(&self) -> PathBuf {
         match self {
             ControlPlane::Lab(lab) => lab.lab().kubeconfig(),
-            ControlPlane::Upstream(server, _) => server.kubeconfig(),
+            ControlPlane::Master(master) => master.path("config/super-admin.kubeconfig"),
+            ControlPlane::Upstream(server) => server.kubeconfig(),
         }
     }
 }
 
-impl Drop for ControlPlane {
-    fn drop(&mut self) {
-        if let ControlPlane::Upstream(_, nodes) = self {
-            // The process may have exited already.
-            let _ = nodes.kill().and_then(|()| nodes.wait());
-        }
-    }
+/// A control plane that is compared with others.
+#[derive(Clone, Copy)]
+pub(super) enum Candidate<'a> {
+    Kontiki(&'a Path),
+    /// The path of `kube-apiserver`, with the other programs in its directory.
+    Upstream(&'a Path),
 }
 
 impl FakeNodeCluster {
@@ -144,42 +152,88 @@ impl FakeNodeCluster {
         )
     }
 
-    /// Starts upstream's control plane with Kontiki's fake nodes, in the network namespace of the
-    /// calling thread.
-    pub(super) fn start_upstream(
+    /// Starts a control plane without nodes, in the network namespace of the calling thread.
+    pub(super) fn start_without_nodes(candidate: Candidate<'_>) -> Result<FakeNodeCluster> {
+        let (control_plane, pids, started) = match candidate {
+            Candidate::Kontiki(program) => {
+                let (mut master, started) = (TestMaster::new(program, 1)?, Instant::now());
+                let pod_cidr = "--network-pod-cidr=10.224.0.0/11";
+                master.start(&["server", "--controllers", "*", pod_cidr])?;
+                let pids = vec![master.pid()?];
+                (ControlPlane::Master(Box::new(master)), pids, started)
+            }
+            Candidate::Upstream(program) => {
+                let started = Instant::now();
+                let (mut server, admin) = UpstreamServer::start(program)?;
+                let ready = Runtime::new()?.block_on(wait_until_served(&admin, "/readyz"));
+                ready.with_context(|| server.log_tail())?;
+                server.start_controllers()?;
+                let pids = server.pids();
+                (ControlPlane::Upstream(Box::new(server)), pids, started)
+            }
+        };
+        FakeNodeCluster::new(control_plane, (pids, Vec::new()), 0, started)
+    }
+
+    /// Starts the fake nodes of this build with further options, and waits until they are ready.
+    pub(super) fn add_fake_nodes(
+        &mut self,
         kontiki: &Path,
-        reference: &Path,
         nodes: u64,
-    ) -> Result<FakeNodeCluster> {
-        let started = Instant::now();
-        let (mut server, admin) = UpstreamServer::start(reference)?;
-        let ready = Runtime::new()?.block_on(wait_until_served(&admin, "/readyz"));
-        ready.with_context(|| server.log_tail())?;
-        server.start_controllers()?;
+        options: &[&str],
+    ) -> Result<()> {
+        let (url, ca_file) = match &self.control_plane {
+            ControlPlane::Lab(_) => bail!("a lab has its own fake nodes"),
+            ControlPlane::Master(m) => (format!("https://{}", m.endpoint()), m.write_ca_file()?),
+            ControlPlane::Upstream(server) => (UpstreamServer::url(), server.ca_file()),
+        };
+        let addresses = (1..=nodes.div_ceil(200)).map(|n| format!("--address=127.0.0.{n}"));
         let child = Command::new(kontiki)
-            .args([
-                "lab",
-                "fake-nodes",
-                &nodes.to_string(),
-                "--address=127.0.0.1",
-            ])
-            .args(["--master", &UpstreamServer::url(), "--ca"])
-            .arg(server.ca_file())
+            .args(["lab", "fake-nodes", &nodes.to_string(), "--master", &url])
+            .args(addresses)
+            .args(options)
+            .arg("--ca")
+            .arg(&ca_file)
             // Upstream refuses a pod's token until its own caches have the pod; each retry warns.
-            .stderr(server.create_log("fake-nodes")?)
+            .stderr(File::create(ca_file.with_file_name("fake-nodes.log"))?)
             .spawn()?;
-        let pids = (server.pids(), vec![child.id()]);
-        let cluster = FakeNodeCluster::new(
-            ControlPlane::Upstream(Box::new(server), child),
-            pids,
-            nodes,
-            started,
-        )?;
-        wait::until("the nodes are ready", ANSWER_DEADLINE, || {
-            ensure!(cluster.count_ready_nodes()? == nodes, "some are not");
-            Ok(())
-        })?;
-        Ok(cluster)
+        (self.nodes, self.node_pids) = (nodes, vec![child.id()]);
+        self.fake_nodes = Some(KillOnDrop(child));
+        self.wait_for_count("nodes are ready", nodes, || self.count_ready_nodes())
+    }
+
+    /// Waits for something that each node does when it starts.
+    pub(super) fn wait_for_count(
+        &self,
+        what: &str,
+        wanted: u64,
+        count: impl Fn() -> Result<u64>,
+    ) -> Result<()> {
+        let thousands = u32::try_from(self.nodes.div_ceil(1000))?;
+        let slow_count = || {
+            std::thread::park_timeout(5 * POLL_INTERVAL * thousands);
+            count()
+        };
+        let limit = ANSWER_DEADLINE * thousands;
+        let progress = self.wait_for_progress(self.cpu_usage()?, wanted, limit, slow_count)?;
+        ensure!(progress.is_complete(), "not all {what}: {progress}");
+        Ok(())
+    }
+
+    /// The number of open watches of a resource.
+    pub(super) fn count_watches(&self, resource: &str) -> Result<u64> {
+        let call = self
+            .api
+            .request_raw(Method::GET, "/metrics", "", Bytes::new());
+        let metrics = self.runtime.block_on(call)?.body;
+        let label = format!("resource=\"{resource}\"");
+        let is_counted = |line: &&str| {
+            line.starts_with("apiserver_longrunning_requests{") && line.contains(&label)
+        };
+        let lines = std::str::from_utf8(&metrics)?.lines().filter(is_counted);
+        Ok(lines
+            .filter_map(|l| l.rsplit(' ').next()?.parse::<u64>().ok())
+            .sum())
     }
 
     fn new(
@@ -195,6 +249,7 @@ impl FakeNodeCluster {
             api: RestClient::from_kubeconfig(&control_plane.kubeconfig())?,
             master_pids,
             node_pids,
+            fake_nodes: None,
             control_plane,
         };
         cluster.get("/api/v1/namespaces/default/serviceaccounts/default")?;
@@ -204,7 +259,7 @@ impl FakeNodeCluster {
     pub(super) fn lab(&self) -> Result<&TestLab> {
         match &self.control_plane {
             ControlPlane::Lab(lab) => Ok(lab),
-            ControlPlane::Upstream(..) => bail!("this step needs a lab"),
+            _ => bail!("this step needs a lab"),
         }
     }
 

@@ -1,5 +1,6 @@
 //! A fake node's Node and Lease, written with the requests of the kubelet.
 
+use std::mem::replace;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{DISCARD_REQUESTS, DISCARD_RESULTS, VOLUMES_ROOT_ANNOTATION};
 use kontiki_api::object::{micro_time_text, time_text};
+use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_base::{Backoff, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::views::NodeView;
@@ -17,7 +19,6 @@ use tokio::time::{Instant, sleep};
 
 /// The label of fake nodes.
 pub(super) const FAKE_NODE_LABEL: &str = "kontiki.dev/fake-node";
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The kubelet's intervals and delays.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
@@ -36,13 +37,16 @@ impl FakeNode {
     /// Registers the node, and then renews its Lease and its status for ever.
     pub(super) async fn send_heartbeats(&self, own_node: Informer<NodeView>) {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
-        let mut reported_at: Option<Instant> = None;
+        let mut report_at = Instant::now();
+        // The nodes of a real cluster have not all started at once.
+        let [mut report_delay, mut renew_delay] =
+            [REPORT_INTERVAL, RENEW_INTERVAL].map(|interval| interval.mul_f64(rand::random()));
         loop {
             let heartbeat = async {
                 let is_ready = own_node.get("", &self.name).is_some_and(|n| n.is_ready());
-                if !is_ready || reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+                if !is_ready || Instant::now() >= report_at {
                     self.report_status().await?;
-                    reported_at = Some(Instant::now());
+                    report_at = Instant::now() + replace(&mut report_delay, REPORT_INTERVAL);
                 }
                 self.renew_lease().await?;
                 self.confirm_deleted_volumes(own_node.get("", &self.name).as_deref())
@@ -51,7 +55,7 @@ impl FakeNode {
             match heartbeat.await {
                 Ok(()) => {
                     backoff.reset();
-                    sleep(RENEW_INTERVAL).await;
+                    sleep(replace(&mut renew_delay, RENEW_INTERVAL)).await;
                 }
                 Err(e) => {
                     let error = error_chain(&e);
@@ -153,7 +157,7 @@ impl FakeNode {
             "leaseDurationSeconds": 40,
             "renewTime": micro_time_text(Timestamp::now()),
         }});
-        let key = (LEASE_NAMESPACE, name);
+        let key = (NODE_LEASE_NAMESPACE, name);
         let renewal = client.patch(leases, key, NO_SUBRESOURCE, PatchKind::Merge, &lease);
         match renewal.await {
             Err(e) if e.is_not_found() => {}

@@ -21,6 +21,9 @@ pub(crate) struct FakeNodesArgs {
     /// The certificate and the key of the cluster's CA
     #[arg(long = "ca")]
     ca_file: PathBuf,
+    /// Sends only the requests of a kubelet, as upstream's control plane requires
+    #[arg(long)]
+    kubelet_only: bool,
 }
 
 /// Runs the nodes until the process is killed.
@@ -35,6 +38,7 @@ pub(crate) async fn run(args: FakeNodesArgs) -> Result<()> {
         masters: args.masters,
         ca_file: args.ca_file,
         addresses: args.addresses,
+        is_kubelet_only: args.kubelet_only,
     };
     Ok(tokio::task::spawn_blocking(move || kontiki_lab::run_fake_nodes(&config)).await??)
 }

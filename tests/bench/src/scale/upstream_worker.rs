@@ -1,0 +1,125 @@
+//! [`UpstreamWorker`]: upstream's kubelet and kube-proxy, over the containerd and the CNI plugins
+//! that Kontiki runs, with the same configuration of both.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kontiki_base::DualStack;
+use kontiki_containerd::config::{HostRestrictions, containerd_toml};
+use kontiki_containerd::{ContainerdConfig, images};
+use kontiki_host::cgroups::{CgroupLimits, Cgroups, KernelCgroups};
+use kontiki_json::json;
+use kontiki_network::cni::{self, CniConfig};
+use kontiki_tests::host::TEST_HOST_IP;
+use kontiki_tests::process::{self, KillOnDrop};
+use kontiki_tests::wait;
+
+const DEADLINE: Duration = Duration::from_secs(30);
+/// Runs in namespaces of its own for mounts and processes, so that the kubelet changes neither the
+/// files nor the kernel settings of the machine, and everything ends with it.
+const SCRIPT: &str = r#"
+for dir in /run /var/lib /var/log; do mount -t tmpfs tmpfs $dir; done
+for name in kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes \
+  vm/overcommit_memory vm/panic_on_oom; do
+  copy=$(mktemp -p /run) && cat /proc/sys/$name > $copy && mount --bind $copy /proc/sys/$name
+done
+mount --make-rshared /
+# With cgroups of version 1, the kubelet needs its root in every hierarchy.
+[ -e /sys/fs/cgroup/cgroup.procs ] || for dir in /sys/fs/cgroup/*/; do mkdir -p "$dir$CGROUP"; done
+containerd --config "$DIR/containerd.toml" &
+"$BIN/kube-proxy" --config "$DIR/kube-proxy.json" --hostname-override worker &
+until [ -S "$DIR/containerd.sock" ]; do sleep 0.1; done
+"$BIN/kubelet" --config "$DIR/kubelet.json" --root-dir "$DIR/kubelet" --cert-dir "$DIR/pki" \
+  --kubeconfig "$KUBECONFIG" --hostname-override worker --node-ip "$ADDRESS"
+"#;
+
+/// The running processes. Dropping it ends them and the pods.
+pub(super) struct UpstreamWorker {
+    process: Option<KillOnDrop>,
+    cgroup_root: String,
+    dir: tempfile::TempDir,
+}
+
+impl UpstreamWorker {
+    /// Starts the programs from the directory of `apiserver` in the network namespace of the
+    /// calling thread, and imports an image.
+    pub(super) fn start(apiserver: &Path, kubeconfig: &Path, image: &Path) -> Result<Self> {
+        for name in ["kubelet", "kube-proxy"] {
+            let program = apiserver.with_file_name(name);
+            ensure!(program.exists(), "{} is missing", program.display());
+        }
+        let mut worker = UpstreamWorker {
+            process: None,
+            cgroup_root: format!("/kontiki-reference-{}", std::process::id()),
+            dir: tempfile::Builder::new()
+                .prefix("kontiki-reference-")
+                .tempdir()?,
+        };
+        let dir = worker.dir.path();
+        let mut runtime = ContainerdConfig::new(dir, &dir.join("run"));
+        runtime.socket = dir.join("containerd.sock");
+        let restrictions = HostRestrictions::detect(&runtime.root_dir);
+        fs::write(
+            &runtime.config_file,
+            containerd_toml(&runtime, restrictions),
+        )?;
+        let network = CniConfig {
+            bridge: "cni0".into(),
+            pod_cidr: DualStack::new("10.224.0.0/24".parse()?, None),
+            mtu_bytes: 1450,
+            ipam_dir: dir.join("ipam"),
+        };
+        cni::write(&runtime.cni_conf_dir, &network)?;
+        let kubelet = json!({
+            "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+            "containerRuntimeEndpoint": format!("unix://{}", runtime.socket.display()),
+            "cgroupRoot": worker.cgroup_root, "failSwapOn": false, "failCgroupV1": false,
+            "evictionHard": {"memory.available": "100Mi"}, "imageGCHighThresholdPercent": 100,
+            "kubeAPIQPS": 5000, "kubeAPIBurst": 5000, "resolvConf": "",
+        });
+        fs::write(dir.join("kubelet.json"), kubelet.to_string())?;
+        let proxy = json!({
+            "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
+            "mode": "nftables", "clientConnection": {"kubeconfig": kubeconfig},
+            "conntrack": {"maxPerCore": 0},
+        });
+        fs::write(dir.join("kube-proxy.json"), proxy.to_string())?;
+        KernelCgroups::default().apply(&worker.cgroup_root, &CgroupLimits::default())?;
+        let log = dir.join("log");
+        let child = Command::new("unshare")
+            .args(["--mount", "--pid", "--kill-child", "--mount-proc"])
+            .args(["sh", "-ec", SCRIPT])
+            .env("DIR", dir)
+            .env("CGROUP", &worker.cgroup_root)
+            .env("BIN", apiserver.with_file_name(""))
+            .env("KUBECONFIG", kubeconfig)
+            .env("ADDRESS", TEST_HOST_IP.to_string())
+            .stderr(File::create(&log)?)
+            .spawn()?;
+        worker.process = Some(KillOnDrop(child));
+        let executor = tokio::runtime::Runtime::new()?;
+        let imported = wait::until("containerd has the images", DEADLINE, || {
+            executor.block_on(images::ensure_pause_image(&runtime))?;
+            Ok(executor.block_on(images::import_file(&runtime, image))?)
+        });
+        imported.with_context(|| process::log_tail(&log))?;
+        Ok(worker)
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
+impl Drop for UpstreamWorker {
+    fn drop(&mut self) {
+        self.process = None;
+        process::check_clean_up(wait::until("the pods have ended", DEADLINE, || {
+            KernelCgroups::default().remove(&self.cgroup_root)?;
+            Ok(String::new())
+        }));
+    }
+}
