@@ -172,17 +172,11 @@ impl Engine {
             DeletePlan::Remove(new) => {
                 let mut revision = entry.revision;
                 if !is_dry_run {
-                    if sets_deletion_timestamp(&new, &old) {
-                        // Watchers get the deletionTimestamp before the `DELETED` event.
-                        let marked = self
-                            .put_if_revision_matches(target, &new, revision, call)
-                            .await?;
-                        let Some(marked_at) = marked else {
-                            return Ok(None);
-                        };
-                        revision = marked_at;
-                    }
-                    let removed = self.remove_if_unchanged(target, revision, call).await?;
+                    let removed = if sets_deletion_timestamp(&new, &old) {
+                        self.mark_and_remove(target, &new, revision, call).await?
+                    } else {
+                        self.remove_if_unchanged(target, revision, call).await?
+                    };
                     let Some(removed_at) = removed else {
                         return Ok(None);
                     };
@@ -199,6 +193,42 @@ impl Engine {
                 }))
             }
         }
+    }
+
+    /// Removes an object after its watchers have got its deletionTimestamp, and returns the last
+    /// revision; `None` if the request has to start again. Another client may act on the mark: it
+    /// removes the object, and a controller creates a new one of the same name, which has to stay.
+    async fn mark_and_remove(
+        &self,
+        target: TargetObject<'_>,
+        marked: &Value,
+        revision: u64,
+        call: &RequestContext<'_>,
+    ) -> Result<Option<u64>, ApiError> {
+        let written = self.put_if_revision_matches(target, marked, revision, call);
+        let Some(mut revision) = written.await? else {
+            return Ok(None);
+        };
+        for _ in 0..CONFLICT_RETRIES_MAX {
+            if let Some(removed_at) = self.remove_if_unchanged(target, revision, call).await? {
+                return Ok(Some(removed_at));
+            }
+            self.wait_for_read_index().await?;
+            let entry = match self.get_cached(target).await {
+                Err(e) if e.is_not_found() => return Ok(Some(revision)),
+                entry => entry?,
+            };
+            let current = entry.decode();
+            if object::uid(&current) != object::uid(marked) {
+                return Ok(Some(revision));
+            }
+            // Another deletion can add the finalizer of its propagation policy.
+            if !kontiki_model::metadata(&current).finalizers().is_empty() {
+                break;
+            }
+            revision = entry.revision;
+        }
+        Ok(None)
     }
 
     /// Deletes the selected objects and returns them as they were, in key order.

@@ -54,6 +54,8 @@ enum StoreFault {
     NoQuorum,
     /// Writes succeed, but their responses are lost.
     ResponsesLost,
+    /// Writes take effect, and their responses wait until the fault is cleared.
+    ResponsesDelayed,
     /// Reads never return.
     ReadsHang,
 }
@@ -135,6 +137,9 @@ impl Store for LaggingStore {
         }
         let outcome = self.store.txn(txn).await;
         self.shared.flush();
+        while self.current_fault() == Some(StoreFault::ResponsesDelayed) {
+            tokio::task::yield_now().await;
+        }
         if self.current_fault() == Some(StoreFault::ResponsesLost) {
             let reason = "the answer was lost, on purpose".into();
             return Err(StoreError::OutcomeUnknown { reason });
@@ -146,7 +151,7 @@ impl Store for LaggingStore {
         match self.current_fault() {
             Some(StoreFault::NoQuorum) => return Err(no_quorum_error()),
             Some(StoreFault::ReadsHang) => std::future::pending().await,
-            Some(StoreFault::ResponsesLost) | None => {}
+            Some(StoreFault::ResponsesLost | StoreFault::ResponsesDelayed) | None => {}
         }
         let revision = self.store.read_index().await?;
         self.shared.flush();
@@ -656,4 +661,58 @@ async fn a_master_without_a_quorum_is_unavailable() {
     );
     a.tasks.stop().await;
     b.tasks.stop().await;
+}
+
+/// A forced deletion of a pod is two writes, and its kubelet acts on the first.
+#[tokio::test]
+async fn a_forced_deletion_succeeds_whatever_happens_between_its_writes() {
+    let (first, second, store) = start_two_masters().await;
+    let other = in_process_client(&first);
+    let account = json!({"metadata": {"name": "default"}});
+    let _may_exist = other
+        .create(known::serviceaccounts(), "default", &account)
+        .await;
+    let force = DeleteOptions {
+        grace_period_seconds: Some(0),
+        ..DeleteOptions::default()
+    };
+    let pods = known::pods();
+    for meanwhile in ["removed", "replaced", "changed"] {
+        let spec = json!({"nodeName": "a", "containers": [{"name": "c", "image": "i"}]});
+        let pod = json!({"metadata": {"name": meanwhile}, "spec": spec});
+        let get = || other.get_opt::<Value>(pods, "default", meanwhile);
+        other.create(pods, "default", &pod).await.expect("created");
+        store.inject_fault(StoreFault::ResponsesDelayed);
+        let interfere = async {
+            let is_marked = |pod: Value| kontiki_model::metadata(&pod).is_deleting();
+            while !get().await.expect("read").is_some_and(is_marked) {
+                tokio::task::yield_now().await;
+            }
+            if meanwhile == "changed" {
+                let (key, patch) = (
+                    ("default", meanwhile),
+                    json!({"status": {"phase": "Failed"}}),
+                );
+                let patched = other.patch(pods, key, "status", PatchKind::Merge, &patch);
+                patched.await.expect("patched");
+            } else {
+                other
+                    .delete(pods, "default", meanwhile, &force)
+                    .await
+                    .expect("deleted");
+            }
+            if meanwhile == "replaced" {
+                other.create(pods, "default", &pod).await.expect("created");
+            }
+            store.clear_fault();
+        };
+        let path = format!("/api/v1/namespaces/default/pods/{meanwhile}?gracePeriodSeconds=0");
+        let deletion = second.send_as_admin(Method::DELETE, &path, Value::Null);
+        let (response, ()) = tokio::join!(deletion, interfere);
+        assert_eq!(response.status, 200, "{meanwhile}");
+        let exists = get().await.expect("read").is_some();
+        assert_eq!(exists, meanwhile == "replaced", "{meanwhile}");
+    }
+    first.tasks.stop().await;
+    second.tasks.stop().await;
 }
