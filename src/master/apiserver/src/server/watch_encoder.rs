@@ -120,6 +120,8 @@ impl WatchEncoder {
                     columns,
                 )
             }
+            // Its annotation marks the end of the initial events.
+            Transform::Reduced(_) if event_type == "BOOKMARK" => object,
             _ => table::in_requested_representation(
                 self.kind.printer(),
                 object,

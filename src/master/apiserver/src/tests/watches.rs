@@ -118,12 +118,17 @@ async fn the_end_of_the_initial_events_is_in_a_row_of_a_table() {
 #[tokio::test]
 async fn a_bookmark_has_the_fields_that_upstream_always_serializes() {
     let c = start_apiserver().await;
-    let path = "/api/v1/namespaces/default/pods?watch=1&allowWatchBookmarks=true&timeoutSeconds=1";
-    let events = c.send_as_admin(Method::GET, path, Value::Null).await.body;
-    let first = events.split(|b| *b == b'\n').next().expect("a line");
-    let event: Value = serde_json::from_slice(first).expect("an event");
-    assert_eq!(event["type"], "BOOKMARK");
-    assert_eq!(event["object"]["spec"], json!({"containers": null}));
+    for resource in ["pods", "podaddresses"] {
+        let query = "watch=1&allowWatchBookmarks=true&timeoutSeconds=1";
+        let path = format!("/api/v1/namespaces/default/{resource}?{query}");
+        let events = c.send_as_admin(Method::GET, &path, Value::Null).await.body;
+        let first = events.split(|b| *b == b'\n').next().expect("a line");
+        let event: Value = serde_json::from_slice(first).expect("an event");
+        assert_eq!(event["type"], "BOOKMARK");
+        assert_eq!(event["object"]["spec"], json!({"containers": null}));
+        let annotations = &event["object"]["metadata"]["annotations"];
+        assert_eq!(annotations["k8s.io/initial-events-end"], "true");
+    }
     c.tasks.stop().await;
 }
 

@@ -90,7 +90,7 @@ impl Reduction {
 }
 
 fn keep(value: &Value, fields: &[Kept], except: Option<&str>) -> Value {
-    if fields.is_empty() {
+    if fields.is_empty() || value.is_null() {
         return value.clone();
     }
     if let Some(items) = value.as_array() {
