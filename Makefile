@@ -102,10 +102,10 @@ build-bench: setup-build
 	  --bin kontiki --bin kontiki-stage1 --bin bench --example step_costs --example scheduling_throughput --example gateway_bench
 	@tests/scripts/setup bench
 
-bench: build-bench setup-test ## Measures speed, memory and start-up: make bench [ONLY=server,instructions,master,...] [BASELINE=PATH/TO/kontiki] [REFERENCE=PATH/TO/kube-apiserver]
+bench: as-root build-bench setup-test ## Measures speed, memory and start-up: make bench [ONLY=summary,server,nodes,...] [BASELINE=PATH/TO/kontiki] [REFERENCE=PATH/TO/kube-apiserver]
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(call option,--only,$(ONLY)) $(call option,--baseline,$(BASELINE)) $(call option,--reference,$(REFERENCE))
 
-bench-ha: build-bench ## Measures three masters beside etcd: writes, reads, catching up, restart, joining, failover (DIR=, ONLY=store,catch-up,restart,join,failover)
+bench-ha: as-root build-bench ## Measures three masters beside etcd: writes, reads, catching up, restart, joining, failover (DIR=, ONLY=store,catch-up,restart,join,failover)
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(or $(call option,--only,$(ONLY)),--ha) $(call option,--dir,$(DIR))
 
 faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]; with LIFECYCLE=1, random upgrades, rotations, restores and faults [ONLY=Upgrade,Restore]
@@ -170,6 +170,9 @@ helm-addon: build build-scenario ## A chart through an Addon, with a real Helm: 
 
 build-scenario: setup-test
 	cargo build --locked -p kontiki-tests --bin scenario
+
+as-root:
+	@[ $$(id -u) = 0 ] || { echo "this makes network namespaces: run it as root" >&2; exit 1; }
 
 preflight-%:
 	@tests/scripts/preflight $*

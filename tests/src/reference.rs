@@ -121,13 +121,6 @@ impl UpstreamServer {
         self.dir.path().join("ca.pem")
     }
 
-    /// Whether the rest of the control plane is in the directory of this `kube-apiserver`.
-    pub fn has_controllers(program: &Path) -> bool {
-        [CONTROLLER_MANAGER, SCHEDULER]
-            .iter()
-            .all(|name| program.with_file_name(name).exists())
-    }
-
     /// Starts the controller manager and the scheduler, without the rate limits of their clients.
     /// The API server has to be ready.
     pub fn start_controllers(&mut self) -> Result<()> {

@@ -133,7 +133,10 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
             "--seconds" => options.measurement_duration = Duration::from_secs(value()?.parse()?),
             "--megabytes" => options.megabytes = value()?.parse()?,
             "--steps" => options.steps = value()?.split(',').map(str::to_owned).collect(),
-            "--nodes" => options.nodes = Some(value()?.parse()?),
+            "--nodes" => {
+                let nodes = value()?.parse().ok().filter(|n| (1..=5000).contains(n));
+                options.nodes = Some(nodes.context("--nodes takes a number from 1 to 5000")?);
+            }
             "--ha" => options.parts = HA_PARTS.iter().map(|p| (*p).to_owned()).collect(),
             "--only" => options.parts = value()?.split(',').map(str::to_owned).collect(),
             other => bail!("unknown argument {other}"),
@@ -142,7 +145,32 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
     if let Some(unknown) = options.parts.iter().find(|p| !known.contains(&p.as_str())) {
         bail!("--only {unknown} is not known");
     }
+    check_programs(&options)?;
     Ok(options)
+}
+
+/// Finds a missing program before the first measurement.
+fn check_programs(options: &Options) -> Result<()> {
+    let mut programs = Vec::from_iter(options.baseline.clone());
+    if let Some(apiserver) = &options.upstream_apiserver {
+        let has = |part| options.parts.iter().any(|p| p == part);
+        let mut beside = Vec::new();
+        if has("summary") || has("master") {
+            beside.extend(["kube-controller-manager", "kube-scheduler"]);
+        }
+        if has("summary") {
+            beside.extend(["kubelet", "kube-proxy"]);
+        }
+        programs.push(apiserver.clone());
+        programs.extend(beside.iter().map(|name| apiserver.with_file_name(name)));
+    }
+    match programs.iter().find(|program| !program.is_file()) {
+        Some(missing) => bail!(
+            "{} is not a file; the chosen parts run it",
+            missing.display()
+        ),
+        None => Ok(()),
+    }
 }
 
 fn measure(part: &str, o: &Options) -> Result<()> {

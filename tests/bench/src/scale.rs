@@ -24,7 +24,6 @@ use super::Programs;
 use super::rounds::{self, Estimate};
 use kontiki_tests::host::TestHost;
 use kontiki_tests::process;
-use kontiki_tests::reference::UpstreamServer;
 
 /// The default steps. The additional steps `failover` and `limit` use all resources of the machine.
 pub const STEPS_DEFAULT: [&str; 4] = ["deployment", "job", "namespace", "cluster"];
@@ -97,10 +96,7 @@ fn candidates<'a>(programs: Programs<'a>, print: Print<'_>) -> Vec<(&'static str
         Some(program) => all.push(("baseline", Candidate::Kontiki(program))),
         None => print("LEFT OUT: an earlier build (make bench BASELINE=PATH/TO/kontiki)"),
     }
-    match programs
-        .reference
-        .filter(|program| UpstreamServer::has_controllers(program))
-    {
+    match programs.reference {
         Some(program) => all.push(("upstream", Candidate::Upstream(program))),
         None => print(
             "LEFT OUT: upstream (REFERENCE=PATH/TO/kube-apiserver, beside kube-controller-manager and kube-scheduler)",

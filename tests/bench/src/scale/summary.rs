@@ -91,13 +91,16 @@ fn measure_master(kontiki: &Path, candidate: Candidate<'_>, span: Duration) -> R
     let rate = format!("{:.0}", FAKE_PODS as f64 / progress.seconds());
     Ok(vec![
         ("master: start to ready", start),
-        ("idle memory", format!("{:.0} MiB", idle.memory_mib)),
         (
-            "idle CPU, of one core",
+            "master without nodes: memory",
+            format!("{:.0} MiB", idle.memory_mib),
+        ),
+        (
+            "master without nodes: CPU, of one core",
             format!("{:.2} %", idle.cpu_percent),
         ),
-        ("idle disk writes per day", written),
-        ("pods started per second on fake nodes", rate),
+        ("master without nodes: disk writes per day", written),
+        ("master: pods started per second on fake nodes", rate),
     ])
 }
 
@@ -194,9 +197,12 @@ fn measure_worker(candidate: Candidate<'_>, span: Duration, print: Print<'_>) ->
             format!("{seconds:.1} s"),
         ),
         (
-            "memory with them, runtime included",
+            "worker with these pods: memory, runtime included",
             format!("{memory:.0} MiB"),
         ),
-        ("idle CPU with them, of one core", format!("{cpu:.2} %")),
+        (
+            "worker with these pods: idle CPU, of one core",
+            format!("{cpu:.2} %"),
+        ),
     ])
 }

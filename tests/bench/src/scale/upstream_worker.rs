@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use kontiki_base::DualStack;
 use kontiki_containerd::config::{HostRestrictions, containerd_toml};
 use kontiki_containerd::{ContainerdConfig, images};
@@ -47,10 +47,6 @@ impl UpstreamWorker {
     /// Starts the programs from the directory of `apiserver` in the network namespace of the
     /// calling thread, and imports an image.
     pub(super) fn start(apiserver: &Path, kubeconfig: &Path, image: &Path) -> Result<Self> {
-        for name in ["kubelet", "kube-proxy"] {
-            let program = apiserver.with_file_name(name);
-            ensure!(program.exists(), "{} is missing", program.display());
-        }
         let mut worker = UpstreamWorker {
             process: None,
             cgroup_root: format!("/kontiki-reference-{}", std::process::id()),
