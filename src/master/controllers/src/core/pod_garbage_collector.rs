@@ -24,6 +24,7 @@ const QUARANTINE_TIME: Duration = Duration::from_secs(40);
 const ORPHANED: (&str, &str) = ("DeletionByPodGC", "PodGC: node no longer exists");
 /// The maximum number of concurrent deletions.
 const DELETIONS_MAX: usize = 256;
+const STATUS_ATTEMPTS_MAX: u32 = 5;
 /// The maximum number of terminated pods that are kept (kube-controller-manager's
 /// `--terminated-pod-gc-threshold`).
 pub const TERMINATED_PODS_MAX: usize = 12_500;
@@ -140,7 +141,13 @@ pub(super) async fn force_delete(
         ..DeleteOptions::for_uid(&m.uid)
     };
     let fail_and_delete = async {
-        if !pod.is_terminated() {
+        let (mut current, mut attempts) = (None::<Pod>, 1);
+        loop {
+            let pod = current.as_ref().unwrap_or(pod);
+            if pod.is_terminated() || pod.metadata.uid != m.uid {
+                break;
+            }
+            let m = &pod.metadata;
             let mut status = json!({"phase": "Failed", "observedGeneration": m.generation});
             if let Some((reason, message)) = disruption {
                 let condition = disruption_target_condition(m, reason, message, now);
@@ -148,7 +155,12 @@ pub(super) async fn force_delete(
                     .conditions()
                     .push_json(condition);
             }
-            merge_pod_status(client, m, &status).await?;
+            match merge_pod_status(client, m, &status).await {
+                // The taint that has led here makes other controllers write to the pod too.
+                Err(e) if e.is_conflict() && attempts < STATUS_ATTEMPTS_MAX => attempts += 1,
+                result => break result?,
+            }
+            current = Some(client.get(known::pods(), &m.namespace, &m.name).await?);
         }
         client
             .delete(known::pods(), &m.namespace, &m.name, &options)
