@@ -2,13 +2,19 @@
 
 use std::sync::{LazyLock, OnceLock};
 
-use kontiki_api::KUBERNETES_VERSION;
+use kontiki_api::KubernetesVersion;
 use kontiki_apiserver::BuildInfo;
 use kontiki_machine::release::program_version;
 
-/// The version of Kubernetes whose API is served, with Kontiki's own version as build metadata.
-pub static VERSION: LazyLock<&str> =
-    LazyLock::new(|| format!("{KUBERNETES_VERSION}+kontiki{}", program_version()).leak());
+/// The newest version of Kubernetes that it serves, with Kontiki's own version as build metadata.
+pub static VERSION: LazyLock<&str> = LazyLock::new(|| {
+    format!(
+        "{}+kontiki{}",
+        KubernetesVersion::newest(),
+        program_version()
+    )
+    .leak()
+});
 
 /// Set by the main crate, so that a new commit compiles no other crate again.
 pub static BUILD: OnceLock<BuildInfo> = OnceLock::new();

@@ -303,6 +303,12 @@ async fn start_components(
         instances.map(|i| Arc::new(CloudWorkers::new(i, &ca_pin, Arc::new(SystemClock), tasks)));
     // The list always has the URL in the cluster's domain.
     let issuers = &config.authentication.service_account_issuers;
+    let release = kontiki_machine::release::program_version().parse()?;
+    let (served_version, following) = cluster_version::follow(&*store, &release)?;
+    tasks.spawn_until_cancelled("cluster version", async move {
+        let _following = following;
+        std::future::pending().await
+    });
     let apiserver_config = kontiki_apiserver::ApiServerConfig {
         listen: vec![SocketAddr::new(config.node.bind_address, config.api.port)],
         advertise_address: config.api.advertise_address,
@@ -336,6 +342,7 @@ async fn start_components(
         dashboard: (config.api.dashboard == DashboardMode::On).then_some(kontiki_dashboard::file),
         explain: Some(|api, query| Box::pin(kontiki_why::answer(api, query))),
         audit: documents.audit,
+        served_version,
         build: version::build(),
     };
     stop_on_failure(&store, tasks);

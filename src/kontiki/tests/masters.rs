@@ -40,6 +40,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
     let profile = CertificateProfile::server("kube-apiserver", &[], &[localhost]);
     let identity = pki.ca().issue(&profile).expect("a certificate");
     let config = ApiServerConfig {
+        served_version: kontiki_api::ServedVersion::default(),
         dashboard: None,
         explain: None,
         listen: vec!["127.0.0.1:0".parse().expect("an address")],

@@ -9,6 +9,7 @@ mod model;
 mod protobuf;
 mod schema;
 mod source;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,20 +17,28 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use source::Source;
+use versions::ServedMinors;
+
+const RESOURCES: &str = "src/api/api/resources.tsv";
+const FEATURE_GATES: &str = "src/api/api/feature-gates.tsv";
+const GO_FIELDS: &str = "src/api/schema/facts/go-fields.tsv";
 
 pub(crate) fn run(tree: &str) -> Result<()> {
     let source = Source::read(Path::new(tree))?;
     let [fields, enums] = model::tables(&source)?;
     let definitions = definitions::table(&source)?;
-    let schema = schema::tables(&source)?;
     let protobuf = protobuf::table(&source)?;
     let columns = columns::table(&source)?;
-    let gates = feature_gates::updated_page(&source.root)?;
+    let served = ServedMinors::read()?;
+    let gates = feature_gates::updated_page(&source.root, served.newest())?;
+    let gate_rows = served.gate_rows(&feature_gates::of_page(&gates.1), &read(FEATURE_GATES)?);
+    let schema = schema::tables(&source, &served.gates_not_always_on(&gate_rows))?;
+    write_table(FEATURE_GATES, "gate on_in_minors", 1, &gate_rows)?;
     write_table(
-        "src/api/api/resources.tsv",
-        "group version resource subresource kind namespaced verbs",
+        RESOURCES,
+        "group version resource subresource kind namespaced verbs since",
         4,
-        &resources(&source),
+        &served.with_since(&resources(&source), &read(RESOURCES)?, 4),
     )?;
     write_table(
         "src/api/view/facts/fields.tsv",
@@ -45,10 +54,10 @@ pub(crate) fn run(tree: &str) -> Result<()> {
         &definitions,
     )?;
     write_table(
-        "src/api/schema/facts/go-fields.tsv",
-        "definition property omit empty required default enum",
+        GO_FIELDS,
+        "definition property omit empty required default enum gates since",
         2,
-        &schema.fields,
+        &served.with_since(&schema.fields, &read(GO_FIELDS)?, 2),
     )?;
     write_table(
         "src/api/schema/facts/list-facts.tsv",
@@ -77,6 +86,10 @@ pub(crate) fn run(tree: &str) -> Result<()> {
     replace(feature_gates::PAGE, &gates.0, &gates.1, ('|', 2))
 }
 
+fn read(path: &'static str) -> Result<String> {
+    std::fs::read_to_string(path).context(path)
+}
+
 /// Writes a TSV file of the repository. So many `key_columns` identify a row.
 fn write_table(
     path: &'static str,
@@ -84,7 +97,7 @@ fn write_table(
     key_columns: usize,
     rows: &[String],
 ) -> Result<()> {
-    let old = std::fs::read_to_string(path).context(path)?;
+    let old = read(path)?;
     let new = format!("{}\n{}\n", header.replace(' ', "\t"), rows.join("\n"));
     replace(path, &old, &new, ('\t', key_columns))
 }

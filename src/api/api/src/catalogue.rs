@@ -9,6 +9,8 @@ use kontiki_cost::Lazy;
 
 use rustc_hash::FxHashMap;
 
+use crate::KubernetesVersion;
+
 /// An API group and version. The core group's name is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupVersion {
@@ -127,19 +129,29 @@ struct Catalogue {
     by_name: FxHashMap<(&'static str, &'static str, &'static str), usize>,
     /// The index in `resources`, by group, version and kind.
     by_kind: FxHashMap<(&'static str, &'static str, &'static str), usize>,
+    /// By group, version and plural name.
+    first_versions: FxHashMap<[&'static str; 3], KubernetesVersion>,
 }
 
 static CATALOGUE: Lazy<Catalogue> = Lazy::new(|| {
     let mut catalogue = Catalogue::default();
     for line in include_str!("../resources.tsv").lines().skip(1) {
         let columns: Vec<&'static str> = line.split('\t').collect();
-        let [group, version, plural, sub, kind, namespaced, verbs] = columns[..] else {
+        let [group, version, plural, sub, kind, namespaced, verbs, since] = columns[..] else {
             panic!(
-                "resources.tsv: a line has {} columns instead of 7: {line}",
+                "resources.tsv: a line has {} columns instead of 8: {line}",
                 columns.len()
             );
         };
         let verbs: Vec<&str> = verbs.split(',').collect();
+        let first = KubernetesVersion::all().find(|version| version.has_row(since));
+        let first = first.expect("releases.tsv has each version of resources.tsv");
+        let of_resource = catalogue.first_versions.entry([group, version, plural]);
+        assert_eq!(
+            *of_resource.or_insert(first),
+            first,
+            "{plural}/{sub} is newer than its resource, and would be served too early"
+        );
         if sub.is_empty() {
             catalogue
                 .by_name
@@ -182,6 +194,13 @@ static CATALOGUE: Lazy<Catalogue> = Lazy::new(|| {
 /// Every built-in resource, in the order of the table (group, version, name).
 pub fn all() -> &'static [Resource] {
     &CATALOGUE.resources
+}
+
+/// The oldest of the served versions of Kubernetes that has a resource.
+pub fn first_version(resource: &Resource) -> KubernetesVersion {
+    let key = [resource.group, resource.version, resource.plural];
+    let found = CATALOGUE.first_versions.get(&key);
+    found.copied().unwrap_or(KubernetesVersion::OLDEST)
 }
 
 /// Whether a resource is built in, in any version.
@@ -261,6 +280,14 @@ pub mod known {
         leases = "coordination.k8s.io" / "v1" / "leases";
         /// `certificatesigningrequests.certificates.k8s.io`
         certificatesigningrequests = "certificates.k8s.io" / "v1" / "certificatesigningrequests";
+        /// `clustertrustbundles.certificates.k8s.io`
+        clustertrustbundles = "certificates.k8s.io" / "v1" / "clustertrustbundles";
+        /// `podcertificaterequests.certificates.k8s.io`
+        podcertificaterequests = "certificates.k8s.io" / "v1" / "podcertificaterequests";
+        /// `storageversionmigrations.storagemigration.k8s.io`
+        storageversionmigrations = "storagemigration.k8s.io" / "v1" / "storageversionmigrations";
+        /// `devicetaintrules.resource.k8s.io`
+        devicetaintrules = "resource.k8s.io" / "v1" / "devicetaintrules";
         /// `subjectaccessreviews.authorization.k8s.io`
         subjectaccessreviews = "authorization.k8s.io" / "v1" / "subjectaccessreviews";
         /// `deployments.apps`

@@ -18,6 +18,7 @@ pub mod go_url;
 pub mod host_claims;
 // The names of custom resources as `&'static str`.
 pub mod interned;
+mod kubernetes_version;
 pub mod labels;
 pub mod local_volumes;
 pub mod meta;
@@ -47,23 +48,13 @@ extern crate self as kontiki_api;
 pub use catalogue::{GroupVersion, Resource};
 pub use enums::*;
 pub use kontiki_view::view;
+pub use kubernetes_version::{Feature, KubernetesVersion, ServedVersion};
 pub use meta::{ObjectMeta, OwnerReference};
 pub use quantity::Quantity;
 pub use reader::{ObjectReader, PodReferences};
 pub use status::{ApiError, Cause, Reason, Status};
 pub use user::UserInfo;
 pub use view_of::ViewOf;
-
-/// The release of Kubernetes whose API is served.
-pub const KUBERNETES_VERSION: &str = "v1.36.2";
-
-/// The minor number of [`KUBERNETES_VERSION`].
-pub fn kubernetes_minor() -> u32 {
-    let minor = KUBERNETES_VERSION.split('.').nth(1);
-    minor
-        .and_then(|minor| minor.parse().ok())
-        .expect("it has three numbers")
-}
 
 /// The header with the ID of a cluster. Requests name the cluster that they are meant for, if the
 /// client knows it; responses name the cluster of the server.

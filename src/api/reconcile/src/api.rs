@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use kontiki_api::{ApiError, Resource};
+use kontiki_api::{ApiError, KubernetesVersion, Resource};
 
 /// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,6 +210,12 @@ pub trait Api: Send + Sync + 'static {
         resource: &'static Resource,
         params: WatchParams,
     ) -> Result<WatchStream, CallError>;
+
+    /// The version of Kubernetes that the cluster serves now. Only the in-process API of a master
+    /// knows it. That one also lists and watches the kinds of later versions, which have no objects.
+    fn kubernetes_version(&self) -> KubernetesVersion {
+        KubernetesVersion::newest()
+    }
 
     /// Requests a bookmark on every watch. Returns a revision that is not older than any write that
     /// was acknowledged before this call. An implementation that cannot determine the revision

@@ -4,7 +4,6 @@ pub(crate) mod affinity;
 pub(crate) mod annotations;
 mod containers;
 pub(crate) mod defaults;
-pub(crate) mod disabled_fields;
 mod env;
 mod mounts;
 mod operating_system;

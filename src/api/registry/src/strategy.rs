@@ -2,7 +2,7 @@
 //! engine.
 //!
 //! The engine calls the hooks in the order of Kubernetes (`rest.RESTCreateStrategy`,
-//! `rest.RESTUpdateStrategy`): decoding → [`Strategy::default`] → [`Strategy::prepare_for_create`]
+//! `rest.RESTUpdateStrategy`): decoding → [`Strategy::default`] → the fields of disabled features are dropped → [`Strategy::prepare_for_create`]
 //! or [`Strategy::prepare_for_update`] → validation of the metadata → [`Strategy::validate`] or
 //! [`Strategy::validate_update`] → store. Hooks are pure: they read other objects through
 //! [`Context`].
@@ -10,7 +10,7 @@
 use std::borrow::Cow;
 
 use kontiki_api::field::Error;
-use kontiki_api::{GroupVersion, ObjectReader, UserInfo};
+use kontiki_api::{GroupVersion, KubernetesVersion, ObjectReader, UserInfo};
 use kontiki_json::{Map, Value};
 
 use crate::printers::{self, Column};
@@ -19,6 +19,8 @@ use crate::validation::name_to_check;
 
 /// The request that a hook runs for.
 pub struct Context<'a> {
+    /// The version of Kubernetes that is served, whose feature gates count.
+    pub version: KubernetesVersion,
     /// The namespace of the request; empty for cluster-scoped kinds.
     pub namespace: &'a str,
     /// The authenticated user.

@@ -29,6 +29,7 @@ static TEST_USER: Lazy<UserInfo> = Lazy::new(|| UserInfo {
 /// The context of a request in a cluster with these objects.
 pub(crate) fn cx_with_objects(objects: &FakeObjectReader) -> Context<'_> {
     Context {
+        version: kontiki_api::KubernetesVersion::newest(),
         namespace: "ns",
         user: &TEST_USER,
         subresource: "",

@@ -23,6 +23,10 @@ pub(crate) struct GoFact {
     pub(crate) is_required: bool,
     pub(crate) default: String,
     pub(crate) enum_values: String,
+    /// The feature gates that it needs and that some served version has off, between commas.
+    pub(crate) gates: String,
+    /// The minor number of the first version that has it, or empty if all served ones do.
+    pub(crate) since: String,
 }
 
 pub(crate) struct Facts {
@@ -62,6 +66,8 @@ impl Facts {
                 is_required: !r[4].is_empty(),
                 default: r[5].clone(),
                 enum_values: r[6].clone(),
+                gates: r[7].clone(),
+                since: r[8].clone(),
             };
             ((r[0].clone(), r[1].clone()), fact)
         });

@@ -3,13 +3,13 @@
 //!
 //! The index has `name, start, end` of each block. A block's first line is
 //! `type, map type, union, description`; a property's line is
-//! `name, type, flags, default, empty, values, map type, patch strategy, merge key,
-//! description`. A description is `start:length` in the text of descriptions. A type is `s`
+//! `since, name, type, flags, default, empty, values, map type, patch strategy, merge key,
+//! description, gates`; `gates` is `*` if only fields within it have some. A description is `start:length` in the text of descriptions. A type is `s`
 //! (string), `i` (int32), `l` (int64), `d` (double), `b` (boolean), `y` (bytes; `ya` if annotated
 //! as an atomic list), `?` (any), `o` (struct), `Rn` (definition n), `{}T` (map) or
 //! `[list type=keys]T`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use crate::definitions::SchemaFact;
@@ -26,6 +26,7 @@ pub(crate) struct SchemaTableFiles {
 struct SchemaTableWriter<'a> {
     definition_indices: BTreeMap<&'a str, usize>,
     facts: &'a Facts,
+    with_gated_fields: BTreeSet<&'a str>,
     descriptions: String,
     description_offsets: BTreeMap<String, usize>,
 }
@@ -40,6 +41,7 @@ pub(crate) fn write(all: &BTreeMap<String, SchemaFact>, facts: &Facts) -> Schema
     let mut w = SchemaTableWriter {
         definition_indices: numbers,
         facts,
+        with_gated_fields: with_gated_fields(all, facts),
         descriptions: String::new(),
         description_offsets: BTreeMap::new(),
     };
@@ -52,6 +54,34 @@ pub(crate) fn write(all: &BTreeMap<String, SchemaFact>, facts: &Facts) -> Schema
     }
     table.descriptions = w.descriptions;
     table
+}
+
+/// The definitions that have a field with a feature gate, at any depth.
+fn with_gated_fields<'a>(
+    all: &'a BTreeMap<String, SchemaFact>,
+    facts: &Facts,
+) -> BTreeSet<&'a str> {
+    let mut found = BTreeSet::new();
+    loop {
+        let count = found.len();
+        for (name, definition) in all {
+            let is_gated = |(property, schema): (&String, &SchemaFact)| {
+                !facts.go_field_facts(name, property).gates.is_empty()
+                    || found.contains(element_type(&schema.ty))
+            };
+            if definition.properties.iter().any(is_gated) {
+                found.insert(name.as_str());
+            }
+        }
+        if found.len() == count {
+            return found;
+        }
+    }
+}
+
+/// The type of the innermost items of lists and maps, or else the type itself.
+fn element_type(ty: &str) -> &str {
+    ty.rsplit(']').next().unwrap_or(ty)
 }
 
 impl SchemaTableWriter<'_> {
@@ -103,9 +133,14 @@ impl SchemaTableWriter<'_> {
             &list.patch_strategy,
             &list.merge_key,
         );
+        let since = &go.since;
+        let gates = match go.gates.as_str() {
+            "" if self.with_gated_fields.contains(element_type(&schema.ty)) => "*",
+            gates => gates,
+        };
         writeln!(
             out,
-            "{property_name}\t{ty}\t{flags}\t{default}\t{empty}\t{values}\t{map}\t{patch}\t{key}\t{description}"
+            "{since}\t{property_name}\t{ty}\t{flags}\t{default}\t{empty}\t{values}\t{map}\t{patch}\t{key}\t{description}\t{gates}"
         )
         .expect("writing to a string succeeds");
     }

@@ -5,12 +5,14 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
+use std::sync::OnceLock;
 
+use kontiki_api::{Feature, KubernetesVersion};
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
 
 use crate::schema::{
-    ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,
+    Gating, ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,
     SchemaText, SchemaType,
 };
 
@@ -18,31 +20,37 @@ static INDEX: &str = include_str!(concat!(env!("OUT_DIR"), "/index.tsv"));
 static SCHEMAS: &str = include_str!(concat!(env!("OUT_DIR"), "/schemas.tsv"));
 static DESCRIPTIONS: &str = include_str!(concat!(env!("OUT_DIR"), "/descriptions.txt"));
 
-static BUILTIN: Lazy<Schemas> = Lazy::new(|| Schemas {
-    definitions: INDEX
-        .lines()
-        .map(|line| {
+/// For each version of Kubernetes, the oldest first.
+static BUILTIN: Lazy<Vec<OnceLock<Schemas>>> =
+    Lazy::new(|| KubernetesVersion::all().map(|_| OnceLock::new()).collect());
+
+/// The schemas of all built-in kinds in one version of Kubernetes.
+#[derive(Debug)]
+pub struct Schemas {
+    definitions: Vec<SchemaDefinition>,
+}
+
+impl Schemas {
+    /// The schemas of the newest version, which has the fields of all others.
+    pub fn builtin() -> &'static Schemas {
+        Schemas::of(KubernetesVersion::newest())
+    }
+
+    /// The schemas without the fields of later versions. The first call parses the index; each
+    /// definition is parsed on first use.
+    pub fn of(version: KubernetesVersion) -> &'static Schemas {
+        let definition = |line: &'static str| {
             let mut f = line.split('\t');
             let (name, from, to) = (
                 next_column(&mut f),
                 number(next_column(&mut f)),
                 number(next_column(&mut f)),
             );
-            SchemaDefinition::new(name, &SCHEMAS[from..to], parse)
+            SchemaDefinition::new(name, &SCHEMAS[from..to], version, parse)
+        };
+        BUILTIN[version.index()].get_or_init(|| Schemas {
+            definitions: INDEX.lines().map(definition).collect(),
         })
-        .collect(),
-});
-
-/// The schemas of all built-in kinds.
-pub struct Schemas {
-    definitions: Vec<SchemaDefinition>,
-}
-
-impl Schemas {
-    /// The compiled-in schemas. The first call parses the index; each definition is parsed on first
-    /// use.
-    pub fn builtin() -> &'static Schemas {
-        &BUILTIN
     }
 
     /// Every definition, sorted by name.
@@ -121,13 +129,13 @@ fn json(text: &str) -> Option<Value> {
     )
 }
 
-fn parse(name: &'static str, text: &'static str) -> Schema {
+fn parse(name: &'static str, text: &'static str, version: KubernetesVersion) -> Schema {
     let mut lines = text.lines();
     let mut columns = lines
         .next()
         .expect("a definition has a first line")
         .split('\t');
-    let mut schema = parse_type(next_column(&mut columns));
+    let mut schema = parse_type(next_column(&mut columns), version);
     schema.map_type = map_type(next_column(&mut columns));
     // The discriminator and the mutually exclusive fields, if the type is a union.
     schema.union = Cow::Borrowed(next_column(&mut columns));
@@ -135,17 +143,22 @@ fn parse(name: &'static str, text: &'static str) -> Schema {
     schema.name = Cow::Borrowed(name);
     if schema.ty == SchemaType::JsonSchemaUnion {
         let props = name.split("JSONSchemaPropsOr").next().unwrap_or(name);
-        schema.additional_properties = BUILTIN
+        schema.additional_properties = Schemas::of(version)
             .definition(&format!("{props}JSONSchemaProps"))
             .map(SchemaRef::Named);
     }
-    schema.with_properties(lines.map(property).collect())
+    let properties = lines.filter_map(|line| property(line, version));
+    schema.with_properties(properties.collect())
 }
 
-fn property(line: &'static str) -> Property {
+/// `None` for a property of a later version.
+fn property(line: &'static str, version: KubernetesVersion) -> Option<Property> {
     let mut columns = line.split('\t');
+    if !version.has_row(next_column(&mut columns)) {
+        return None;
+    }
     let name = Cow::Borrowed(next_column(&mut columns));
-    let schema = schema_ref(next_column(&mut columns));
+    let schema = schema_ref(next_column(&mut columns), version);
     // The flags say when Go omits the property (`a`, `v`); `rN` is its position in the schema's
     // list `required`.
     let flags = next_column(&mut columns);
@@ -176,7 +189,13 @@ fn property(line: &'static str) -> Property {
     };
     let patch_merge_key = Cow::Borrowed(next_column(&mut columns));
     let description = description(next_column(&mut columns));
-    Property {
+    let gating = match next_column(&mut columns) {
+        "" => Gating::None,
+        "*" => Gating::Within,
+        gates if gates.split(',').all(|g| version.has(Feature::named(g))) => Gating::Within,
+        _ => Gating::Disabled,
+    };
+    Some(Property {
         name,
         schema,
         index_in_required_list: required,
@@ -187,8 +206,9 @@ fn property(line: &'static str) -> Property {
         map_type,
         patch_strategy,
         patch_merge_key,
+        gating,
         description,
-    }
+    })
 }
 
 fn map_type(text: &str) -> MapType {
@@ -199,20 +219,20 @@ fn map_type(text: &str) -> MapType {
     }
 }
 
-fn schema_ref(s: &'static str) -> SchemaRef {
+fn schema_ref(s: &'static str, version: KubernetesVersion) -> SchemaRef {
     match s.strip_prefix('R') {
         Some(n) if n.bytes().all(|b| b.is_ascii_digit()) => {
-            SchemaRef::Named(&BUILTIN.definitions[number(n)])
+            SchemaRef::Named(&Schemas::of(version).definitions[number(n)])
         }
-        _ => SchemaRef::from(parse_type(s)),
+        _ => SchemaRef::from(parse_type(s, version)),
     }
 }
 
-fn parse_type(s: &'static str) -> Schema {
+fn parse_type(s: &'static str, version: KubernetesVersion) -> Schema {
     if let Some(rest) = s.strip_prefix("{}") {
         return Schema {
             ty: SchemaType::Map,
-            additional_properties: Some(schema_ref(rest)),
+            additional_properties: Some(schema_ref(rest, version)),
             ..Schema::default()
         };
     }
@@ -236,7 +256,7 @@ fn parse_type(s: &'static str) -> Schema {
             .collect();
         return Schema {
             ty: SchemaType::Array,
-            items: Some(schema_ref(item)),
+            items: Some(schema_ref(item, version)),
             list_type,
             list_map_keys,
             ..Schema::default()

@@ -201,6 +201,7 @@ pub(crate) mod tests {
         let has = |s: &str| strategy.split(',').any(|x| x == s);
         let always = doc.get("x-always");
         Property {
+            gating: crate::schema::Gating::None,
             name: name.to_owned().into(),
             schema: schema(doc).into(),
             index_in_required_list: None,

@@ -19,6 +19,7 @@ pub mod check;
 mod cursor;
 pub mod decode;
 mod default;
+mod disabled_fields;
 pub mod json;
 pub mod managed;
 pub mod openapi;
@@ -34,8 +35,9 @@ pub use builtin::{Schemas, definition_name};
 pub use check::{Checked, DecodeError, Strictness, check};
 pub use decode::{DecodedObject, ExpectedKind, body_summary, decode, decode_value};
 pub use default::default;
+pub use disabled_fields::drop_disabled_fields;
 pub use scalar::{BytesError, decode_bytes};
 pub use schema::{
-    ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,
+    Gating, ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,
     SchemaType,
 };

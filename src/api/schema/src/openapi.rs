@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kontiki_api::Resource;
+use kontiki_api::{KubernetesVersion, Resource};
 use kontiki_json::{Value, json};
 
 mod aggregated;
@@ -55,8 +55,8 @@ pub struct ServedApi<'a> {
     pub custom_definitions: &'a BTreeMap<String, Value>,
     /// Whether a deletion returns the object, and not a `Status`.
     pub deletion_returns_object: fn(&Resource) -> bool,
-    /// The version of the server, as in `v1.36.2`.
-    pub version: &'a str,
+    /// The version that is served.
+    pub version: KubernetesVersion,
 }
 
 impl ServedApi<'_> {
@@ -119,7 +119,7 @@ impl ServedApi<'_> {
 
 /// The title and version of every document.
 fn info(api: &ServedApi<'_>) -> Value {
-    json!({"title": "Kubernetes", "version": api.version})
+    json!({"title": "Kubernetes", "version": api.version.as_str()})
 }
 
 /// The security scheme.

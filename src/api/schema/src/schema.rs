@@ -6,6 +6,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use kontiki_api::KubernetesVersion;
 use kontiki_json::Value;
 
 /// Static text, or owned text of a custom resource.
@@ -100,6 +101,18 @@ pub enum Omit {
     Never,
 }
 
+/// What feature gates do to a property.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Gating {
+    /// Nothing.
+    #[default]
+    None,
+    /// Its gate is off.
+    Disabled,
+    /// Fields within it may be disabled.
+    Within,
+}
+
 /// An inline schema or a reference to a definition. Dereferences to the schema.
 #[derive(Clone, Debug)]
 pub enum SchemaRef {
@@ -126,12 +139,16 @@ impl From<Schema> for SchemaRef {
     }
 }
 
+/// Takes the name and the text of a definition.
+type ParseDefinition = fn(&'static str, &'static str, KubernetesVersion) -> Schema;
+
 /// A named schema of the built-in table, which is parsed when it is first used.
 pub struct SchemaDefinition {
     /// Its name in the OpenAPI documents of Kubernetes, as in `io.k8s.api.core.v1.Pod`.
     pub name: &'static str,
     text: &'static str,
-    parse: fn(&'static str, &'static str) -> Schema,
+    version: KubernetesVersion,
+    parse: ParseDefinition,
     schema: OnceLock<Schema>,
 }
 
@@ -139,11 +156,13 @@ impl SchemaDefinition {
     pub(crate) fn new(
         name: &'static str,
         text: &'static str,
-        parse: fn(&'static str, &'static str) -> Schema,
+        version: KubernetesVersion,
+        parse: ParseDefinition,
     ) -> SchemaDefinition {
         SchemaDefinition {
             name,
             text,
+            version,
             parse,
             schema: OnceLock::new(),
         }
@@ -152,7 +171,7 @@ impl SchemaDefinition {
     /// The schema.
     pub fn schema(&self) -> &Schema {
         self.schema
-            .get_or_init(|| (self.parse)(self.name, self.text))
+            .get_or_init(|| (self.parse)(self.name, self.text, self.version))
     }
 }
 
@@ -176,6 +195,8 @@ pub struct Schema {
     pub never_omitted_indices: Vec<u16>,
     /// Indices of the properties whose default has to be set.
     pub defaulted_indices: Vec<u16>,
+    /// Indices of the properties that feature gates affect.
+    pub gated_indices: Vec<u16>,
     /// The schema of the values of a map, of additional properties of a struct, or of the object of
     /// a `JsonSchemaUnion`.
     pub additional_properties: Option<SchemaRef>,
@@ -211,9 +232,14 @@ impl Schema {
         Schema {
             never_omitted_indices: indices_where(|p| p.omit == Omit::Never),
             defaulted_indices: indices_where(Property::sets_default),
+            gated_indices: indices_where(|p| p.gating != Gating::None),
             properties,
             ..self
         }
+    }
+
+    pub(crate) fn gated_properties(&self) -> impl Iterator<Item = &Property> {
+        (self.gated_indices.iter()).map(|at| &self.properties[usize::from(*at)])
     }
 
     /// The property of this name.
@@ -257,6 +283,8 @@ pub struct Property {
     pub patch_strategy: PatchStrategy,
     /// The merge key of strategic merge patches, or empty.
     pub patch_merge_key: SchemaText,
+    /// What feature gates do to it.
+    pub gating: Gating,
     /// The description.
     pub description: SchemaText,
 }

@@ -181,6 +181,8 @@ pub(crate) trait NamespaceReader: Sync {
 
 /// The cluster state that plugins may read, and the effects that they add to the write.
 pub(crate) struct AdmissionContext<'a> {
+    /// The version of Kubernetes that is served, whose feature gates count.
+    pub(crate) version: kontiki_api::KubernetesVersion,
     /// The other objects, as this server's cache has them.
     pub(crate) objects: &'a dyn ObjectReader,
     pub(crate) namespaces: &'a dyn NamespaceReader,

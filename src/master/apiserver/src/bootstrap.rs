@@ -63,7 +63,7 @@ pub(crate) async fn run(
     // The error can be dropped: the periodic calls of `ensure_essential_objects` get the same one,
     // and report it.
     drop(ensure_essential_objects(engine, config, port).await?);
-    let policy = bootstrap_policy::objects().into_iter();
+    let policy = bootstrap_policy::objects(engine.kinds().version()).into_iter();
     let mut objects: Vec<BootstrapObject> = policy
         .map(|o| BootstrapObject {
             group: RBAC,

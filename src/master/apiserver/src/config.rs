@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ipnet::IpNet;
-use kontiki_api::ApiError;
+use kontiki_api::{ApiError, ServedVersion};
 use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 use kontiki_auth::serviceaccount::TokenIssuer;
 use kontiki_base::DualStack;
@@ -86,6 +86,8 @@ pub struct ApiServerConfig {
     pub explain: Option<Explain>,
     /// The audit log; `None` logs no requests.
     pub audit: Option<AuditConfig>,
+    /// The version of Kubernetes to serve. It can change while the server runs.
+    pub served_version: ServedVersion,
     /// What `/version` reports about the program.
     pub build: BuildInfo,
 }

@@ -262,7 +262,7 @@ impl Dispatcher {
             ..path.clone()
         });
         let path = pods_path.as_ref().unwrap_or(path);
-        let kind = self.find_kind(path)?;
+        let kind = self.find_kind(&request)?;
         if path.is_streaming_subresource() {
             self.admit_connection(&kind, &request, &mut response.warnings)
                 .await?;
@@ -330,9 +330,13 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn find_kind(&self, path: &ResourcePath) -> Result<Arc<Kind>, DispatchError> {
-        let kinds = self.engine.kinds();
-        let Some(kind) = kinds.get(&path.group, &path.version, &path.resource) else {
+    fn find_kind(&self, request: &ResourceRequest<'_>) -> Result<Arc<Kind>, DispatchError> {
+        let (kinds, path) = (self.engine.kinds(), request.path);
+        // Controllers read and clean up all kinds, whichever version is served.
+        let sees_all = matches!(request.body, ApiRequestBody::Full(_))
+            && matches!(*request.method, Method::GET | Method::DELETE);
+        let kind = kinds.get(&path.group, &path.version, &path.resource);
+        let Some(kind) = kind.filter(|kind| sees_all || kind.is_published()) else {
             return Err(if kinds.has_built_in_group(&path.group) {
                 resource_not_found().into()
             } else {

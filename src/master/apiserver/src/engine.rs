@@ -17,10 +17,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::admission::webhook::WebhookConfigurations;
-use crate::admission::{
-    AdmissionChain, AdmissionConfiguration, AdmissionOperation, AdmissionPolicies, AdmissionRequest,
-};
+use crate::admission::{AdmissionChain, AdmissionOperation, AdmissionPolicies, AdmissionRequest};
 use crate::audit::RequestAudit;
+use crate::config::ApiServerConfig;
 use crate::egress::webhook_client::WebhookClient;
 use crate::engine::options::WriteOptions;
 use crate::kinds::conversion::Converter;
@@ -296,15 +295,13 @@ impl Engine {
         store: Arc<dyn Store>,
         clock: Arc<dyn Clock>,
         metrics: ServerMetrics,
-        node_ports: (u16, u16),
-        has_node_authorizer: bool,
-        admission: AdmissionConfiguration,
+        config: &ApiServerConfig,
         webhook_client: WebhookClient,
     ) -> Engine {
         let rbac = Arc::new(RbacAuthorizer::default());
         let webhooks = Arc::new(WebhookConfigurations::default());
         let policies = Arc::new(AdmissionPolicies::default());
-        let kinds = ServedKinds::new(&rbac, &webhooks, &policies);
+        let kinds = ServedKinds::new(config.served_version.clone(), &rbac, &webhooks, &policies);
         let cache = |group, plural| kinds.built_in_kind(group, plural).cache.clone();
         let converter = Converter::new(
             webhook_client.clone(),
@@ -316,15 +313,20 @@ impl Engine {
             store,
             kinds,
             converter: Arc::new(converter),
-            authorizer: match has_node_authorizer {
+            authorizer: match config.has_node_authorizer {
                 true => Authorizer::new(rbac),
                 false => Authorizer::without_node_authorizer(rbac),
             },
-            admission: AdmissionChain::new(admission, &webhooks, &policies, webhook_client),
+            admission: AdmissionChain::new(
+                config.admission.clone(),
+                &webhooks,
+                &policies,
+                webhook_client,
+            ),
             webhooks,
             clock,
             metrics,
-            node_ports,
+            node_ports: config.node_ports,
             service_lock: tokio::sync::Mutex::default(),
             decoded_namespaces: namespaces::DecodedNamespaces::default(),
             progress_requests: tokio::sync::watch::Sender::new(0),
@@ -444,6 +446,7 @@ impl Engine {
         now: &'a str,
     ) -> Context<'a> {
         Context {
+            version: self.kinds.version(),
             namespace,
             user: call.user,
             subresource,

@@ -213,6 +213,10 @@ fn selectors(label_selector: String, field_selector: String) -> Vec<(&'static st
 
 #[async_trait]
 impl Api for InProcessApi {
+    fn kubernetes_version(&self) -> kontiki_api::KubernetesVersion {
+        self.dispatcher.engine.kinds().version()
+    }
+
     async fn tail_log(
         &self,
         (namespace, pod): (&str, &str),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_api::KubernetesVersion;
 use kontiki_auth::authenticator::jwt::{AuthenticationConfiguration, JwtAuthenticator};
 use kontiki_auth::authenticator::{
     AnonymousAccess, BootstrapTokenAuthenticator, ClientCertificateVerifier, RequestAuthenticator,
@@ -50,6 +51,8 @@ const BOOTSTRAP_DELAY_INITIAL: Duration = Duration::from_millis(20);
 const BOOTSTRAP_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often deleted bootstrap objects are recreated.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a master whose upgrade is not finalized looks for a new version to bootstrap.
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why the server cannot be started.
 #[derive(Debug, thiserror::Error)]
@@ -196,9 +199,7 @@ impl ApiServer {
             store.clone(),
             clock.clone(),
             server_metrics.clone(),
-            config.node_ports,
-            config.has_node_authorizer,
-            config.admission.clone(),
+            &config,
             webhook_client,
         );
         let engine = Arc::new(engine);
@@ -349,21 +350,8 @@ impl ApiServer {
         );
         let (task_health, token) = (health.clone(), tasks.token().clone());
         tasks.spawn_transient("apiserver bootstrap", async move {
-            let engine = &router.dispatcher.engine;
-            let mut backoff = Backoff::new(BOOTSTRAP_DELAY_INITIAL, BOOTSTRAP_DELAY_MAX);
-            while let Err(e) = bootstrap::run(engine, &router.discovery(), &config, port).await {
-                tracing::warn!(error = %e, "the bootstrap objects cannot be created yet");
-                tokio::select! {
-                    () = token.cancelled() => return,
-                    () = tokio::time::sleep(backoff.next_delay()) => {}
-                }
-            }
-            task_health.set_ready();
-            tracing::info!("the API is ready");
-            tokio::select! {
-                () = token.cancelled() => {}
-                () = recreate_bootstrap_objects_periodically(engine, &config, port) => {}
-            }
+            let maintained = maintain_bootstrap_objects(&router, &config, port, &task_health);
+            token.run_until_cancelled(maintained).await;
         });
         crd_controllers::start(&in_process, &dispatcher, tasks);
         Ok(RunningApiServer {
@@ -392,6 +380,38 @@ fn feed_caches(
         }
     });
     Ok(registration)
+}
+
+/// Creates the bootstrap objects, and again for each version of Kubernetes that is served.
+async fn maintain_bootstrap_objects(
+    router: &Router,
+    config: &ApiServerConfig,
+    port: u16,
+    health: &Health,
+) {
+    let engine = &router.dispatcher.engine;
+    loop {
+        let version = engine.kinds().version();
+        let mut backoff = Backoff::new(BOOTSTRAP_DELAY_INITIAL, BOOTSTRAP_DELAY_MAX);
+        while let Err(e) = bootstrap::run(engine, &router.discovery(), config, port).await {
+            tracing::warn!(error = %e, "the bootstrap objects cannot be created yet");
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        health.set_ready();
+        tracing::info!(kubernetes = %version, "the API is ready");
+        let is_superseded = async {
+            if version == KubernetesVersion::newest() {
+                return std::future::pending().await;
+            }
+            while engine.kinds().version() == version {
+                tokio::time::sleep(VERSION_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = is_superseded => {}
+            () = recreate_bootstrap_objects_periodically(engine, config, port) => {}
+        }
+    }
 }
 
 /// Periodically recreates deleted bootstrap objects. A failure to create the Service `kubernetes`

@@ -40,6 +40,7 @@ mod resource_metrics;
 mod rules;
 // Sequences of requests with the answers of kube-apiserver.
 mod sequences;
+mod served_versions;
 mod stored_errors;
 mod streams;
 mod tokens;
@@ -144,6 +145,7 @@ async fn start_configured(
         front_proxy_ca.issue(&CertificateProfile::client(FRONT_PROXY_COMMON_NAME, ""));
     let front_proxy = front_proxy.expect("a certificate");
     let mut config = ApiServerConfig {
+        served_version: kontiki_api::ServedVersion::default(),
         dashboard: None,
         explain: None,
         listen: vec!["127.0.0.1:0".parse().expect("an address")],

@@ -1,7 +1,7 @@
 //! The served Kubernetes version and the build information, for `/version` and the metric
 //! `kubernetes_build_info`. No I/O.
 
-use kontiki_api::{KUBERNETES_VERSION, kubernetes_minor};
+use kontiki_api::KubernetesVersion;
 use kontiki_base::{Architecture, Metrics};
 use kontiki_json::{Value, json};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,11 +10,6 @@ use prometheus_client::metrics::gauge::Gauge;
 
 const COMPILER: &str = "rustc";
 const MAJOR: &str = "1";
-
-/// Whether a minor version of Kubernetes is newer than the one that is served.
-pub(crate) fn is_newer_than_served(minor: u32) -> bool {
-    minor > kubernetes_minor()
-}
 
 /// The sources that the program was built from.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,8 +36,9 @@ struct BuildLabels {
     platform: String,
 }
 
-/// Registers the metric `kubernetes_build_info`.
+/// Registers the metric `kubernetes_build_info`, which describes the binary.
 pub fn register_build_info(metrics: &Metrics, build: BuildInfo) {
+    let version = KubernetesVersion::newest();
     let info: Family<BuildLabels, Gauge> = metrics.register(
         "kubernetes_build_info",
         "Always 1, with the version as labels",
@@ -50,8 +46,8 @@ pub fn register_build_info(metrics: &Metrics, build: BuildInfo) {
     );
     let labels = BuildLabels {
         major: MAJOR,
-        minor: kubernetes_minor(),
-        git_version: git_version(),
+        minor: version.minor(),
+        git_version: git_version(version),
         git_commit: build.commit,
         git_tree_state: build.tree_state,
         build_date: build.date,
@@ -63,15 +59,15 @@ pub fn register_build_info(metrics: &Metrics, build: BuildInfo) {
 }
 
 /// The response of `/version`, which `kubectl version` shows.
-pub(crate) fn info(build: BuildInfo) -> Value {
+pub(crate) fn info(build: BuildInfo, version: KubernetesVersion) -> Value {
     json!({
         "major": MAJOR,
-        "minor": kubernetes_minor().to_string(),
+        "minor": version.minor().to_string(),
         "emulationMajor": "1",
-        "emulationMinor": kubernetes_minor().to_string(),
+        "emulationMinor": version.minor().to_string(),
         "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": (kubernetes_minor() - 1).to_string(),
-        "gitVersion": git_version(),
+        "minCompatibilityMinor": (version.minor() - 1).to_string(),
+        "gitVersion": git_version(version),
         "gitCommit": build.commit,
         "gitTreeState": build.tree_state,
         "buildDate": build.date,
@@ -85,7 +81,7 @@ fn platform() -> String {
     format!("{}/{}", std::env::consts::OS, Architecture::CURRENT)
 }
 
-/// The Kubernetes version with Kontiki's version appended, as in `v1.36.2+kontiki0.1.0`.
-pub(crate) fn git_version() -> String {
-    format!("{KUBERNETES_VERSION}+kontiki{}", env!("CARGO_PKG_VERSION"))
+/// The Kubernetes version with Kontiki's version appended, as in `v1.37.4+kontiki0.2.0`.
+pub(crate) fn git_version(version: KubernetesVersion) -> String {
+    format!("{version}+kontiki{}", env!("CARGO_PKG_VERSION"))
 }

@@ -4,7 +4,12 @@
 //! release writes a new format, or serves a new field, only once the cluster version has reached
 //! it. Until then the earlier release reads all that the new one writes.
 
-use kontiki_raft::Store;
+use std::sync::Arc;
+
+use kontiki_api::{KubernetesVersion, ServedVersion};
+use kontiki_raft::{
+    Observer, ObserverRegistration, Range, Revision, StatePart, Store, StoreChange, StoreError,
+};
 use semver::Version;
 
 /// The key. Its value is the version as text, in every release.
@@ -13,7 +18,50 @@ pub const KEY: &str = "/cluster/version";
 /// The version in this master's applied state; `None` in a cluster that has none yet.
 pub fn read(store: &dyn Store) -> Option<Version> {
     let stored = store.get(KEY.as_bytes(), None).ok()??;
-    std::str::from_utf8(&stored.value).ok()?.parse().ok()
+    parse(&stored.value)
+}
+
+fn parse(value: &[u8]) -> Option<Version> {
+    std::str::from_utf8(value).ok()?.parse().ok()
+}
+
+/// The version of Kubernetes that belongs to the cluster version, or in a cluster that has none yet
+/// to this `release`. It follows the applied state until the registration is dropped, so a master
+/// never has an object of a later version than it serves.
+///
+/// # Errors
+/// The store cannot be read.
+pub fn follow(
+    store: &dyn Store,
+    release: &Version,
+) -> Result<(ServedVersion, ObserverRegistration), StoreError> {
+    let served = ServedVersion::new(KubernetesVersion::of_release(release));
+    let follower = Arc::new(Follower(served.clone()));
+    Ok((served, store.observe(Range::prefix(KEY), follower)?))
+}
+
+struct Follower(ServedVersion);
+
+impl Observer for Follower {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, _: Revision) {
+        for stored in parts.into_iter().flatten() {
+            self.apply(&stored.key, &stored.value);
+        }
+    }
+
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
+        for change in changes {
+            self.apply(&change.key, change.value.as_deref().unwrap_or_default());
+        }
+    }
+}
+
+impl Follower {
+    fn apply(&self, key: &[u8], value: &[u8]) {
+        if let Some(cluster) = parse(value).filter(|_| key == KEY.as_bytes()) {
+            self.0.set(KubernetesVersion::of_release(&cluster));
+        }
+    }
 }
 
 /// A program is older than the cluster version.

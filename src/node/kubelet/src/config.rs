@@ -144,7 +144,7 @@ impl KubeletConfig {
             tls,
             version: format!(
                 "{}+kontiki{}",
-                kontiki_api::KUBERNETES_VERSION,
+                kontiki_api::KubernetesVersion::newest(),
                 env!("CARGO_PKG_VERSION")
             ),
             log_bytes_max: 10 << 20,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
-use kontiki_api::KUBERNETES_VERSION;
+use kontiki_api::KubernetesVersion;
 use kontiki_base::Architecture;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_config::machine::MachineRole;
@@ -300,7 +300,8 @@ impl NodeStart<'_> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         if kontiki_containerd::config::find_program("kubectl", &path).is_none() {
             let url = format!(
-                "https://dl.k8s.io/release/{KUBERNETES_VERSION}/bin/linux/{}/kubectl",
+                "https://dl.k8s.io/release/{}/bin/linux/{}/kubectl",
+                KubernetesVersion::newest(),
                 Architecture::CURRENT
             );
             writeln!(

@@ -150,6 +150,7 @@ impl FlagReader {
         let service_cidr = self.arguments.take("service-cluster-ip-range")?;
         let node_ports = self.node_ports()?;
         Ok(ApiServerConfig {
+            served_version: kontiki_api::ServedVersion::default(),
             listen: vec![SocketAddr::new(address, port)],
             advertise_address: self.arguments.take("advertise-address")?.unwrap_or(address),
             serving_certificate: ReloadableCertificate::new(serving)

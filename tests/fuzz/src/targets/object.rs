@@ -101,6 +101,7 @@ pub(super) fn assert_idempotent(object: &mut Value, step: &str, apply: impl Fn(&
 
 fn with_context<T>(subresource: &str, write: impl FnOnce(&Context<'_>) -> T) -> T {
     write(&Context {
+        version: kontiki_api::KubernetesVersion::newest(),
         namespace: "default",
         user: &UserInfo::api_server(),
         subresource,

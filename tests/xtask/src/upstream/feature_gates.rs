@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 pub(super) const PAGE: &str = "docs/reference/feature-gates.md";
 const LIST: &str = "test/compatibility_lifecycle/reference/versioned_feature_list.yaml";
@@ -13,24 +13,42 @@ const LIST: &str = "test/compatibility_lifecycle/reference/versioned_feature_lis
 const TABLE_START: &str = "|---|---|---|---|\n";
 
 /// The page as it is, and as it should be.
-pub(super) fn updated_page(tree: &Path) -> Result<(String, String)> {
+pub(super) fn updated_page(tree: &Path, minor: u32) -> Result<(String, String)> {
     let list = std::fs::read_to_string(tree.join(LIST)).context(LIST)?;
+    let has_version = |minor| list.contains(&format!("version: \"1.{minor}\""));
+    ensure!(
+        has_version(minor) && !has_version(minor + 1),
+        "this is no tree of Kubernetes 1.{minor}, with which src/api/api/releases.tsv ends"
+    );
     let old = std::fs::read_to_string(PAGE).context(PAGE)?;
     let new = update(&old, &list)?;
     Ok((old, new))
 }
 
+/// The gates of a page, and whether each is on: by default, or in Kontiki.
+pub(super) fn of_page(page: &str) -> Vec<(String, bool)> {
+    let (_, table) = page.split_once(TABLE_START).unwrap_or_default();
+    let gates =
+        rows(table).map(|[name, default, here]| (name.into(), [default, here].contains(&"on")));
+    gates.collect()
+}
+
+/// The name, the default and the last column of each row.
+fn rows(table: &str) -> impl Iterator<Item = [&str; 3]> {
+    table.lines().filter_map(
+        |row| match Vec::from_iter(row.split('|').map(str::trim))[..] {
+            [_, name, _, default, here, _] => Some([name, default, here]),
+            _ => None,
+        },
+    )
+}
+
 fn update(page: &str, list: &str) -> Result<String> {
-    let (head, rows) = page
+    let (head, table) = page
         .split_once(TABLE_START)
         .context("the page has no table")?;
-    let known: HashMap<_, _> = (rows.lines())
-        .filter_map(
-            |row| match Vec::from_iter(row.split('|').map(str::trim))[..] {
-                [_, name, _, default, here, _] => Some(((name, default), here)),
-                _ => None,
-            },
-        )
+    let known: HashMap<_, _> = rows(table)
+        .map(|[name, default, here]| ((name, default), here))
         .collect();
     let mut new = format!("{head}{TABLE_START}");
     for gate in list.split("\n- name: ").skip(1) {

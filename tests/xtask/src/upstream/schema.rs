@@ -1,6 +1,8 @@
 //! The tables of `kontiki-schema` that follow from Go types and markers. The rules are those of
 //! Go's `encoding/json`, and of upstream's generator of OpenAPI definitions.
 
+use std::collections::HashSet;
+
 use anyhow::{Context, Result};
 
 use super::go::{Body, Markers, StructField, Type};
@@ -21,6 +23,30 @@ const SELF_ENCODING: [(&str, &str); 11] = [
     ("JSONSchemaPropsOrStringArray", "null"),
 ];
 
+/// The feature gates of fields whose markers are missing, or name no gate.
+const CORRECTED_GATES: [(&str, &str); 7] = [
+    (
+        "authentication.v1.TokenRequestSpec\tattestations",
+        "APIServerWebhookAuthenticationToken",
+    ),
+    (
+        "autoscaling.v2.HorizontalPodAutoscalerCondition\tobservedGeneration",
+        "HPAGeneration",
+    ),
+    ("core.v1.Lifecycle\tstopSignal", "ContainerStopSignals"),
+    (
+        "core.v1.VolumeMountStatus\tvolumeStatus",
+        "ImageVolumeWithDigest",
+    ),
+    (
+        "core.v1.VolumeProjection\tpodCertificate",
+        "PodCertificateRequest",
+    ),
+    // Without its namespace, the reference would name another object. The strategy drops all of it.
+    ("core.v1.TypedObjectReference\tnamespace", ""),
+    ("storage.v1.CSINode\tstatus", "CSIVolumeHealth"),
+];
+
 /// The rows of the tables.
 #[derive(Default)]
 pub(super) struct SchemaFacts {
@@ -34,7 +60,8 @@ fn definition_prefix(package: &str) -> String {
     package.replacen("k8s.io", "io.k8s", 1).replace('/', ".")
 }
 
-pub(super) fn tables(source: &Source) -> Result<SchemaFacts> {
+/// A field is listed with those of its feature gates that are among `gates`.
+pub(super) fn tables(source: &Source, gates: &HashSet<&str>) -> Result<SchemaFacts> {
     let mut facts = SchemaFacts::default();
     for (path, package) in source.packages.iter().filter(|p| source.is_served(p.0)) {
         for (name, declaration) in &package.types {
@@ -47,10 +74,12 @@ pub(super) fn tables(source: &Source) -> Result<SchemaFacts> {
             let fields = json_fields(source, path, name)?;
             for (package, field) in &fields {
                 let key = format!("{definition}\t{}", field.json_name());
-                let row = describe(source, package, field);
+                let row = describe(source, package, field).context(key.clone())?;
+                let mut needed = gates_of(&key, field);
+                needed.retain(|gate| gates.contains(gate));
                 facts
                     .fields
-                    .push(format!("{key}\t{}", row.context(key.clone())?));
+                    .push(format!("{key}\t{row}\t{}", needed.join(",")));
                 let list = merge_behaviour(field);
                 facts.lists.extend(list.map(|row| format!("{key}\t{row}")));
             }
@@ -140,6 +169,14 @@ fn describe(source: &Source, package: &str, field: &StructField) -> Result<Strin
     let required = if is_required { "yes" } else { "" };
     let values = enum_values(source, &field.ty).join("|");
     Ok(format!("{omit}\t{empty}\t{required}\t{default}\t{values}"))
+}
+
+/// The feature gates that a field needs. `key` has its definition and its name.
+fn gates_of<'a>(key: &str, field: &'a StructField) -> Vec<&'a str> {
+    match CORRECTED_GATES.iter().find(|(k, _)| key.ends_with(k)) {
+        Some((_, gate)) => vec![gate],
+        None => Vec::from_iter(field.markers.all("featureGate").flat_map(|m| m.split(','))),
+    }
 }
 
 /// The markers of a field's type.

@@ -4,7 +4,9 @@
 use std::borrow::Cow;
 
 use kontiki_json::Value;
-use kontiki_schema::{MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, SchemaType};
+use kontiki_schema::{
+    Gating, MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, SchemaType,
+};
 
 use super::formats::SchemaFormat;
 use super::json_type::JsonType;
@@ -44,6 +46,7 @@ fn with_metadata(schema: Schema) -> Schema {
 /// empty field of a built-in kind.
 fn property(name: &str, schema: SchemaRef) -> Property {
     Property {
+        gating: Gating::None,
         name: Cow::Owned(name.to_owned()),
         schema,
         index_in_required_list: None,

@@ -10,7 +10,7 @@ use kontiki_model::FakeObjectReader;
 
 /// The default roles and bindings, as (plural, object).
 fn default_policy() -> Vec<(&'static str, Value)> {
-    let objects = bootstrap_policy::objects().into_iter();
+    let objects = bootstrap_policy::objects(kontiki_api::KubernetesVersion::newest()).into_iter();
     let with_namespace = objects.map(|mut o| {
         o.object["metadata"]["namespace"] = o.namespace.into();
         (o.plural, o.object)

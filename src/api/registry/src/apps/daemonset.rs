@@ -66,7 +66,7 @@ impl Strategy for DaemonSet {
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         let status = json!({"currentNumberScheduled": 0, "desiredNumberScheduled": 0,
             "numberMisscheduled": 0, "numberReady": 0});
-        workload::prepare_workload_for_create(object, status);
+        object["status"] = status;
         set_template_generation(object, template_generation(object).max(1));
     }
 
@@ -86,7 +86,6 @@ impl Strategy for DaemonSet {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        workload::prepare_workload_for_update(new, old);
         let changes = i64::from(has_template_changed(new, old));
         set_template_generation(new, template_generation(old).saturating_add(changes));
     }

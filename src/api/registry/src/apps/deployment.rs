@@ -58,7 +58,7 @@ impl Strategy for Deployment {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        workload::prepare_workload_for_create(object, json!({}));
+        object["status"] = json!({});
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -78,10 +78,6 @@ impl Strategy for Deployment {
             errors.invalid(deadline, "must be greater than minReadySeconds");
         }
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -29,7 +29,7 @@ impl Strategy for ReplicaSet {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        workload::prepare_workload_for_create(object, json!({"replicas": 0}));
+        object["status"] = json!({"replicas": 0});
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -41,10 +41,6 @@ impl Strategy for ReplicaSet {
         );
         workload::validate_replica_set_pods(&mut errors, spec.selector(), spec.template());
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -73,10 +73,7 @@ impl Strategy for StatefulSet {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        workload::prepare_workload_for_create(
-            object,
-            json!({"replicas": 0, "availableReplicas": 0}),
-        );
+        object["status"] = json!({"replicas": 0, "availableReplicas": 0});
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -88,10 +85,6 @@ impl Strategy for StatefulSet {
         // The name becomes the subdomain of the pods.
         errors.check_text_unless_empty(spec.service_name(), dns1123_label_errors);
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -3,11 +3,10 @@
 use jiff::Timestamp;
 use kontiki_api::cron::Schedule;
 use kontiki_json::{Value, json};
+use kontiki_model::Report;
 use kontiki_model::batch_v1::{self, ConcurrencyPolicy};
-use kontiki_model::{Field, Report};
 
 use super::job;
-use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::printers::cells::{selector_cell, workload_cells};
 use crate::printers::format_time_since;
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -47,10 +46,6 @@ impl Strategy for CronJob {
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         let mut cronjob = batch_v1::CronJob::of_mut(object);
         cronjob.status().set_json(json!({}));
-        drop_disabled_fields(
-            cronjob.spec().job_template().spec().template().spec(),
-            Field::unset(),
-        );
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -82,13 +77,6 @@ impl Strategy for CronJob {
             );
         }
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        let mut new = batch_v1::CronJob::of_mut(new);
-        let old = batch_v1::CronJob::of(old);
-        let old = old.spec().job_template().spec().template().spec();
-        drop_disabled_fields(new.spec().job_template().spec().template().spec(), old);
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {

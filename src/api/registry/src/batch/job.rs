@@ -18,8 +18,8 @@ use crate::pod_spec::warnings::{is_same_generation, template_and_name_warnings};
 use crate::printers::cells::{selector_cell, workload_cells};
 use crate::printers::human_duration;
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy};
+use crate::validation::Errors;
 use crate::validation::warnings::Warn;
-use crate::validation::{Errors, workload};
 
 pub(crate) use validation::validate_spec;
 
@@ -60,7 +60,7 @@ impl Strategy for Job {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        workload::prepare_workload_for_create(object, json!({}));
+        object["status"] = json!({});
         if !batch_v1::Job::of(object).spec().manual_selector().get() {
             let job = batch_v1::Job::of(object);
             let labels = [job.metadata(), job.spec().template().metadata()]
@@ -78,10 +78,6 @@ impl Strategy for Job {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         validation::validate(batch_v1::Job::of(object))
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -29,17 +29,6 @@ impl Strategy for Lease {
         errors
     }
 
-    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        // The feature gate `CoordinatedLeaderElection` is off.
-        let mut lease = coordination_v1::Lease::of_mut(object);
-        lease.spec().strategy().remove();
-        lease.spec().preferred_holder().remove();
-    }
-
-    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, _old: &Value) {
-        self.prepare_for_create(cx, new);
-    }
-
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         vec![
             coordination_v1::Lease::of(object)

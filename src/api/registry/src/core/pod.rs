@@ -13,7 +13,6 @@ use kontiki_model::core_v1::{
 };
 use kontiki_model::{Enum, Field, FieldMut, Quantity, Report};
 
-use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::resources::CPU_AND_MEMORY;
 use crate::pod_spec::spec::validate_pod;
 use crate::pod_spec::warnings::{app_armor_warnings, pod_warnings};
@@ -62,7 +61,7 @@ impl Strategy for Pod {
                 "lastProbeTime": null, "lastTransitionTime": cx.now,
             }));
         }
-        prepare_spec(pod.spec(), Field::unset());
+        prepare_spec(pod.spec());
         label_keys::add_to_selectors(&mut pod);
         if !pod.read().spec().os().name().is(OSName::Windows) {
             cx.warnings.warn(app_armor_warnings(pod.read().cast()));
@@ -86,10 +85,9 @@ impl Strategy for Pod {
         errors
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
+    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
         let mut new = core_v1::Pod::of_mut(new);
-        let old = core_v1::Pod::of(old);
-        prepare_spec(new.spec(), old.spec());
+        prepare_spec(new.spec());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -198,11 +196,10 @@ fn sync_pod_ips(mut status: FieldMut<'_, PodStatus>) {
     }
 }
 
-fn prepare_spec(mut spec: FieldMut<'_, PodSpec>, old: Field<'_, PodSpec>) {
+fn prepare_spec(mut spec: FieldMut<'_, PodSpec>) {
     if spec.read().termination_grace_period_seconds().get() < 0 {
         spec.termination_grace_period_seconds().set(1);
     }
-    drop_disabled_fields(spec, old);
 }
 
 /// The QoS class, which follows from requests and limits.

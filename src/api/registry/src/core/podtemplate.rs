@@ -2,10 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_json::Value;
-use kontiki_model::{Field, core_v1};
+use kontiki_model::core_v1;
 
 use crate::pod_spec::defaults::default_pod_template;
-use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_warnings;
 use crate::printers::cells::{labels_cell, workload_cells};
@@ -27,22 +26,10 @@ impl Strategy for PodTemplate {
         default_pod_template(core_v1::PodTemplate::of_mut(object).template());
     }
 
-    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        drop_disabled_fields(
-            core_v1::PodTemplate::of_mut(object).template().spec(),
-            Field::unset(),
-        );
-    }
-
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         validate_pod_template(&mut errors, core_v1::PodTemplate::of(object).template());
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        let old = core_v1::PodTemplate::of(old).template().spec();
-        drop_disabled_fields(core_v1::PodTemplate::of_mut(new).template().spec(), old);
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {

@@ -46,7 +46,7 @@ impl Strategy for ReplicationController {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        workload::prepare_workload_for_create(object, json!({"replicas": 0}));
+        object["status"] = json!({"replicas": 0});
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -74,10 +74,6 @@ impl Strategy for ReplicationController {
         validate_pod_template(&mut errors, template);
         workload::validate_runs_forever(&mut errors, template, "ReplicationController");
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

@@ -71,7 +71,7 @@ pub(crate) fn default_pod_spec(mut spec: FieldMut<'_, PodSpec>) {
 }
 
 /// Changes the statuses of the regular containers, the init containers and the ephemeral ones.
-pub(crate) fn change_container_statuses(
+fn change_container_statuses(
     status: &mut FieldMut<'_, PodStatus>,
     change: fn(FieldMut<'_, ContainerStatus>),
 ) {

@@ -87,7 +87,7 @@ impl Strategy for ResourceSlice {
     }
 }
 
-/// Drops the fields of disabled features, and sets `timeAdded` of new taints.
+/// Sets `timeAdded` of new taints.
 fn prepare_device(device: &mut FieldMut<'_, Device>, old: Field<'_, Device>, now: &str) {
     for mut taint in device.taints().items() {
         let new = taint.read();
@@ -99,14 +99,6 @@ fn prepare_device(device: &mut FieldMut<'_, Device>, old: Field<'_, Device>, now
         taint
             .time_added()
             .default_to(same.and_then(|t| t.time_added().opt()).unwrap_or(now));
-    }
-    // The feature gates `DRANodeAllocatableResources` and `DRAListTypeAttributes` are off.
-    device.node_allocatable_resource_mappings().remove();
-    for (_, mut attribute) in device.attributes().entries() {
-        attribute.bools().remove();
-        attribute.ints().remove();
-        attribute.strings().remove();
-        attribute.versions().remove();
     }
 }
 

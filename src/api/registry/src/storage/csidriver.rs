@@ -86,16 +86,7 @@ impl Strategy for CsiDriver {
         vec![why.into()]
     }
 
-    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        // The feature gate `VolumeLimitScaling` is off.
-        CSIDriver::of_mut(object)
-            .spec()
-            .prevent_pod_scheduling_if_missing()
-            .remove();
-    }
-
-    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        self.prepare_for_create(cx, new);
+    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         // Unlike other kinds, a CSIDriver has no generation until its spec changes.
         let old = CSIDriver::of(old);
         if !CSIDriver::of(new).spec().equals(old.spec()) {

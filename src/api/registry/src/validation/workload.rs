@@ -3,7 +3,7 @@
 use kontiki_api::field::ErrorKind;
 use kontiki_api::labels::Selector;
 use kontiki_json::Value;
-use kontiki_model::apps_v1::{ReplicaSet, ReplicaSetStatus};
+use kontiki_model::apps_v1::ReplicaSetStatus;
 use kontiki_model::core_v1::{PodTemplateSpec, RestartPolicy};
 use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, Report};
@@ -12,21 +12,7 @@ use super::Errors;
 use super::checks::Checks;
 use super::labels::{selector_is_empty, validate_label_selector};
 use super::values::validate_non_negative;
-use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::spec::validate_pod_template;
-
-/// Prepares the creation of a kind with a `spec.template`.
-pub(crate) fn prepare_workload_for_create(object: &mut Value, status: Value) {
-    let mut workload = ReplicaSet::of_mut(object);
-    workload.status().set_json(status);
-    drop_disabled_fields(workload.spec().template().spec(), Field::unset());
-}
-
-/// Prepares an update of a kind with a `spec.template`.
-pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
-    let old = ReplicaSet::of(old).spec().template().spec();
-    drop_disabled_fields(ReplicaSet::of_mut(new).spec().template().spec(), old);
-}
 
 /// `None` for a malformed selector. A missing one matches nothing.
 pub(crate) fn parse_selector(selector: Field<'_, LabelSelector>) -> Option<Selector> {

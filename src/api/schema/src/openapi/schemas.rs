@@ -129,11 +129,12 @@ fn to_version_2(schema: &Value) -> Value {
 
 /// The given definitions and all definitions that they refer to, by name.
 pub(super) fn reachable_definitions(
+    version: kontiki_api::KubernetesVersion,
     roots: BTreeSet<String>,
 ) -> BTreeMap<&'static str, &'static SchemaDefinition> {
     let mut definitions = BTreeMap::new();
     for name in roots {
-        let definition = Schemas::builtin().definition(&name);
+        let definition = Schemas::of(version).definition(&name);
         visit(
             definition
                 .unwrap_or_else(|| panic!("an operation refers to {name}, which is no definition")),

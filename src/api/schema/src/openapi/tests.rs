@@ -18,7 +18,7 @@ fn document(name: &str) -> Value {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
         deletion_returns_object: |_| false,
-        version: "v1.36.2",
+        version: KubernetesVersion::OLDEST,
     };
     serde_json::from_slice(&api.v3_json(name).unwrap()).unwrap()
 }
@@ -30,7 +30,7 @@ fn every_name_has_a_document_with_valid_references() {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
         deletion_returns_object: |_| false,
-        version: "v1.36.2",
+        version: KubernetesVersion::OLDEST,
     };
     for name in api.v3_document_names() {
         let v: Value = serde_json::from_slice(&api.v3_json(&name).unwrap()).unwrap();
@@ -69,7 +69,7 @@ fn references_of_version_2_are_valid() {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
         deletion_returns_object: |_| false,
-        version: "v1.36.2",
+        version: KubernetesVersion::OLDEST,
     };
     let v: Value = serde_json::from_slice(&api.v2_json(&[])).unwrap();
     let mut references = BTreeSet::new();
@@ -170,7 +170,7 @@ fn the_protobuf_form_has_the_same_content() {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
         deletion_returns_object: |_| false,
-        version: "v1.36.2",
+        version: KubernetesVersion::OLDEST,
     };
     // No aggregated APIs are merged in. The field numbers are those of gnostic's `OpenAPIv2.proto`:
     // 9 is `definitions`, 31 a vendor extension.
@@ -218,7 +218,7 @@ fn custom_resources_have_no_strategic_merge_patches_protobuf_or_watch_paths() {
         resources: &[widgets, catalogue::known::configmaps()],
         custom_definitions: &custom.into(),
         deletion_returns_object: |_| false,
-        version: "v1.36.2",
+        version: KubernetesVersion::OLDEST,
     };
     for (name, path, types) in [
         ("apis/example.com/v1", "widgets", 3),
@@ -284,7 +284,7 @@ fn an_aggregated_api_is_merged() {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
         deletion_returns_object: |_| false,
-        version: "v1",
+        version: KubernetesVersion::OLDEST,
     };
     let merged: Value =
         serde_json::from_slice(&api.v2_json(std::slice::from_ref(&other))).expect("JSON");

@@ -159,7 +159,7 @@ fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Val
     for (name, schema) in custom {
         add(name, schemas::definition_to_version_2(schema));
     }
-    for (name, d) in schemas::reachable_definitions(roots) {
+    for (name, d) in schemas::reachable_definitions(api.version, roots) {
         let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
         add(
             name,

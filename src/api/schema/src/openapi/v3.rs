@@ -24,7 +24,7 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
             for (name, schema) in custom {
                 writer.add(name, schema);
             }
-            for (name, d) in schemas::reachable_definitions(roots) {
+            for (name, d) in schemas::reachable_definitions(api.version, roots) {
                 let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
                 writer.add(
                     name,

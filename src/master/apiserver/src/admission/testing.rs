@@ -111,6 +111,7 @@ impl NamespaceReader for Namespaces<'_> {
 pub(super) fn context(objects: &dyn ObjectReader) -> AdmissionContext<'_> {
     static RBAC: Lazy<RbacAuthorizer> = Lazy::new(RbacAuthorizer::default);
     AdmissionContext {
+        version: kontiki_api::KubernetesVersion::newest(),
         objects,
         namespaces: Box::leak(Box::new(Namespaces(objects))),
         rbac: &RBAC,

@@ -44,7 +44,9 @@ pub(super) fn decode(
         }
         protobuf::MEDIA_TYPE => {
             let d = protobuf::decode(bytes).map_err(|e| ApiError::bad_request(e.to_string()))?;
-            kontiki_schema::decode_value(d.object, &[], bytes, schema, expected, validation.into())?
+            // As in upstream, protobuf has no unknown fields: those of a later version are skipped.
+            let strictness = kontiki_schema::Strictness::Ignore;
+            kontiki_schema::decode_value(d.object, &[], bytes, schema, expected, strictness)?
         }
         _ => return Err(unsupported_media_type()),
     };

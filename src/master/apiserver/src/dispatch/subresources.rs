@@ -115,7 +115,7 @@ impl AuthorizedOperation<'_> {
         kind: ExpectedKind<'_>,
         expected: ExpectedKind<'_>,
     ) -> Result<Value, ApiError> {
-        let schema = schemas::for_kind(kind.group, kind.version, kind.kind);
+        let schema = schemas::for_kind(kind, self.kind.kubernetes);
         let validation = self.context.options.field_validation;
         let (mut object, warnings) =
             decode::decode(self.content_type, bytes, schema, expected, validation)?;
@@ -163,7 +163,7 @@ impl AuthorizedOperation<'_> {
             ignored_fields: None,
         };
         let request_kind = TOKEN_REQUEST;
-        let schema = schemas::for_kind(request_kind.group, request_kind.version, request_kind.kind);
+        let schema = schemas::for_kind(request_kind, self.kind.kubernetes);
         managed::update_managed_fields(schema, None, &mut request, &context, &[]);
         let issued = self.tokens.issue(&account, &request)?;
         self.context.warn(Vec::from_iter(issued.warning));

@@ -67,6 +67,7 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> AdmissionContext<'a> {
         AdmissionContext {
+            version: self.kinds.version(),
             objects: self,
             namespaces: self,
             rbac: self.authorizer.rbac(),

@@ -94,7 +94,7 @@ pub(crate) fn on_write(
         managed::update_managed_fields(kind.schema(), old, new, &ctx, versions);
     }
     if kind.custom_resource().is_none() {
-        drop_empty_lists(schemas::for_resource(kind.storage_resource), new);
+        drop_empty_lists(kind.storage_schema(), new);
     }
 }
 

@@ -101,7 +101,7 @@ impl KindVersions for Engine {
         resource: &Resource,
         (group, version, kind): (&str, &str, &str),
     ) -> Result<Value, String> {
-        if let Some(schema) = Schemas::builtin().get(group, version, kind) {
+        if let Some(schema) = Schemas::of(self.kinds.version()).get(group, version, kind) {
             return merge_configuration(schema, object, configuration);
         }
         let kind = self
@@ -117,7 +117,7 @@ impl KindVersions for Engine {
         (group, version, kind): (&str, &str, &str),
     ) -> Result<Value, String> {
         // The options of connections have no schema, and nothing reads them after admission.
-        let Some(schema) = Schemas::builtin().get(group, version, kind) else {
+        let Some(schema) = Schemas::of(self.kinds.version()).get(group, version, kind) else {
             return Ok(body);
         };
         let expected = ExpectedKind {
@@ -165,7 +165,9 @@ impl OtherVersions for ManagerVersions<'_> {
             return None;
         }
         match &self.kind.crd_converter {
-            None => self.built_in(api_version).map(schemas::for_resource),
+            None => self
+                .built_in(api_version)
+                .map(|r| schemas::for_resource(r, self.kind.kubernetes)),
             Some(_) => Some(self.custom(api_version)?.schema.as_builtin_schema()),
         }
     }
@@ -187,7 +189,7 @@ impl OtherVersions for ManagerVersions<'_> {
         if let Some((from, to)) = from.zip(self.built_in(api_version)) {
             // As in upstream, required fields that are missing come back with their zero values.
             // A value of a wrong type is refused when the result of the write is checked.
-            let schema = schemas::for_resource(from);
+            let schema = schemas::for_resource(from, self.kind.kubernetes);
             let _ = kontiki_schema::check(schema, &mut object, Strictness::Ignore);
             kontiki_registry::convert(&mut object, from, to);
         }

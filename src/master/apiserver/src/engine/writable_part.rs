@@ -167,6 +167,7 @@ mod tests {
     fn a_subresource_changes_its_own_fields_only() {
         // The built-in kinds, without RBAC rules, webhooks or admission policies.
         let kinds = ServedKinds::new(
+            kontiki_api::ServedVersion::default(),
             &std::sync::Arc::new(RbacAuthorizer::default()),
             &std::sync::Arc::default(),
             &std::sync::Arc::default(),

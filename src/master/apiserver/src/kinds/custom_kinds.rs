@@ -318,6 +318,7 @@ impl CustomKinds {
             Arc::new(Kind {
                 resource,
                 storage_resource: storage,
+                kubernetes: kontiki_api::KubernetesVersion::newest(),
                 options: strategy.options(),
                 strategy: SharedStrategy::Custom(strategy.clone()),
                 cache: cache.clone(),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::{Resource, catalogue};
+use kontiki_api::{KubernetesVersion, Resource, catalogue};
 use kontiki_json::Value;
 use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, Strategy, convert};
 use kontiki_schema::Schema;
@@ -36,6 +36,8 @@ pub(crate) struct Kind {
     pub(crate) resource: &'static Resource,
     /// The version in which the objects are stored.
     pub(crate) storage_resource: &'static Resource,
+    /// The version of Kubernetes that a request for it is served in, from its start to its end.
+    pub(crate) kubernetes: KubernetesVersion,
     /// The kind's defaulting and validation hooks.
     pub(crate) strategy: SharedStrategy,
     /// The properties of the kind.
@@ -76,10 +78,29 @@ impl Kind {
     /// The schema of the version that is served.
     pub(crate) fn schema(&self) -> &Schema {
         match self.custom_resource() {
-            None => schemas::for_resource(self.resource),
+            None => schemas::for_resource(self.resource, self.kubernetes),
             // The definition's schema, converted to the representation that the schemas of built-in
             // kinds have.
             Some(custom) => custom.version().schema.as_builtin_schema(),
+        }
+    }
+
+    /// The schema of the stored version of a built-in kind.
+    pub(crate) fn storage_schema(&self) -> &'static Schema {
+        schemas::for_resource(self.storage_resource, self.kubernetes)
+    }
+
+    /// Whether clients see it. The kinds of a later version of Kubernetes exist without objects, so
+    /// that their caches and informers are ready when it is served.
+    pub(crate) fn is_published(&self) -> bool {
+        catalogue::first_version(self.resource) <= self.kubernetes
+    }
+
+    /// Drops the fields of disabled features from an object of the engine. `old` is null for a new
+    /// one.
+    pub(crate) fn drop_disabled_fields(&self, new: &mut Value, old: &Value) {
+        if self.custom_resource().is_none() {
+            kontiki_schema::drop_disabled_fields(self.storage_schema(), new, old);
         }
     }
 
@@ -138,7 +159,7 @@ impl Kind {
 
     /// Sets the defaults of schema and strategy on a stored object of a built-in kind.
     pub(crate) fn set_defaults(&self, object: &mut Value) {
-        kontiki_schema::default(schemas::for_resource(self.storage_resource), object);
+        kontiki_schema::default(self.storage_schema(), object);
         self.strategy.default(object);
     }
 

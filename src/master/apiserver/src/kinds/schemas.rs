@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use kontiki_api::{ApiError, Reason, Resource, catalogue};
+use kontiki_api::{ApiError, KubernetesVersion, Reason, Resource, catalogue};
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
@@ -10,29 +10,30 @@ use rustc_hash::FxHashMap;
 
 use crate::engine::options::FieldValidation;
 
-/// The schema of a resource's kind.
-pub(crate) fn for_resource(resource: &Resource) -> &'static Schema {
+/// The schema of a resource's kind in a version of Kubernetes.
+pub(crate) fn for_resource(resource: &Resource, version: KubernetesVersion) -> &'static Schema {
     // A write asks several times, and [`for_kind`] has to build the name of the definition.
-    type Found = FxHashMap<[&'static str; 3], OnceLock<&'static Schema>>;
+    type Found = FxHashMap<([&'static str; 3], KubernetesVersion), OnceLock<&'static Schema>>;
     static FOUND: Lazy<Found> = Lazy::new(|| {
-        let kinds = catalogue::all().iter();
-        kinds
-            .map(|r| ([r.group, r.version, r.kind], OnceLock::new()))
-            .collect()
+        let kinds = catalogue::all()
+            .iter()
+            .map(|r| [r.group, r.version, r.kind]);
+        let keys = kinds.flat_map(|kind| KubernetesVersion::all().map(move |v| (kind, v)));
+        keys.map(|key| (key, OnceLock::new())).collect()
     });
-    let find = || for_kind(resource.group, resource.version, resource.kind);
-    let found = FOUND.get(&[resource.group, resource.version, resource.kind]);
+    let find = || for_kind(expected_gvk(resource), version);
+    let found = FOUND.get(&([resource.group, resource.version, resource.kind], version));
     found.map_or_else(find, |schema| schema.get_or_init(find))
 }
 
 /// The schema of a built-in kind.
-pub(crate) fn for_kind(group: &str, version: &str, kind: &str) -> &'static Schema {
-    Schemas::builtin()
-        .get(group, version, kind)
-        .unwrap_or_else(|| panic!("there is no schema of {group}/{version} {kind}"))
+pub(crate) fn for_kind(kind: ExpectedKind<'_>, version: KubernetesVersion) -> &'static Schema {
+    Schemas::of(version)
+        .get(kind.group, kind.version, kind.kind)
+        .unwrap_or_else(|| panic!("there is no schema of {kind:?}"))
 }
 
-pub(crate) fn expected_gvk(resource: &'static Resource) -> ExpectedKind<'static> {
+pub(crate) fn expected_gvk(resource: &Resource) -> ExpectedKind<'static> {
     ExpectedKind {
         group: resource.group,
         version: resource.version,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_api::Resource;
+use kontiki_api::{KubernetesVersion, Resource, ServedVersion};
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 use kontiki_json::Value;
 use kontiki_registry::{SharedStrategy, storage_resource, strategy};
@@ -19,11 +19,20 @@ use crate::kinds::rbac_follower;
 use crate::storage::cache::{Cache, CacheFilter, CacheFollower};
 use crate::storage::keys;
 
+/// The built-in kinds in one version of Kubernetes.
+#[derive(Default)]
+struct BuiltInKinds {
+    /// Those that clients see, in the order of the catalogue.
+    published: Vec<Arc<Kind>>,
+    /// All by plural name, which several groups and versions can share.
+    by_plural: FxHashMap<&'static str, Vec<Arc<Kind>>>,
+}
+
 /// All kinds that this server serves.
 pub(crate) struct ServedKinds {
-    built_in: Vec<Arc<Kind>>,
-    /// The built-in kinds by plural name, which several groups and versions can share.
-    by_plural: FxHashMap<&'static str, Vec<Arc<Kind>>>,
+    version: ServedVersion,
+    /// For each version of Kubernetes, the oldest first. They share the caches.
+    built_in: Vec<BuiltInKinds>,
     custom_kinds: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
     pub(crate) pod_ranges: PodRangeIndex,
@@ -33,6 +42,7 @@ impl ServedKinds {
     /// Creates the built-in kinds. `rbac`, `webhooks` and `policies` are kept up to date by the
     /// watch caches of their resources.
     pub(crate) fn new(
+        version: ServedVersion,
         rbac: &Arc<RbacAuthorizer>,
         webhooks: &Arc<WebhookConfigurations>,
         policies: &Arc<AdmissionPolicies>,
@@ -55,8 +65,8 @@ impl ServedKinds {
                 .or_else(|| api_services.cache_follower(r.group, r.plural))
         };
         let mut caches: FxHashMap<String, Arc<Cache>> = FxHashMap::default();
-        let mut built_in = Vec::new();
-        let mut by_plural: FxHashMap<&str, Vec<Arc<Kind>>> = FxHashMap::default();
+        let mut built_in =
+            Vec::from_iter(KubernetesVersion::all().map(|_| BuiltInKinds::default()));
         for resource in built_in_resources() {
             let storage = storage_resource(resource);
             let strategy_of = |r: &Resource| strategy(r.group, r.plural);
@@ -65,30 +75,38 @@ impl ServedKinds {
                 let strategy = SharedStrategy::BuiltIn(strategy_of(storage));
                 Arc::new(Cache::new(prefix, strategy).with_follower(follower(storage)))
             });
-            let kind = Arc::new(Kind {
-                resource,
-                storage_resource: storage,
-                strategy: SharedStrategy::BuiltIn(strategy_of(resource)),
-                options: strategy_of(resource).options(),
-                cache: cache.clone(),
-                crd_converter: None,
-            });
-            let same_plural = by_plural.entry(resource.plural).or_default();
-            same_plural.push(kind.clone());
-            built_in.push(kind);
+            for (kubernetes, kinds) in KubernetesVersion::all().zip(&mut built_in) {
+                let kind = Arc::new(Kind {
+                    kubernetes,
+                    resource,
+                    storage_resource: storage,
+                    strategy: SharedStrategy::BuiltIn(strategy_of(resource)),
+                    options: strategy_of(resource).options(),
+                    cache: cache.clone(),
+                    crd_converter: None,
+                });
+                let same_plural = kinds.by_plural.entry(resource.plural).or_default();
+                same_plural.push(kind.clone());
+                kinds.published.extend(kind.is_published().then_some(kind));
+            }
         }
         ServedKinds {
             pod_ranges,
             built_in,
-            by_plural,
+            version,
             custom_kinds: custom,
             api_services,
         }
     }
 
+    /// The version of Kubernetes that is served.
+    pub(crate) fn version(&self) -> KubernetesVersion {
+        self.version.get()
+    }
+
     /// All kinds: the built-in ones in the order of the catalogue, then the others.
     pub(crate) fn all(&self) -> Vec<Arc<Kind>> {
-        let built_in = self.built_in.iter().cloned();
+        let built_in = self.built_in(self.version()).iter().cloned();
         built_in.chain(self.custom_kinds.all()).collect()
     }
 
@@ -104,12 +122,13 @@ impl ServedKinds {
 
     /// A counter that increases with every change that is visible in discovery.
     pub(crate) fn generation(&self) -> u64 {
-        self.custom_kinds.generation() + self.api_services.generation()
+        let version = u64::from(self.version().minor());
+        self.custom_kinds.generation() + self.api_services.generation() + version
     }
 
-    /// The built-in kinds, in the order of the catalogue.
-    pub(crate) fn built_in(&self) -> &[Arc<Kind>] {
-        &self.built_in
+    /// The built-in kinds of a version, in the order of the catalogue.
+    pub(crate) fn built_in(&self, version: KubernetesVersion) -> &[Arc<Kind>] {
+        &self.built_in[version.index()].published
     }
 
     /// The served CustomResourceDefinitions whose names end with `name_suffix`.
@@ -124,12 +143,15 @@ impl ServedKinds {
 
     /// Whether a group is built in.
     pub(crate) fn has_built_in_group(&self, group: &str) -> bool {
-        self.built_in.iter().any(|k| k.resource.group == group)
+        self.built_in(self.version())
+            .iter()
+            .any(|k| k.resource.group == group)
     }
 
     /// The first kind of this plural name that matches.
     fn find(&self, plural: &str, matches: impl Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
-        let mut built_in = self.by_plural.get(plural).into_iter().flatten();
+        let by_plural = &self.built_in[self.version().index()].by_plural;
+        let mut built_in = by_plural.get(plural).into_iter().flatten();
         let found = built_in.find(|k| matches(k)).cloned();
         found.or_else(|| self.custom_kinds.find(plural, matches))
     }
@@ -161,7 +183,10 @@ impl ServedKinds {
 
     /// The caches of the built-in kinds.
     pub(crate) fn built_in_caches(&self) -> impl Iterator<Item = Arc<Cache>> {
-        let stored = self.built_in.iter().filter(|k| k.is_storage_version());
+        let stored = self
+            .built_in(KubernetesVersion::newest())
+            .iter()
+            .filter(|k| k.is_storage_version());
         stored.map(|k| k.cache.clone())
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::header::{ACCEPT_RANGES, CACHE_CONTROL, HeaderValue, LAST_MODIFIED, VARY};
 use http::{HeaderMap, Response, StatusCode};
-use kontiki_api::Resource;
+use kontiki_api::{KubernetesVersion, Resource};
 use kontiki_apiextensions::openapi::definitions as definitions_of;
 use kontiki_json::{Value, json};
 use kontiki_listener::http_date;
@@ -54,6 +54,7 @@ impl ServedOpenApiDocument {
 /// The documents of version 3 for some resources: all built-in ones, or those of a group of custom
 /// resources.
 struct Documents {
+    version: KubernetesVersion,
     resources: Vec<&'static Resource>,
     /// The definitions of custom resources, by name.
     custom_definitions: BTreeMap<String, Value>,
@@ -64,8 +65,14 @@ struct Documents {
 }
 
 impl Documents {
-    fn new(kinds: &[Arc<Kind>], definitions: &[Value], etag: Option<String>) -> Documents {
+    fn new(
+        version: KubernetesVersion,
+        kinds: &[Arc<Kind>],
+        definitions: &[Value],
+        etag: Option<String>,
+    ) -> Documents {
         Documents {
+            version,
             resources: kinds.iter().map(|k| k.resource).collect(),
             custom_definitions: definitions.iter().flat_map(definitions_of).collect(),
             etag,
@@ -80,7 +87,7 @@ impl Documents {
             deletion_returns_object: |r| {
                 strategy(r.group, r.plural).options().returns_deleted_object
             },
-            version: kontiki_api::KUBERNETES_VERSION,
+            version: self.version,
         }
     }
 
@@ -99,20 +106,25 @@ impl Documents {
     }
 }
 
+struct BuiltInDocuments {
+    documents: Documents,
+    /// The ETags of the documents, most of which are never requested.
+    etags: OnceLock<Vec<(String, String)>>,
+}
+
 /// A document of version 2 with the generation of the kinds that it describes.
 type LatestDocument = Mutex<Option<(u64, ServedOpenApiDocument)>>;
 
 /// The documents of all served resources. Generating them is slow, so callers run outside of the
 /// async runtime.
 ///
-/// The documents of built-in resources never change. Those of a custom resource group are
+/// The documents of built-in resources change only with the version. Those of a custom resource group are
 /// regenerated on the first request after a change. Their ETag is computed from the definitions, so
 /// the index does not need to generate them.
 pub(crate) struct OpenApi {
     started_at: SystemTime,
-    built_in: Documents,
-    /// The ETags of the built-in documents, most of which are never requested.
-    built_in_etags: OnceLock<Vec<(String, String)>>,
+    /// For each version of Kubernetes, the oldest first.
+    built_in: Vec<BuiltInDocuments>,
     /// The documents of custom resources by group, each with the fingerprint of the group's
     /// definitions.
     custom: Mutex<BTreeMap<&'static str, (u64, Arc<Documents>)>>,
@@ -128,10 +140,13 @@ fn etag_of(fingerprint: u64) -> String {
 impl OpenApi {
     /// `kinds` has no custom resources yet.
     pub(crate) fn new(kinds: &ServedKinds, started: jiff::Timestamp) -> OpenApi {
+        let built_in = KubernetesVersion::all().map(|version| BuiltInDocuments {
+            documents: Documents::new(version, kinds.built_in(version), &[], None),
+            etags: OnceLock::new(),
+        });
         OpenApi {
             started_at: started.try_into().unwrap_or(SystemTime::UNIX_EPOCH),
-            built_in: Documents::new(kinds.built_in(), &[], None),
-            built_in_etags: OnceLock::new(),
+            built_in: built_in.collect(),
             custom: Mutex::default(),
             v2: Mutex::default(),
             v2_protobuf: Mutex::default(),
@@ -152,16 +167,24 @@ impl OpenApi {
         }
         let definitions = kinds.crds_with_name_suffix(&format!(".{group}"));
         let etag = Some(etag_of(fingerprint));
-        let documents = Arc::new(Documents::new(&served.kinds, &definitions, etag));
+        let documents = Arc::new(Documents::new(
+            kinds.version(),
+            &served.kinds,
+            &definitions,
+            etag,
+        ));
         by_group.insert(group, (fingerprint, documents.clone()));
         Some(documents)
     }
 
     fn v3_document(&self, kinds: &ServedKinds, name: &str) -> Option<ServedOpenApiDocument> {
-        self.built_in.get(name).or_else(|| {
-            let group = name.strip_prefix("apis/")?.split('/').next()?;
-            self.custom(kinds, group)?.get(name)
-        })
+        self.built_in[kinds.version().index()]
+            .documents
+            .get(name)
+            .or_else(|| {
+                let group = name.strip_prefix("apis/")?.split('/').next()?;
+                self.custom(kinds, group)?.get(name)
+            })
     }
 
     /// The OpenAPI v2 document, which describes all served resources.
@@ -177,7 +200,12 @@ impl OpenApi {
         {
             return document.clone();
         }
-        let all = Documents::new(&kinds.all(), &kinds.crds_with_name_suffix(""), None);
+        let all = Documents::new(
+            kinds.version(),
+            &kinds.all(),
+            &kinds.crds_with_name_suffix(""),
+            None,
+        );
         let extensions = kinds.api_services().extension_server_apis().into_iter();
         let extension_documents: Vec<_> = extensions
             .filter_map(|e| e.documents.openapi_v2.clone())
@@ -208,11 +236,11 @@ impl OpenApi {
 
     /// `/openapi/v3`: the index of the documents.
     pub(crate) fn v3_index(&self, kinds: &ServedKinds) -> Response<Body> {
-        let built_in = self.built_in_etags.get_or_init(|| {
-            let names = self.built_in.api().v3_document_names().into_iter();
-            let etag = |name: &str| {
-                Some(ServedOpenApiDocument::new(self.built_in.api().v3_json(name)?).etag)
-            };
+        let BuiltInDocuments { documents, etags } = &self.built_in[kinds.version().index()];
+        let built_in = etags.get_or_init(|| {
+            let names = documents.api().v3_document_names().into_iter();
+            let etag =
+                |name: &str| Some(ServedOpenApiDocument::new(documents.api().v3_json(name)?).etag);
             names.filter_map(|n| etag(&n).map(|e| (n, e))).collect()
         });
         let groups = kinds.custom_kinds().groups();

@@ -3,6 +3,7 @@
 //!
 //! They are parsed from the embedded table `facts/rbac.txt`, which documents its own format.
 
+use kontiki_api::{Feature, KubernetesVersion};
 use kontiki_json::{Value, json};
 use kontiki_model::rbac_v1::{self, ClusterRole, RoleBinding};
 
@@ -27,7 +28,7 @@ pub struct PolicyObject {
 
 /// The rules of the role `system:node`.
 pub(in crate::authorizer) fn node_rules() -> Vec<PolicyRule> {
-    let all = objects();
+    let all = objects(KubernetesVersion::newest());
     let is_node_role = |o: &&PolicyObject| {
         o.plural == "clusterroles" && kontiki_api::object::name(&o.object) == "system:node"
     };
@@ -35,13 +36,28 @@ pub(in crate::authorizer) fn node_rules() -> Vec<PolicyRule> {
     PolicyRule::parse_all(&role.object)
 }
 
-/// All roles and bindings.
-pub fn objects() -> Vec<PolicyObject> {
-    let mut objects: Vec<PolicyObject> = Vec::new();
+/// The lines of the table that count in this version, without their conditions.
+fn lines(version: KubernetesVersion) -> impl Iterator<Item = &'static str> {
     let lines = TABLE
         .lines()
         .filter(|l| !l.is_empty() && !l.starts_with('#'));
-    for line in lines {
+    let mut has_object = true;
+    lines.filter_map(move |line| {
+        let (line, is_on) = match line.split_once(" if ") {
+            Some((line, gate)) => (line, version.has(Feature::named(gate))),
+            None => (line, true),
+        };
+        if !line.starts_with(' ') {
+            has_object = is_on;
+        }
+        (has_object && is_on).then_some(line)
+    })
+}
+
+/// All roles and bindings of a version of Kubernetes.
+pub fn objects(version: KubernetesVersion) -> Vec<PolicyObject> {
+    let mut objects: Vec<PolicyObject> = Vec::new();
+    for line in lines(version) {
         let words: Vec<&'static str> = line.split_whitespace().collect();
         if line.starts_with(' ') {
             let last = objects
@@ -52,7 +68,7 @@ pub fn objects() -> Vec<PolicyObject> {
             objects.push(parse_header_line(&words));
         }
     }
-    let roles = TABLE.lines().filter_map(|l| l.strip_prefix("clusterrole "));
+    let roles = lines(version).filter_map(|l| l.strip_prefix("clusterrole "));
     objects.extend(roles.filter_map(controller_binding));
     objects
 }
@@ -182,7 +198,7 @@ mod tests {
     use super::*;
 
     fn find(plural: &str, wanted: &str) -> Value {
-        let all = objects();
+        let all = objects(KubernetesVersion::OLDEST);
         let one = all
             .into_iter()
             .find(|o| o.plural == plural && name(&o.object) == wanted);
@@ -191,7 +207,7 @@ mod tests {
 
     #[test]
     fn bindings_refer_to_existing_roles() {
-        let all = objects();
+        let all = objects(KubernetesVersion::newest());
         let roles: BTreeSet<(&str, &str)> = all
             .iter()
             .filter(|policy_object| policy_object.plural.ends_with("roles"))

@@ -11,7 +11,6 @@ use kontiki_model::core_v1::{
 use kontiki_model::{Field, FieldMut, List, Report};
 
 use crate::pod_spec::annotations::{validate_annotation_changes, validate_annotations};
-use crate::pod_spec::defaults::change_container_statuses;
 use crate::pod_spec::resource_claims::validate_resource_claim_statuses;
 use crate::pod_spec::security::validate_id;
 use crate::validation::Errors;
@@ -24,8 +23,7 @@ const NEGATIVE_GENERATION_MESSAGE: &str = "must be a non-negative integer";
 
 type Statuses<'a> = Field<'a, List<ContainerStatus>>;
 
-/// Restores the fields that older clients do not know, and drops those whose feature gates
-/// (`DRANodeAllocatableResources`, `ImageVolumeWithDigest`) are off.
+/// Restores the fields that older clients do not know.
 pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodStatus>) {
     if status.read().qos_class().is_empty() {
         status.qos_class().copy_from(old.qos_class());
@@ -56,12 +54,6 @@ pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodSta
             }
         }
     }
-    status.node_allocatable_resource_claim_statuses().remove();
-    change_container_statuses(&mut status, |mut container| {
-        for mut mount in container.volume_mounts().items() {
-            mount.volume_status().remove();
-        }
-    });
 }
 
 pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {

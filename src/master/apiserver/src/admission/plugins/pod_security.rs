@@ -19,7 +19,6 @@ use crate::admission::pod_security_standards::{
 };
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use crate::metrics::{PodSecurityDecision, PodSecurityMetrics, PodSecurityRequest};
-use crate::version;
 pub(crate) use configuration::PodSecurityConfiguration;
 
 mod configuration;
@@ -147,7 +146,9 @@ impl PodSecurity {
         let policy_version = match policy.version {
             _ if policy.level == PodSecurityLevel::Privileged => "latest".to_owned(),
             PodSecurityVersion::Latest => "latest".to_owned(),
-            PodSecurityVersion::Minor(minor) if version::is_newer_than_served(minor) => {
+            PodSecurityVersion::Minor(minor)
+                if minor > kontiki_api::KubernetesVersion::newest().minor() =>
+            {
                 "future".to_owned()
             }
             PodSecurityVersion::Minor(minor) => format!("v1.{minor}"),

@@ -187,7 +187,7 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
 }
 
 fn scale_schema() -> &'static kontiki_schema::Schema {
-    schemas::for_kind(SCALE_KIND.group, SCALE_KIND.version, SCALE_KIND.kind)
+    schemas::for_kind(SCALE_KIND, kontiki_api::KubernetesVersion::newest())
 }
 
 /// A replaced or patched `Scale` with its managed fields. Zero replicas are an absent field, so

@@ -8,7 +8,6 @@ use kontiki_json::Value;
 use kontiki_schema::Strictness;
 
 use crate::kinds::kind::Kind;
-use crate::kinds::schemas;
 
 /// The stored object in today's form, if the update has another spec.
 pub(super) fn current(kind: &Kind, stored: &Value, new: &Value) -> Option<Value> {
@@ -17,7 +16,7 @@ pub(super) fn current(kind: &Kind, stored: &Value, new: &Value) -> Option<Value>
         return None;
     }
     let mut current = stored.clone();
-    let schema = schemas::for_resource(kind.storage_resource);
+    let schema = kind.storage_schema();
     kontiki_schema::check(schema, &mut current, Strictness::Ignore).ok()?;
     kind.set_defaults(&mut current);
     let spec = current.get_mut("spec")?.take();

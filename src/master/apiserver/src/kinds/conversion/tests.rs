@@ -64,7 +64,12 @@ struct Caches {
 impl Caches {
     fn new() -> Caches {
         // Without RBAC roles, admission webhooks and admission policies.
-        let kinds = ServedKinds::new(&Arc::default(), &Arc::default(), &Arc::default());
+        let kinds = ServedKinds::new(
+            kontiki_api::ServedVersion::default(),
+            &Arc::default(),
+            &Arc::default(),
+            &Arc::default(),
+        );
         let feed = CacheFeed::new(kinds.built_in_caches(), kinds.custom_kinds().clone());
         let client = WebhookClient {
             dialer: Arc::new(FailingDialer),

@@ -85,11 +85,17 @@ impl Router {
             }
             ["openid", "v1", "jwks"] => return self.jwks(req.headers()),
             [".well-known", "openid-configuration"] => return self.openid_configuration(),
-            ["version"] => return respond::json_value(StatusCode::OK, &version::info(self.build)),
+            ["version"] => {
+                return respond::json_value(
+                    StatusCode::OK,
+                    &version::info(self.build, self.dispatcher.engine.kinds().version()),
+                );
+            }
             ["statusz"] => {
                 let accept = header_text(req.headers(), ACCEPT);
                 return statusz::page(
                     accept.unwrap_or_default(),
+                    self.dispatcher.engine.kinds().version(),
                     self.started_at,
                     self.clock.now(),
                 );

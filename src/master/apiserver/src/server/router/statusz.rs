@@ -3,6 +3,7 @@
 
 use http::{Response, StatusCode};
 use jiff::Timestamp;
+use kontiki_api::KubernetesVersion;
 use kontiki_api::object::time_text;
 use kontiki_json::json;
 
@@ -18,9 +19,14 @@ const PATHS: [&str; 6] = [
 ];
 
 /// The page for a client with this `Accept` header.
-pub(super) fn page(accept: &str, started: Timestamp, now: Timestamp) -> Response<Body> {
+pub(super) fn page(
+    accept: &str,
+    version: KubernetesVersion,
+    started: Timestamp,
+    now: Timestamp,
+) -> Response<Body> {
     let uptime_seconds = now.duration_since(started).as_secs().max(0);
-    let (started, version) = (time_text(started), version::git_version());
+    let (started, version) = (time_text(started), version::git_version(version));
     let is_structured = |clause: &str| {
         let has = |wanted| clause.split(';').any(|part| part.trim() == wanted);
         STRUCTURED.split(';').all(has)

@@ -139,7 +139,10 @@ async fn get(
             request = request.header(&header.name, header.value.as_bytes());
         }
     }
-    let user_agent = format!("kube-probe/1.{}", kontiki_api::kubernetes_minor());
+    let user_agent = format!(
+        "kube-probe/1.{}",
+        kontiki_api::KubernetesVersion::newest().minor()
+    );
     for (name, value) in [
         ("host", authority.as_str()),
         ("user-agent", &user_agent),

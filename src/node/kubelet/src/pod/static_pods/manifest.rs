@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::object::{self, text};
-use kontiki_api::{ObjectReader, PodReferences, UserInfo, names};
+use kontiki_api::{KubernetesVersion, ObjectReader, PodReferences, UserInfo, names};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1;
 use kontiki_model::meta_v1;
@@ -109,6 +109,7 @@ pub(super) fn decode(
     )
     .map_err(|e| parse(&e))?;
     let mut pod = decoded.value;
+    kontiki_schema::drop_disabled_fields(schema, &mut pod, &Value::Null);
     if object::name(&pod).is_empty() {
         return Err(ManifestError::Invalid("name is needed for the pod".into()));
     }
@@ -172,6 +173,7 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
     let namespace = object::namespace(pod).to_owned();
     let (user, now) = (UserInfo::default(), object::time_text(source.now));
     let cx = Context {
+        version: KubernetesVersion::newest(),
         namespace: &namespace,
         user: &user,
         subresource: "",
