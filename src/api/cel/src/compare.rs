@@ -85,7 +85,12 @@ fn equal_lists<'a>(
     };
     if *kind != ListKind::Atomic {
         let items_of_a = items_by_identity(budget, a, kind)?;
-        for (identity, item) in items_by_identity(budget, b, kind)? {
+        let items_of_b = items_by_identity(budget, b, kind)?;
+        // A literal may repeat an item.
+        if items_of_a.len() != items_of_b.len() {
+            return Ok(false);
+        }
+        for (identity, item) in items_of_b {
             match items_of_a.get(&identity) {
                 Some(counterpart) if equal(budget, counterpart, &item)? => {}
                 _ => return Ok(false),

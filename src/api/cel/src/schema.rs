@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kontiki_json::Value;
+use kontiki_json::{Value, json};
 
 use crate::escape::escape_field_name;
 use crate::types::{Declaration, ListKind, ObjectField, ObjectType, REQUEST_BYTES_MAX, Type};
 
 /// The deepest nesting of a schema. Fields below it are not declared.
 const DEPTH_MAX: usize = 64;
+
+/// The limits of names, which bound the estimated cost of rules that read them.
+const NAME_LENGTHS_MAX: [(&str, u64); 2] = [("name", 253), ("generateName", 252)];
 
 impl Declaration {
     /// The declaration for a structural schema (`openAPIV3Schema` or a part of it); `None` if the
@@ -158,7 +161,11 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
             )
         };
         let string = || declare_string(&Value::Null);
-        let names = ["name", "generateName"].map(|key| field(key, string()));
+        let names = NAME_LENGTHS_MAX.map(|(key, max)| {
+            let own = &schema["properties"]["metadata"]["properties"][key];
+            let length = integer_keyword(own, "maxLength").map_or(max, |own| own.min(max));
+            field(key, declare_string(&json!({ "maxLength": length })))
+        });
         let metadata = ObjectType::new("object", names.into());
         let metadata = Declaration::with_min_json_bytes(Type::Object(Arc::new(metadata)), 2);
         fields.extend([

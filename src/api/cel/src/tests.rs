@@ -354,3 +354,17 @@ mod properties {
         }
     }
 }
+
+#[test]
+fn a_set_differs_from_a_list_that_repeats_its_items() {
+    assert_eq!(evaluate("self.set == [3, 2, 1]"), true);
+    assert_eq!(evaluate("self.set == [1, 1, 2]"), false);
+}
+
+#[test]
+fn estimates_know_the_limit_of_names() {
+    let resource = Declaration::from_resource_schema(&schema()).expect("an object is declared");
+    let environment = Environment::new().with_variable("self", resource);
+    let program = Program::compile(&environment, "self.metadata.name.contains('a')");
+    assert!(program.expect("it is valid").estimated_cost_max() < 200);
+}

@@ -102,6 +102,12 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
         ("certificates.k8s.io", "certificatesigningrequests") => {
             &certificates::certificatesigningrequest::CertificateSigningRequest
         }
+        ("certificates.k8s.io", "clustertrustbundles") => {
+            &certificates::clustertrustbundle::ClusterTrustBundle
+        }
+        ("certificates.k8s.io", "podcertificaterequests") => {
+            &certificates::podcertificaterequest::PodCertificateRequest
+        }
         ("coordination.k8s.io", "leases") => &coordination::lease::Lease,
         ("discovery.k8s.io", "endpointslices") => &discovery::endpointslice::EndpointSlice,
         ("events.k8s.io", "events") => &core::event::Event {
@@ -127,6 +133,7 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
         }
         ("rbac.authorization.k8s.io", "roles") => &rbac::role::Role { namespaced: true },
         ("resource.k8s.io", "deviceclasses") => &resource::deviceclass::DeviceClass,
+        ("resource.k8s.io", "devicetaintrules") => &resource::devicetaintrule::DeviceTaintRule,
         ("resource.k8s.io", "resourceclaims") => &resource::resourceclaim::ResourceClaim,
         ("resource.k8s.io", "resourceclaimtemplates") => {
             &resource::resourceclaimtemplate::ResourceClaimTemplate
@@ -142,6 +149,9 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
         ("storage.k8s.io", "volumeattachments") => &storage::volumeattachment::VolumeAttachment,
         ("storage.k8s.io", "volumeattributesclasses") => {
             &storage::volumeattributesclass::VolumeAttributesClass
+        }
+        ("storagemigration.k8s.io", "storageversionmigrations") => {
+            &storage::storageversionmigration::StorageVersionMigration
         }
         _ => &DefaultStrategy,
     }

@@ -69,6 +69,8 @@ mod batch {
 }
 mod certificates {
     pub(crate) mod certificatesigningrequest;
+    pub(crate) mod clustertrustbundle;
+    pub(crate) mod podcertificaterequest;
 }
 mod coordination {
     pub(crate) mod lease;
@@ -114,6 +116,7 @@ mod rbac {
 }
 mod resource {
     pub(crate) mod deviceclass;
+    pub(crate) mod devicetaintrule;
     pub(crate) mod resourceclaim;
     pub(crate) mod resourceclaimtemplate;
     pub(crate) mod resourceslice;
@@ -127,6 +130,7 @@ mod storage {
     pub(crate) mod csinode;
     pub(crate) mod csistoragecapacity;
     pub(crate) mod storageclass;
+    pub(crate) mod storageversionmigration;
     pub(crate) mod volumeattachment;
     pub(crate) mod volumeattributesclass;
 }
@@ -146,7 +150,7 @@ pub use certificates::certificatesigningrequest::parse_request as read_certifica
 pub use conversion::{convert, storage_resource};
 pub use kinds::{SharedStrategy, strategy, unsupported_feature_warnings};
 pub use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};
-pub use pod_spec::defaults::default_pod_level_resources;
+pub use pod_spec::security::disabled_value_errors;
 pub use printers::Column;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;
 pub use strategy::{

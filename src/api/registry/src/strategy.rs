@@ -204,6 +204,9 @@ pub trait Strategy: Send + Sync + 'static {
     /// result of every patch.
     fn default(&self, _object: &mut Value) {}
 
+    /// Fills in the defaults that depend on a feature gate, after [`Strategy::default`].
+    fn default_by_gates(&self, _version: KubernetesVersion, _object: &mut Value) {}
+
     /// Clears and sets the fields that clients do not choose on creation, such as the status.
     fn prepare_for_create(&self, _cx: &Context<'_>, _object: &mut Value) {}
 

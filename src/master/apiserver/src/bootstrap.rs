@@ -26,7 +26,7 @@ use crate::config::ApiServerConfig;
 use crate::engine::options::{DeleteOptions, WriteOptions};
 use crate::engine::patches::Patch;
 use crate::engine::{Engine, RequestContext, TargetObject, WritablePart};
-use crate::kinds::api_services::METRICS_GROUP_VERSION;
+use crate::kinds::api_services::METRICS_GROUP;
 use crate::kinds::kind::Kind;
 use crate::server::discovery::Discovery;
 use crate::storage::cache::Entry;
@@ -190,7 +190,7 @@ fn metrics_reader_role() -> BootstrapObject {
                 "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
             },
             "rules": [{
-                "apiGroups": [METRICS_GROUP_VERSION.0], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"],
+                "apiGroups": [METRICS_GROUP], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"],
             }],
         }),
     }

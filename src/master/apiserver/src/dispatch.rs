@@ -36,7 +36,7 @@ use crate::engine::{
     DeleteResponseBody, Engine, List, ListOptions, RequestContext, TargetObject, Watch,
     WatchOptions, WritablePart, WriteResult, parse_revision,
 };
-use crate::kinds::api_services::{ApiService, METRICS_GROUP_VERSION};
+use crate::kinds::api_services::{ApiService, METRICS_GROUP};
 use crate::kinds::kind::Kind;
 use crate::server::flowcontrol::FlowControlRequest;
 use crate::server::negotiate::{self, AcceptedMediaType, OfferedRepresentations, Transform};
@@ -245,7 +245,8 @@ impl Dispatcher {
         if let Some(service) = service.filter(|_| !request.user.is_api_server()) {
             return Ok(Reply::Extension(service));
         }
-        if (&*path.group, &*path.version) == METRICS_GROUP_VERSION {
+        let metrics_versions = || services.built_in_metrics_versions(self.engine.kinds().version());
+        if path.group == METRICS_GROUP && metrics_versions().contains(&&*path.version) {
             if !matches!(verb, "get" | "list" | "watch") {
                 return Err(method_not_allowed().into());
             }
@@ -262,7 +263,7 @@ impl Dispatcher {
             ..path.clone()
         });
         let path = pods_path.as_ref().unwrap_or(path);
-        let kind = self.find_kind(&request)?;
+        let kind = self.find_kind(&request, path)?;
         if path.is_streaming_subresource() {
             self.admit_connection(&kind, &request, &mut response.warnings)
                 .await?;
@@ -330,8 +331,12 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn find_kind(&self, request: &ResourceRequest<'_>) -> Result<Arc<Kind>, DispatchError> {
-        let (kinds, path) = (self.engine.kinds(), request.path);
+    fn find_kind(
+        &self,
+        request: &ResourceRequest<'_>,
+        path: &ResourcePath,
+    ) -> Result<Arc<Kind>, DispatchError> {
+        let kinds = self.engine.kinds();
         // Controllers read and clean up all kinds, whichever version is served.
         let sees_all = matches!(request.body, ApiRequestBody::Full(_))
             && matches!(*request.method, Method::GET | Method::DELETE);

@@ -20,8 +20,12 @@ use parking_lot::Mutex;
 use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
-const WRITES: [(&str, &str); 50] = [
-    ("device-taint-eviction-controller", "pods, pods/status"),
+const WRITES: [(&str, &str); 53] = [
+    ("storage-version-migrator-controller", "every resource"),
+    (
+        "device-taint-eviction-controller",
+        "devicetaintrules/status, pods, pods/status",
+    ),
     (
         "resourceclaim-controller",
         "resourceclaims, resourceclaims/status, pods/status",
@@ -63,6 +67,14 @@ const WRITES: [(&str, &str); 50] = [
         "scale of the target, horizontalpodautoscalers/status",
     ),
     ("job-controller", "pods, jobs/status"),
+    (
+        "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+        "clustertrustbundles",
+    ),
+    (
+        "podcertificaterequest-cleaner-controller",
+        "podcertificaterequests",
+    ),
     ("left-node-controller", "nodes"),
     ("legacy-serviceaccount-token-cleaner-controller", "secrets"),
     ("local-volume-controller", "persistentvolumes, nodes"),
@@ -93,7 +105,7 @@ const WRITES: [(&str, &str); 50] = [
     ),
     (
         "persistentvolumeclaim-protection-controller",
-        "persistentvolumeclaims",
+        "persistentvolumeclaims, persistentvolumeclaims/status",
     ),
     ("pod-garbage-collector-controller", "pods, pods/status"),
     ("replicaset-controller", "pods, replicasets/status"),

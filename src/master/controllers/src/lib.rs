@@ -57,7 +57,9 @@ pub mod certificates {
     pub mod csrapproving;
     pub mod csrcleaner;
     pub mod csrsigning;
+    pub mod podcertificaterequest_cleaner;
     pub mod signers;
+    pub mod trust_bundle_publisher;
 }
 
 /// The controllers of the core API group, and the garbage collector.
@@ -129,8 +131,14 @@ pub mod storage {
     pub mod local_volume_snapshot;
     pub mod persistentvolume_binder;
     pub mod persistentvolume_expander;
+    pub(crate) mod unused_claims;
     pub mod volume_protection;
     pub mod volumeattributesclass_protection;
+}
+
+/// The controllers of `storagemigration.k8s.io`.
+pub mod storagemigration {
+    pub mod storageversionmigrator;
 }
 
 use std::sync::Arc;
@@ -150,7 +158,9 @@ use crate::admissionregistration::validatingadmissionpolicystatus;
 use crate::apps::{daemonset, deployment, replicaset, statefulset};
 use crate::autoscaling::horizontalpodautoscaler;
 use crate::batch::{cronjob, job, ttl_after_finished};
-use crate::certificates::{csrapproving, csrcleaner, csrsigning};
+use crate::certificates::{
+    csrapproving, csrcleaner, csrsigning, podcertificaterequest_cleaner, trust_bundle_publisher,
+};
 use crate::core::{
     bootstrap_signer, cloud_node_lifecycle, endpoints, garbage_collector, left_nodes,
     legacy_token_cleaner, namespace, node_fencing, node_ipam, node_lifecycle,
@@ -167,6 +177,7 @@ use crate::storage::{
     attach_detach, ephemeral_volume, local_volume, local_volume_snapshot, persistentvolume_binder,
     persistentvolume_expander, volume_protection, volumeattributesclass_protection,
 };
+use crate::storagemigration::storageversionmigrator;
 
 /// The longest validity of certificates that are issued for CertificateSigningRequests, by default
 /// (upstream's `ClusterSigningDuration`).
@@ -292,6 +303,9 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("horizontal-pod-autoscaler-controller", Plain(horizontalpodautoscaler::start)),
     ("ipallocator-repair-controller", Plain(ipaddresses::start)),
     ("job-controller", Plain(job::start)),
+    ("kube-apiserver-serving-clustertrustbundle-publisher-controller", Configured(|c, config, _| {
+        trust_bundle_publisher::start(c, &config.root_ca_pem);
+    })),
     ("left-node-controller", Plain(left_nodes::start)),
     ("legacy-serviceaccount-token-cleaner-controller", Plain(legacy_token_cleaner::start)),
     ("local-volume-controller", Plain(local_volume::start)),
@@ -308,6 +322,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("persistentvolume-protection-controller", Plain(volume_protection::start_for_volumes)),
     ("persistentvolumeclaim-protection-controller", Plain(volume_protection::start_for_claims)),
     ("pod-garbage-collector-controller", Plain(pod_garbage_collector::start)),
+    ("podcertificaterequest-cleaner-controller", Plain(podcertificaterequest_cleaner::start)),
     ("replicaset-controller", Plain(replicaset::start)),
     ("replicationcontroller-controller", Plain(replicationcontroller::start)),
     ("resourceclaim-controller", Plain(resourceclaim::start)),
@@ -324,6 +339,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
         }
     })),
     ("statefulset-controller", Plain(statefulset::start)),
+    ("storage-version-migrator-controller", Plain(storageversionmigrator::start)),
     ("taint-eviction-controller", Plain(taint_eviction::start)),
     ("token-cleaner-controller", Plain(token_cleaner::start)),
     ("ttl-after-finished-controller", Plain(ttl_after_finished::start)),

@@ -1,8 +1,11 @@
 //! Tests of running controllers against `FakeApi`.
 
+mod certificates;
 mod cluster;
+mod devices;
 mod fixture;
 mod jobs;
+mod migrations;
 mod policies;
 mod service_lb;
 mod services;

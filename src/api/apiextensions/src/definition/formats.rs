@@ -1,5 +1,5 @@
-//! Produces warnings for `format` values in a CRD's schemas that the API server does not validate.
-//! No I/O.
+//! Produces warnings for what has no effect in a CRD's schemas: `format` values that the API server
+//! does not validate, and sets of objects or lists. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,13 @@ use kontiki_schema::DEPTH_MAX;
 use super::node::{SchemaNode, is_deeper_than};
 use crate::structural::text_format;
 
-/// The warnings for unrecognized formats that `old` did not already use.
+/// The warnings that `old` did not already cause.
 pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known = old.map(unrecognized_formats).unwrap_or_default();
-    let formats = unrecognized_formats(new)
-        .into_iter()
-        .filter(|f| !known.contains(f));
-    formats
-        .map(|f| format!("unrecognized format {f:?}"))
-        .collect()
+    let known = old.map(all_warnings).unwrap_or_default();
+    all_warnings(new).difference(&known).cloned().collect()
 }
 
-fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
+fn all_warnings(definition: &Value) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     if is_deeper_than(definition, DEPTH_MAX) {
         return found;
@@ -34,7 +29,7 @@ fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
     found
 }
 
-fn collect<'a>(found: &mut BTreeSet<&'a str>, schema: SchemaNode<'a>) {
+fn collect(found: &mut BTreeSet<String>, schema: SchemaNode<'_>) {
     let format = schema.text("format");
     let is_known = match schema.text("type") {
         "" | "string" => text_format(format).is_some(),
@@ -43,7 +38,16 @@ fn collect<'a>(found: &mut BTreeSet<&'a str>, schema: SchemaNode<'a>) {
         _ => false,
     };
     if !format.is_empty() && !is_known {
-        found.insert(format);
+        found.insert(format!("unrecognized format {format:?}"));
+    }
+    if schema.text("x-kubernetes-list-type") == "set"
+        && let Some(items) = schema.object_field("items")
+        && let kind @ ("object" | "array") = items.text("type")
+    {
+        found.insert(format!(
+            "x-kubernetes-list-type: set for items of type {kind:?} is not supported by \
+             server-side apply or CEL validation rules"
+        ));
     }
     for child in schema.children() {
         collect(found, child);
@@ -70,5 +74,15 @@ mod tests {
             ["unrecognized format \"color\""]
         );
         assert_eq!(warnings(&unknown, Some(&unknown)), [""; 0]);
+    }
+
+    #[test]
+    fn sets_of_objects_are_reported() {
+        let count = |kind: &str| {
+            let schema = json!({"x-kubernetes-list-type": "set", "items": {"type": kind}});
+            let version = json!({"schema": {"openAPIV3Schema": schema}});
+            warnings(&json!({"spec": {"versions": [version]}}), None).len()
+        };
+        assert_eq!(["string", "object", "array"].map(count), [0, 1, 1]);
     }
 }

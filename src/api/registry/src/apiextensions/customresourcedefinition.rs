@@ -1,13 +1,41 @@
-//! The API server's strategy for CustomResourceDefinitions: defaults, validation and warnings.
+//! The API server's strategy for CustomResourceDefinitions: defaults, validation, warnings and
+//! table cells.
 
+use jiff::Timestamp;
+use kontiki_api::conditions;
 use kontiki_api::field::Error;
 use kontiki_apiextensions::{definition, names};
+use kontiki_cost::Lazy;
 use kontiki_json::{Value, json};
 use kontiki_model::apiextensions_v1::CustomResourceDefinition as Definition;
 
+use crate::printers::cells::joined;
+use crate::printers::{self, Column};
 use crate::strategy::{Context, KindOptions, Strategy};
 
 pub(crate) struct CustomResourceDefinition;
+
+/// Upstream has these outside of the printers from which `columns.tsv` is written.
+static COLUMNS: Lazy<Vec<Column>> = Lazy::new(|| {
+    let column = |name: &'static str, kind: &'static str, priority, about: &'static str| Column {
+        name: name.into(),
+        kind: kind.into(),
+        format: "".into(),
+        description: about.into(),
+        priority,
+    };
+    let default = printers::columns("");
+    vec![
+        default[0].clone(),
+        column("Scope", "string", 0, "Cluster/Namespaced"),
+        column("Versions", "string", 0, "Served versions"),
+        default[1].clone(),
+        column("Group", "string", 1, "API group"),
+        column("Kind", "string", 1, "CustomResource kind"),
+        column("ShortNames", "string", 1, "Short names"),
+        column("Established", "boolean", 1, "Established status"),
+    ]
+});
 
 impl Strategy for CustomResourceDefinition {
     fn options(&self) -> KindOptions {
@@ -57,6 +85,33 @@ impl Strategy for CustomResourceDefinition {
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         definition::warnings(new, old)
+    }
+
+    fn columns(&self, _kind: &str) -> &[Column] {
+        &COLUMNS
+    }
+
+    fn row(&self, _kind: &str, object: &Value, _now: Timestamp) -> Vec<Value> {
+        let (meta, spec) = (
+            Definition::of(object).metadata(),
+            Definition::of(object).spec(),
+        );
+        let served = spec.versions().iter().filter(|v| v.served().get());
+        let mut versions = Vec::from_iter(served.map(|v| {
+            let suffix = if v.storage().get() { "(storage)" } else { "" };
+            format!("{}{suffix}", v.name().get())
+        }));
+        versions.sort();
+        vec![
+            meta.name().get().into(),
+            spec.scope().get().into(),
+            versions.join(",").into(),
+            meta.creation_timestamp().to_json(),
+            spec.group().get().into(),
+            spec.names().kind().get().into(),
+            joined(spec.names().short_names().texts()).into(),
+            conditions::is_true(conditions::of(object), "Established").into(),
+        ]
     }
 }
 

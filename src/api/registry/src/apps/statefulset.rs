@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use kontiki_api::KubernetesVersion;
 use kontiki_api::field::ErrorKind;
 use kontiki_api::names::dns1123_label_errors;
 use kontiki_json::{Value, json};
@@ -28,6 +29,10 @@ use crate::validation::warnings::Warn;
 use crate::validation::{Errors, name_to_check, workload};
 
 pub(crate) struct StatefulSet;
+
+/// Upstream turns `MaxUnavailableStatefulSet` on with this minor version. Kontiki has the gate on
+/// in earlier ones too, but without the default.
+const MAX_UNAVAILABLE_DEFAULT_SINCE: u32 = 37;
 
 impl Strategy for StatefulSet {
     fn options(&self) -> KindOptions {
@@ -70,6 +75,21 @@ impl Strategy for StatefulSet {
             default_claim(claim);
         }
         default_pod_template(spec.template());
+    }
+
+    fn default_by_gates(&self, version: KubernetesVersion, object: &mut Value) {
+        let strategy = apps_v1::StatefulSet::of(object).spec().update_strategy();
+        if version.minor() >= MAX_UNAVAILABLE_DEFAULT_SINCE
+            && strategy.type_().is(StrategyType::RollingUpdate)
+            && strategy.rolling_update().is_set()
+        {
+            let mut set = apps_v1::StatefulSet::of_mut(object);
+            (set.spec()
+                .update_strategy()
+                .rolling_update()
+                .max_unavailable())
+            .default_to_json(json!(1));
+        }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
@@ -206,7 +226,7 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, StatefulSet
         Some(StrategyType::OnDelete) if rolling.is_set() => {
             errors.invalid(rolling, "only allowed for updateStrategy 'RollingUpdate'");
         }
-        Some(_) => {
+        Some(StrategyType::OnDelete | StrategyType::RollingUpdate) => {
             validate_non_negative(errors, rolling.partition());
             if let Some(unavailable) = rolling.max_unavailable().present() {
                 validate_int_or_percent(errors, unavailable);
@@ -216,7 +236,8 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, StatefulSet
                 validate_at_most_100_percent(errors, unavailable);
             }
         }
-        None => {
+        // `Recreate` needs a feature gate that is off.
+        Some(StrategyType::Recreate) | None => {
             let why = "must be 'RollingUpdate' or 'OnDelete'";
             let name = strategy.type_().get();
             workload::refuse_strategy(errors, ErrorKind::Invalid, strategy, name, why);

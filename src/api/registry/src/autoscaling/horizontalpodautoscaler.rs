@@ -6,7 +6,7 @@ mod targets;
 
 use jiff::Timestamp;
 use kontiki_api::object::map_mut;
-use kontiki_api::{GroupVersion, Quantity, names};
+use kontiki_api::{Feature, GroupVersion, Quantity, names};
 use kontiki_json::{Value, json};
 use kontiki_model::autoscaling_v2::{
     ContainerResourceMetricSource, CrossVersionObjectReference, HPAScalingRules,
@@ -24,6 +24,8 @@ use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
 
 pub(crate) struct HorizontalPodAutoscaler;
 
+const SCALE_TO_ZERO: Feature = Feature::named("HPAScaleToZero");
+const GENERATION: Feature = Feature::named("HPAGeneration");
 const CPU_PERCENT_DEFAULT: i64 = 80;
 const STABILIZATION_WINDOW_MAX_SECONDS: i64 = 3600;
 const PERIOD_MAX_SECONDS: i64 = 1800;
@@ -77,17 +79,33 @@ impl Strategy for HorizontalPodAutoscaler {
         }
     }
 
-    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+    fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
+        if cx.version.has(GENERATION) {
+            Autoscaler::of_mut(object).metadata().generation().set(1);
+        }
         Autoscaler::of_mut(object)
             .status()
             .set_json(json!({"currentMetrics": null, "desiredReplicas": 0}));
     }
 
-    fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
+        let old = Autoscaler::of(old);
+        if cx.version.has(GENERATION) && !Autoscaler::of(new).spec().equals(old.spec()) {
+            let next = old.metadata().generation().get().saturating_add(1);
+            Autoscaler::of_mut(new).metadata().generation().set(next);
+        }
+    }
+
+    fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let spec = Autoscaler::of(object).spec();
         let (min, max) = (spec.min_replicas(), spec.max_replicas());
-        errors.check_minimum(min, 1, "must be greater than or equal to 1");
+        let lowest = i64::from(!cx.version.has(SCALE_TO_ZERO));
+        errors.check_minimum(
+            min,
+            lowest,
+            &format!("must be greater than or equal to {lowest}"),
+        );
         match max.get() {
             0 => errors.required(max, "must be set and greater than 0"),
             ..0 => errors.invalid(max, "must be greater than or equal to 1"),

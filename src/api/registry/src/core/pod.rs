@@ -7,6 +7,7 @@ mod table;
 mod update;
 
 use jiff::Timestamp;
+use kontiki_api::{Feature, KubernetesVersion};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
     self, OSName, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements,
@@ -23,6 +24,11 @@ use crate::validation::Errors;
 use crate::validation::network::ip_warning;
 
 pub(crate) struct Pod;
+
+/// Pod-level resources get their defaults after admission, and not when a request is decoded.
+const FIX_DEFAULTING: Feature = Feature::named("PodLevelResourcesFixDefaulting");
+/// Without it, kubelets take a pod with an empty `spec.resources` for `BestEffort`.
+const FIX_QOS_CLASS: Feature = Feature::named("PodLevelResourcesFixKubeletQOSClass");
 
 impl Strategy for Pod {
     fn options(&self) -> KindOptions {
@@ -48,9 +54,22 @@ impl Strategy for Pod {
         sync_pod_ips(pod.status());
     }
 
+    fn default_by_gates(&self, version: KubernetesVersion, object: &mut Value) {
+        if !version.has(FIX_DEFAULTING) {
+            defaults::default_pod_level_resources(&mut core_v1::Pod::of_mut(object).spec(), false);
+        }
+    }
+
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
         let mut pod = core_v1::Pod::of_mut(object);
-        let class = qos_class(pod.read().spec());
+        defaults::default_pod_level_resources(&mut pod.spec(), cx.version.has(FIX_DEFAULTING));
+        let resources = pod.read().spec().resources();
+        let class =
+            if resources.is_set() && !has_amounts(resources) && !cx.version.has(FIX_QOS_CLASS) {
+                PodQOSClass::BestEffort
+            } else {
+                qos_class(pod.read().spec())
+            };
         pod.status().remove();
         pod.status().phase().set(PodPhase::Pending);
         pod.status().qos_class().set(class);
@@ -85,8 +104,12 @@ impl Strategy for Pod {
         errors
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
         let mut new = core_v1::Pod::of_mut(new);
+        if cx.version.has(FIX_DEFAULTING) && !new.read().spec().resources().is_set() {
+            let resources = core_v1::Pod::of(old).spec().resources();
+            new.spec().resources().copy_from(resources);
+        }
         prepare_spec(new.spec());
     }
 
@@ -202,6 +225,10 @@ fn prepare_spec(mut spec: FieldMut<'_, PodSpec>) {
     }
 }
 
+fn has_amounts(resources: Field<'_, ResourceRequirements>) -> bool {
+    !resources.requests().is_empty() || !resources.limits().is_empty()
+}
+
 /// The QoS class, which follows from requests and limits.
 fn qos_class(spec: Field<'_, PodSpec>) -> PodQOSClass {
     let mut has_resources = false;
@@ -219,7 +246,7 @@ fn qos_class(spec: Field<'_, PodSpec>) -> PodQOSClass {
         }
     };
     // Pod-level resources take precedence over container resources.
-    match spec.resources().present() {
+    match spec.resources().present().filter(|r| has_amounts(*r)) {
         Some(resources) => count(resources),
         None => spec
             .lasting_containers()
@@ -284,6 +311,36 @@ mod tests {
         assert_eq!(
             grace_of(json!({"spec": spec, "status": {"phase": "Failed"}}), None),
             Some(0)
+        );
+    }
+
+    #[test]
+    fn pod_level_resources_follow_the_gates() {
+        let created = |version, resources: Value| {
+            let amounts = json!({"cpu": "1", "memory": "1Gi"});
+            let container = json!({"name": "c", "resources": {"limits": amounts}});
+            let spec = json!({"resources": resources, "containers": [container]});
+            let mut pod = defaulted(&Pod, json!({ "spec": spec }));
+            Pod.default_by_gates(version, &mut pod);
+            let cx = Context {
+                version,
+                ..empty_cluster_context()
+            };
+            Pod.prepare_for_create(&cx, &mut pod);
+            (
+                pod["spec"]["resources"].take(),
+                pod["status"]["qosClass"].take(),
+            )
+        };
+        let (old, new) = (KubernetesVersion::OLDEST, KubernetesVersion::newest());
+        assert_eq!(created(old, json!({})).1, "BestEffort");
+        assert_eq!(created(new, json!({})).1, "Guaranteed");
+        let requests = json!({"requests": {"cpu": "2"}});
+        assert_eq!(created(old, requests.clone()).0, requests);
+        let all = json!({"cpu": "2", "memory": "1Gi"});
+        assert_eq!(
+            created(new, requests).0,
+            json!({"requests": all, "limits": all})
         );
     }
 }

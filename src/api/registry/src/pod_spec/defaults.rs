@@ -10,7 +10,7 @@ use kontiki_model::core_v1::{
     Volume, VolumeSource,
 };
 use kontiki_model::resource_list::{ResourceField, containers_total};
-use kontiki_model::{FieldMut, Json, Map, Quantity};
+use kontiki_model::{Field, FieldMut, Json, Map, Quantity};
 
 use super::resources::{is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis};
 use crate::validation::pvc_spec::default_claim_spec;
@@ -109,7 +109,6 @@ pub(crate) fn default_pod_only_fields(mut spec: FieldMut<'_, PodSpec>) {
             }
         }
     });
-    default_pod_level_resources(&mut spec);
     spec.enable_service_links().default_to(true);
 }
 
@@ -128,8 +127,10 @@ fn default_requests_to_limits(
 }
 
 /// Pod-level requests default to the sum of the containers' requests, or else to the pod-level
-/// limits. Huge pages default to the sum of the containers' limits.
-pub fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
+/// limits. Huge pages default to the sum of the containers' limits. With `is_fixed` (the gate
+/// `PodLevelResourcesFixDefaulting`) that needs no pod-level limit, and a limit that all containers
+/// have defaults to their sum, or to the request if that is higher.
+pub(crate) fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>, is_fixed: bool) {
     let add = |mut amounts: FieldMut<'_, Map<Quantity>>, name: &str, total: Quantity| {
         if !amounts.read().entry(name).is_set() {
             amounts.insert(name, total.to_string());
@@ -144,7 +145,7 @@ pub fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
             add(spec.resources().limits(), &name, total);
         }
     }
-    if spec.read().resources().limits().is_empty() {
+    if !is_fixed && spec.read().resources().limits().is_empty() {
         return;
     }
     for (name, total) in containers_total(spec.read(), ResourceField::Requests) {
@@ -153,6 +154,19 @@ pub fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
         }
     }
     default_requests_to_limits(spec.resources(), is_pod_level_resource);
+    if !is_fixed {
+        return;
+    }
+    for (name, total) in containers_total(spec.read(), ResourceField::Limits) {
+        let request = spec.read().resources().requests().entry(&name).opt();
+        let is_limited = |c: Field<'_, Container>| c.resources().limits().entry(&name).is_set();
+        if let Some(request) = request
+            && is_pod_level_resource(&name)
+            && spec.read().lasting_containers().all(is_limited)
+        {
+            add(spec.resources().limits(), &name, total.max(request));
+        }
+    }
 }
 
 fn default_container(mut container: FieldMut<'_, Container>) {
@@ -397,7 +411,7 @@ mod tests {
         let c = json!({"name": "c", "resources": {"requests": {"cpu": "250m"}}});
         let limits = json!({"cpu": "1", "memory": "1Gi"});
         let mut spec = json!({"resources": {"limits": limits}, "containers": [c, c]});
-        default_pod_only_fields(PodSpec::of_mut(&mut spec));
+        default_pod_level_resources(&mut PodSpec::of_mut(&mut spec), false);
         let requests = json!({"cpu": "500m", "memory": "1Gi"});
         assert_eq!(spec["resources"]["requests"], requests);
     }

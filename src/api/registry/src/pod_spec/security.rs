@@ -1,12 +1,14 @@
 //! Validation of the security contexts of pods and containers.
 
 use kontiki_api::field::ErrorKind;
+use kontiki_api::{Feature, KubernetesVersion, Resource};
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
     AppArmorProfile, AppArmorProfileType as AppArmor, PodSELinuxChangePolicy, PodSecurityContext,
     PodSpec, ProcMountType, SeccompProfile, SeccompProfileType as Seccomp, SecurityContext, Sysctl,
 };
 use kontiki_model::{Field, Json, List, Report};
+use kontiki_model::{batch_v1, core_v1};
 
 use super::operating_system::validate_windows_options;
 use crate::validation::Errors;
@@ -46,11 +48,32 @@ pub(super) fn validate_pod_security_context(
     validate_windows_options(errors, context.windows_options());
     validate_app_armor_profile(errors, context.app_armor_profile());
     errors.check_known_if_set(context.supplemental_groups_policy());
-    // `MountOption` needs the feature gate `SELinuxMount`, which is off.
-    errors.check_enum_if_set(
-        context.se_linux_change_policy(),
-        &[PodSELinuxChangePolicy::Recursive],
-    );
+    errors.check_known_if_set(context.se_linux_change_policy());
+}
+
+/// The errors for values in a pod or pod template whose feature gate is off. The validation of the
+/// kinds accepts the values of all versions.
+pub fn disabled_value_errors(r: &Resource, version: KubernetesVersion, object: &Value) -> Errors {
+    const SELINUX_MOUNT: Feature = Feature::named("SELinuxMount");
+    let mut errors = Errors::new();
+    let spec = match (r.group, r.kind) {
+        _ if version.has(SELINUX_MOUNT) => return errors,
+        ("", "Pod") => core_v1::Pod::of(object).spec(),
+        ("", "PodTemplate") => core_v1::PodTemplate::of(object).template().spec(),
+        ("", "ReplicationController") | ("apps", _) | ("batch", "Job") => {
+            batch_v1::Job::of(object).spec().template().spec()
+        }
+        ("batch", "CronJob") => {
+            let job = batch_v1::CronJob::of(object).spec().job_template();
+            job.spec().template().spec()
+        }
+        _ => return errors,
+    };
+    let policy = spec.security_context().se_linux_change_policy();
+    if policy.is(PodSELinuxChangePolicy::MountOption) {
+        errors.check_enum_if_set(policy, &[PodSELinuxChangePolicy::Recursive]);
+    }
+    errors
 }
 
 fn validate_sysctls(

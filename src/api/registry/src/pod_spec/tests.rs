@@ -143,7 +143,7 @@ fn pod_level_fields() {
             => ~.securityContext.sysctls[0].name Invalid;
         {"hostIPC": true, "securityContext": {"sysctls": [{"name": "kernel.sem"},
             {"name": "net.a"}]}} => ~.securityContext.sysctls[0].name Invalid;
-        {"securityContext": {"seLinuxChangePolicy": "MountOption"}}
+        {"securityContext": {"seLinuxChangePolicy": "Never"}}
             => ~.securityContext.seLinuxChangePolicy NotSupported;
         {"hostUsers": false, "hostPID": true, "containers": [{"name": "c", "image": "i",
             "volumeDevices": [{"name": "w", "devicePath": "/d"}]}]}
@@ -244,8 +244,7 @@ fn a_new_pod_is_prepared() {
         "metadata": {"annotations": {"pod.beta.kubernetes.io/init-containers": "",
             "container.apparmor.security.beta.kubernetes.io/c": "unconfined"}},
         "spec": {"schedulingGroup": {}, "overhead": {"cpu": "1500u"},
-            "containers": [{"name": "c", "lifecycle": {"stopSignal": "SIGINT"}}],
-            "volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}}));
+            "containers": [{"name": "c", "lifecycle": {"stopSignal": "SIGINT"}}]}}));
     let spec = &pod["spec"];
     assert_eq!(
         pod["metadata"]["annotations"]
@@ -258,8 +257,18 @@ fn a_new_pod_is_prepared() {
         "Unconfined"
     );
     assert_eq!(spec["overhead"]["cpu"], "2m");
-    assert_eq!(spec["volumes"][0]["projected"]["sources"], json!([{}]));
     assert!(spec["schedulingGroup"].is_null() && spec["containers"][0]["lifecycle"].is_null());
+}
+
+#[test]
+fn a_key_type_that_no_kubelet_generates_has_a_warning() {
+    let warnings = |key_type: &str| {
+        let source = json!({"podCertificate": {"keyType": key_type}});
+        let pod = json!({"spec": {"volumes": [{"projected": {"sources": [source]}}]}});
+        Pod.warnings(&pod, None)
+    };
+    assert_eq!(warnings("ED25519"), [""; 0]);
+    assert!(warnings("RSA4096")[0].contains("keyType: such keys cannot be generated"));
 }
 
 #[test]

@@ -41,7 +41,7 @@ pub(super) fn validate_volumes<'a>(
     let mut created_claims = HashSet::new();
     for volume in volumes.iter() {
         let earlier_errors = errors.len();
-        validate_source(errors, volume, pod.is_some());
+        validate_source(errors, volume);
         let name = volume.name();
         if volume.ephemeral().is_set() && !pod_name.is_empty() && !name.is_empty() {
             let claim = format!("{pod_name}-{}", name.get());
@@ -74,7 +74,7 @@ pub(super) fn validate_volumes<'a>(
 }
 
 /// Checks the sources in upstream's order, which decides the one that is refused.
-fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool) {
+fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>) {
     let mut sources = OneOf::new(errors, "volume");
     sources.check(volume.empty_dir(), |errors, source| {
         if source.size_limit().get().is_negative() {
@@ -131,9 +131,7 @@ fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool)
         validate_claim_template(errors, source.volume_claim_template());
     });
     sources.check(volume.image(), |errors, source| {
-        if is_pod {
-            errors.check_not_empty(source.reference());
-        }
+        errors.check_not_empty(source.reference());
         errors.check_required_known(source.pull_policy());
     });
     sources.finish(volume);

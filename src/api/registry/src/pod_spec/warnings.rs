@@ -8,9 +8,12 @@ use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
 };
 use kontiki_json::Value;
-use kontiki_model::core_v1::{EnvVar, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource};
+use kontiki_model::core_v1::{
+    EnvVar, Pod, PodSELinuxChangePolicy, PodSpec, PodTemplateSpec, ResourceName, VolumeSource,
+};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
+use kontiki_pki::pod_certificate::PodKeyType;
 
 use super::affinity::pod_affinities;
 use super::annotations::app_armor_field;
@@ -102,6 +105,13 @@ fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>) {
     let spec = template.spec();
     add_scheduling_warnings(out, spec);
     add_annotation_warnings(out, template);
+    let policy = spec.security_context().se_linux_change_policy();
+    if policy.is(PodSELinuxChangePolicy::MountOption) {
+        out.warn(
+            policy,
+            "has no effect: volumes are not mounted with an SELinux context",
+        );
+    }
     for volume in spec.volumes().iter() {
         if volume.git_repo().is_set() {
             out.warn(volume.git_repo(), "deprecated in v1.11");
@@ -114,6 +124,13 @@ fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>) {
         add_removed_source_warnings(out, volume.volume_source());
         add_claim_warnings(out, volume.ephemeral().volume_claim_template().spec());
         overlaps::add_warnings(out, volume);
+        for source in volume.projected().sources().iter() {
+            let key_type = source.pod_certificate().key_type();
+            if key_type.is_set() && PodKeyType::named(key_type.get()).is_none() {
+                let why = "such keys cannot be generated yet, and the pod does not start";
+                out.warn(key_type, format!("{why}; {}", PodKeyType::ADVICE));
+            }
+        }
     }
     add_duplicate_warnings(
         out,

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use kontiki_api::field::Path;
+use kontiki_api::{Feature, KubernetesVersion};
 use kontiki_json::Value;
 use kontiki_model::storage_v1::{CSIDriver, CSIDriverSpec, FSGroupPolicy, VolumeLifecycleMode};
 use kontiki_model::{Enum, Field, Report};
@@ -16,6 +17,7 @@ use crate::validation::seen::Seen;
 
 pub(crate) struct CsiDriver;
 
+const VOLUME_LIMIT_SCALING: Feature = Feature::named("VolumeLimitScaling");
 /// The minimum of `nodeAllocatableUpdatePeriodSeconds`.
 const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 
@@ -41,6 +43,13 @@ impl Strategy for CsiDriver {
         if spec.read().volume_lifecycle_modes().is_empty() {
             spec.volume_lifecycle_modes()
                 .push_json(VolumeLifecycleMode::Persistent.as_str());
+        }
+    }
+
+    fn default_by_gates(&self, version: KubernetesVersion, object: &mut Value) {
+        if version.has(VOLUME_LIMIT_SCALING) {
+            let mut driver = CSIDriver::of_mut(object);
+            (driver.spec().prevent_pod_scheduling_if_missing()).default_to(false);
         }
     }
 
@@ -86,9 +95,13 @@ impl Strategy for CsiDriver {
         vec![why.into()]
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
+        // A default that is newer than the stored object is no change.
+        let mut old = old.clone();
+        self.default_by_gates(cx.version, &mut old);
+        self.default_by_gates(cx.version, new);
         // Unlike other kinds, a CSIDriver has no generation until its spec changes.
-        let old = CSIDriver::of(old);
+        let old = CSIDriver::of(&old);
         if !CSIDriver::of(new).spec().equals(old.spec()) {
             let next = old.metadata().generation().get().saturating_add(1);
             CSIDriver::of_mut(new).metadata().generation().set(next);

@@ -20,6 +20,8 @@ use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 /// The annotation of the audit log with the failures of bindings that have the action `Audit`.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// Further failures of a request are left out of it.
+const AUDITED_FAILURES_MAX: usize = 50;
 
 /// The maximum length of an audit annotation's value.
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
@@ -79,6 +81,7 @@ fn evaluate_policies(
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
     let mut refusal = None;
+    let mut failures = Vec::new();
     let mut annotations = Annotations::default();
     for found in found {
         let invocation = match found {
@@ -109,9 +112,9 @@ fn evaluate_policies(
                 let message = &violation.message;
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));
             }
-            if binding.audits && !violation.ignores_validation_actions {
-                let failure = failure_annotation(&invocation, &violation);
-                cx.effects.add_audit_annotation(FAILURE_ANNOTATION, failure);
+            let has_room = failures.len() < AUDITED_FAILURES_MAX;
+            if binding.audits && !violation.ignores_validation_actions && has_room {
+                failures.push(audited_failure(&invocation, &violation));
             }
             if binding.denies || violation.ignores_validation_actions {
                 refusal.get_or_insert_with(|| {
@@ -125,6 +128,11 @@ fn evaluate_policies(
                 });
             }
         }
+    }
+    if !failures.is_empty() {
+        let failures = json!(failures).to_string();
+        cx.effects
+            .add_audit_annotation(FAILURE_ANNOTATION, failures);
     }
     cx.effects.audit_annotations.extend(annotations.joined());
     refusal.map_or(Ok(()), Err)
@@ -152,15 +160,14 @@ impl Annotations {
 }
 
 /// The value of [`FAILURE_ANNOTATION`].
-fn failure_annotation(invocation: &Invocation, refusal: &PolicyRefusal) -> String {
+fn audited_failure(invocation: &Invocation, refusal: &PolicyRefusal) -> kontiki_json::Value {
     let Invocation {
         policy, binding, ..
     } = invocation;
-    let failure = json!({
+    json!({
         "message": refusal.message, "policy": policy.name, "binding": binding.name,
         "expressionIndex": refusal.index, "validationActions": binding.actions,
-    });
-    json!([failure]).to_string()
+    })
 }
 
 fn denial_error(

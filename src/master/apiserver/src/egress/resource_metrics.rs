@@ -148,10 +148,10 @@ impl ResourceMetrics {
 fn watch_not_supported(resource: &str) -> ApiError {
     let message = format!(
         "watch is not supported on resources of kind \"{resource}.{}\"",
-        crate::kinds::api_services::METRICS_GROUP_VERSION.0
+        crate::kinds::api_services::METRICS_GROUP
     );
     let mut e = ApiError::new(kontiki_api::Reason::MethodNotAllowed, message);
-    e.0.group = crate::kinds::api_services::METRICS_GROUP_VERSION.0.into();
+    e.0.group = crate::kinds::api_services::METRICS_GROUP.into();
     e.0.kind = resource.into();
     e
 }

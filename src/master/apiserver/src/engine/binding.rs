@@ -44,6 +44,9 @@ impl Engine {
         }
         if target.name().is_empty() {
             errors.required(target.name(), "");
+        } else {
+            let why = kontiki_api::names::dns1123_subdomain_errors(target.name().get());
+            errors.invalid_each(target.name(), why);
         }
         if !errors.is_empty() {
             // Upstream returns 500 here.

@@ -162,6 +162,8 @@ impl Engine {
             errors.extend(validate_without_blocking_others(kind, || {
                 kind.strategy.validate(&cx, &new)
             }));
+            let disabled = kontiki_registry::disabled_value_errors;
+            errors.extend(disabled(kind.resource, cx.version, &new));
         }
         if !errors.is_empty() {
             let (group, kind) = (kind.storage_resource.group, kind.resource.kind);

@@ -64,6 +64,7 @@ impl Engine {
         if let Some(why) = target.kind.strategy.undeletable_reason(target.name) {
             return Err(ApiError::forbidden(resource, target.name, why));
         }
+        options.check_supported(target.kind.kubernetes)?;
         warn_about_default_propagation(target.kind, options, call);
         for _ in 0..CONFLICT_RETRIES_MAX {
             let entry = self.get_cached_syncing_on_miss(target).await?;
@@ -247,6 +248,7 @@ impl Engine {
         {
             list_options.resource_version_match = ResourceVersionMatch::Exact;
         }
+        options.check_supported(kind.kubernetes)?;
         warn_about_default_propagation(kind, options, call);
         let selected = self.list(kind, namespace, &list_options).await?;
         for entry in &selected.entries {

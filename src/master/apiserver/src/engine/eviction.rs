@@ -241,9 +241,17 @@ fn budget_exceeded_error(budget: &str, retry_after_seconds: u32, why: String) ->
 fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, ApiError> {
     let name = object::name(budget);
     let status = PodDisruptionBudget::of(budget).status();
-    let forbidden = |why: &str| {
+    let forbidden = |why: &str, cause: &str| {
         let r = kontiki_api::catalogue::by_name("policy", "v1", "poddisruptionbudgets");
-        Err(ApiError::forbidden(r.expect("they are served"), name, why))
+        let mut e = ApiError::forbidden(r.expect("they are served"), name, why);
+        e.0.causes = vec![Cause {
+            reason: "DisruptionBudget".into(),
+            message: format!(
+                "The disruption budget {name} does not allow evicting pods currently: {cause}"
+            ),
+            field: String::new(),
+        }];
+        Err(e)
     };
     let generation = metadata(budget).generation().get();
     if status.observed_generation().get() < generation {
@@ -251,11 +259,13 @@ fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result
     }
     let allowed = status.disruptions_allowed().get();
     if allowed < 0 {
-        return forbidden("pdb disruptions allowed is negative");
+        let why = "pdb disruptions allowed is negative";
+        return forbidden(why, why);
     }
     if status.disrupted_pods().len() > DISRUPTED_PODS_MAX {
         return forbidden(
             "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
+            "too many pending evictions not confirmed by PDB controller",
         );
     }
     if allowed == 0 {
@@ -351,9 +361,10 @@ mod tests {
         let needs = "The disruption budget b needs 2 healthy pods and has 1 currently";
         assert_eq!(status_after_eviction(&counted), Err((429, needs.into())));
         let negative = json!({"observedGeneration": 2, "disruptionsAllowed": -1});
-        assert_eq!(
-            status_after_eviction(&negative).expect_err("refused").0,
-            403
+        let (code, cause) = status_after_eviction(&negative).expect_err("refused");
+        assert!(
+            code == 403 && cause.contains("does not allow evicting"),
+            "{cause}"
         );
     }
 

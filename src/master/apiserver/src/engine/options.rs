@@ -2,7 +2,7 @@
 //! `DeleteOptions` and so on) from the query or the body. No I/O.
 
 use kontiki_api::field::{Error, Path};
-use kontiki_api::{ApiError, object};
+use kontiki_api::{ApiError, Feature, KubernetesVersion, object};
 use kontiki_json::{Value, json};
 use kontiki_model::object_meta::{FIELD_MANAGER_BYTES_MAX, field_manager_errors};
 
@@ -153,7 +153,11 @@ pub(crate) struct DeleteOptions {
     pub(crate) orphan_dependents: Option<bool>,
     pub(crate) uid: Option<String>,
     pub(crate) resource_version: Option<String>,
+    /// Whether the client asks for the deletion of an object that cannot be read.
+    pub(crate) ignores_read_errors: bool,
 }
+
+const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 impl DeleteOptions {
     /// Options from the query, used where there is no body.
@@ -165,6 +169,7 @@ impl DeleteOptions {
             "orphanDependents": query.has("orphanDependents").then(|| query.flag("orphanDependents")),
             "propagationPolicy": query.first("propagationPolicy"),
             "dryRun": Vec::from_iter(query.all("dryRun")),
+            IGNORE_READ_ERRORS: query.flag(IGNORE_READ_ERRORS),
             "preconditions": {"uid": non_empty("uid"), "resourceVersion": non_empty("resourceVersion")},
         }))
     }
@@ -210,7 +215,19 @@ impl DeleteOptions {
             orphan_dependents,
             uid: text("uid"),
             resource_version: text("resourceVersion"),
+            ignores_read_errors: value[IGNORE_READ_ERRORS] == true,
         })
+    }
+
+    /// Refuses the option that is not implemented, in the versions that do not ignore it.
+    pub(crate) fn check_supported(&self, version: KubernetesVersion) -> Result<(), ApiError> {
+        const UNSAFE_DELETION: Feature = Feature::named("AllowUnsafeMalformedObjectDeletion");
+        if !self.ignores_read_errors || !version.has(UNSAFE_DELETION) {
+            return Ok(());
+        }
+        let why = "is not supported by Kontiki";
+        let error = Error::invalid(&Path::new(IGNORE_READ_ERRORS), true, why);
+        refuse_if_invalid("DeleteOptions", &[error])
     }
 }
 

@@ -24,6 +24,7 @@ use super::fence::{fence_conflict, fence_unchanged};
 use super::options::WriteVerb;
 use super::{Engine, OBJECT_BYTES_MAX, RequestContext, TargetObject, store_api_error};
 use crate::kinds::kind::Kind;
+use crate::storage::encryption;
 use crate::storage::keys;
 use crate::storage::stored;
 
@@ -167,17 +168,25 @@ impl Engine {
     }
 
     /// Whether an unchanged object would be stored with different bytes, as after a change of the
-    /// storage version. It is then written anyway, which is how objects are migrated.
+    /// storage version or the encryption key. It is then written anyway, which is how objects are
+    /// migrated.
     pub(super) async fn needs_storage_migration(
         &self,
         target: TargetObject<'_>,
         value: &Value,
     ) -> Result<bool, ApiError> {
         let kind = target.kind;
+        let entry = target.cached_entry();
+        if let Some(entry) = &entry
+            && encryption::is_resource_encrypted(kind.cache.prefix())
+            && encryption::awaits_reencryption(&*self.store, entry.revision)
+                .map_err(|e| store_api_error(&e))?
+        {
+            return Ok(true);
+        }
         let Some(converter) = &kind.crd_converter else {
             return Ok(false);
         };
-        let entry = target.cached_entry();
         // The *form* of a cached object is its API version and the revision of the CRD whose
         // defaults and pruning it has.
         let form = converter.form_id(kind.storage_resource.version);

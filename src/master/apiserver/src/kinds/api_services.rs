@@ -27,7 +27,7 @@ mod metrics;
 use availability_metrics::AvailabilityMetrics;
 pub(crate) use documents::{ExtensionDocuments, to_aggregated_discovery};
 use interned_resources::InternedResources;
-pub(crate) use metrics::{METRICS_GROUP_VERSION, metrics_resources};
+pub(crate) use metrics::{METRICS_GROUP, metrics_resources};
 
 /// The API group of APIServices, which comes first in discovery.
 pub(crate) const APIREGISTRATION_GROUP: &str = "apiregistration.k8s.io";
@@ -38,7 +38,7 @@ const CUSTOM_GROUP_PRIORITY: i64 = 1000;
 pub(crate) const CUSTOM_VERSION_PRIORITY: i64 = 100;
 
 /// Upstream's priorities of the built-in groups.
-const GROUP_PRIORITIES: [(&str, i64); 22] = [
+const GROUP_PRIORITIES: [(&str, i64); 23] = [
     (APIREGISTRATION_GROUP, GROUP_PRIORITY_MAX),
     ("", 18000),
     ("apps", 17800),
@@ -60,6 +60,7 @@ const GROUP_PRIORITIES: [(&str, i64); 22] = [
     ("discovery.k8s.io", 16200),
     ("resource.k8s.io", 16200),
     ("flowcontrol.apiserver.k8s.io", 16100),
+    ("storagemigration.k8s.io", 15800),
     // The last of all, so that `kubectl get machines` means those of Cluster API where it is
     // installed.
     (kontiki_api::own_kinds::GROUP, 1),

@@ -161,6 +161,7 @@ impl Kind {
     pub(crate) fn set_defaults(&self, object: &mut Value) {
         kontiki_schema::default(self.storage_schema(), object);
         self.strategy.default(object);
+        self.strategy.default_by_gates(self.kubernetes, object);
     }
 
     /// Whether objects of the kind are stored at all; reviews and bindings are not.

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
 use crate::kinds::api_services::{
-    ExtensionApi, METRICS_GROUP_VERSION, default_priority, metrics_resources,
+    ExtensionApi, METRICS_GROUP, default_priority, metrics_resources,
 };
 use crate::kinds::kind::Kind;
 use crate::kinds::served_kinds::ServedKinds;
@@ -50,12 +50,12 @@ impl Discovery {
     fn new(kinds: &ServedKinds) -> Discovery {
         let all_kinds = kinds.all();
         let services = kinds.api_services();
-        let built_in_metrics_api = services.built_in_metrics_api();
-        let serves_metrics = built_in_metrics_api.is_some();
+        let metrics_versions = services.built_in_metrics_versions(kinds.version());
+        let metrics_versions = metrics_versions.iter().copied();
         let extensions: Vec<_> = services
             .extension_server_apis()
             .into_iter()
-            .chain(built_in_metrics_api)
+            .chain((metrics_versions.clone()).filter_map(ExtensionApi::built_in_metrics))
             .collect();
         let served = all_kinds
             .iter()
@@ -90,7 +90,7 @@ impl Discovery {
         let resources = by_version
             .iter()
             .map(|((g, v), kinds)| ((*g, *v), resource_list(g, v, kinds)))
-            .chain(serves_metrics.then(|| (METRICS_GROUP_VERSION, metrics_resources())))
+            .chain(metrics_versions.map(|v| ((METRICS_GROUP, v), metrics_resources(v))))
             .collect();
         let aggregate = |core: bool| {
             let items: Vec<Value> = groups

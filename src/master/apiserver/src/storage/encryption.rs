@@ -48,6 +48,15 @@ pub(crate) fn is_resource_encrypted(prefix: &str) -> bool {
     ENCRYPTED_PREFIXES.contains(&prefix)
 }
 
+/// Whether an encrypted object of this revision is older than a rotation of the key that has not
+/// been finished.
+pub(crate) fn awaits_reencryption(store: &dyn Store, revision: u64) -> Result<bool, StoreError> {
+    let stored = store.get(keys::ENCRYPTION_KEYS_RECORD, None)?;
+    let newer = stored.filter(|kv| kv.mod_revision.0 > revision);
+    let record = newer.and_then(|kv| keyring::parse(&kv.value).ok());
+    Ok(record.is_some_and(|record| record.rewritten_at.is_none()))
+}
+
 /// The configuration of an [`EncryptedStore`] on one master.
 pub struct EncryptionConfig {
     /// The private keys of the peer CAs, from which the key that encrypts the cluster's keys is

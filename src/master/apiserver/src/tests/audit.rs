@@ -277,7 +277,7 @@ async fn requests_are_counted_under_upstreams_names() {
         r#"apiserver_admission_controller_admission_duration_seconds_count{name="NamespaceLifecycle",type="admit",operation="CREATE",rejected="false"}"#.to_owned(),
         r#"etcd_request_duration_seconds_count{operation="create",group="",resource="configmaps"}"#.to_owned(),
         r#"authentication_attempts{result="success"} 4"#.to_owned(),
-        r#"kubernetes_build_info{major="1",minor="36""#.to_owned(),
+        r#"kubernetes_build_info{major="1",minor="37""#.to_owned(),
     ] {
         assert!(text.lines().any(|l| l.starts_with(&line)), "{line}: {text}");
     }

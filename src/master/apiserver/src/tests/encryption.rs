@@ -50,7 +50,8 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     copied.expect("written");
     c.tasks.stop().await;
 
-    let c = start_on_store(open()).await;
+    let store = open();
+    let c = start_on_store(store.clone()).await;
     let a = c
         .send_as_admin(Method::GET, &format!("{SECRETS}/a"), Value::Null)
         .await;
@@ -83,6 +84,17 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
         let names: Vec<&Value> = items.map(|i| &i["metadata"]["name"]).collect();
         assert_eq!(names, ["a", "c"], "{query}");
     }
-    c.tasks.stop().await;
+
+    // With the leader's re-encryption stopped, a migration's empty patch applies a new key, once.
     tasks.stop().await;
+    let is_rewritten = async || {
+        let before = stored("a").mod_revision;
+        c.send_as_admin(Method::PATCH, &format!("{SECRETS}/a"), json!({}))
+            .await;
+        stored("a").mod_revision != before
+    };
+    assert!(!is_rewritten().await);
+    store.rotate_key().await.expect("rotated");
+    assert_eq!([is_rewritten().await, is_rewritten().await], [true, false]);
+    c.tasks.stop().await;
 }

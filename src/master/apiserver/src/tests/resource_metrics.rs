@@ -95,6 +95,17 @@ async fn metrics_are_those_of_the_kubelets() {
         "measurements are shared"
     );
 
+    let get_path = async |path| c.send_as_admin(Method::GET, path, Value::Null).await;
+    let (group, stable) = ("/apis/metrics.k8s.io", "/apis/metrics.k8s.io/v1/nodes");
+    let preferred = async || get_path(group).await.json()["preferredVersion"]["version"].clone();
+    assert_eq!(preferred().await, "v1");
+    let nodes = get_path(stable).await.json();
+    assert_eq!(nodes["apiVersion"], "metrics.k8s.io/v1");
+    assert_eq!(
+        nodes["items"][0]["usage"],
+        get("/nodes").await.1["items"][0]["usage"]
+    );
+
     // An APIService with an external server replaces the built-in metrics until it is deleted.
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let path = &format!("{services}/v1beta1.metrics.k8s.io");
@@ -115,6 +126,8 @@ async fn metrics_are_those_of_the_kubelets() {
         .send_as_admin(Method::GET, &format!("{METRICS}/nodes"), Value::Null)
         .await;
     assert_eq!(proxied.status, 503);
+    assert_eq!(get_path(stable).await.status, 404);
+    assert_eq!(preferred().await, "v1beta1");
     assert_eq!(
         c.send_as_admin(Method::DELETE, path, Value::Null)
             .await

@@ -10,7 +10,7 @@ const BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
 const MIGRATION_SERVICE: &str =
     "/apis/apiregistration.k8s.io/v1/apiservices/v1.storagemigration.k8s.io";
 
-async fn start_oldest() -> (TestApiServer, ServedVersion) {
+pub(super) async fn start_oldest() -> (TestApiServer, ServedVersion) {
     let version = ServedVersion::new(KubernetesVersion::OLDEST);
     let store = Arc::new(kontiki_raft::memory());
     let server = start_configured(store, |config| config.served_version = version.clone()).await;
@@ -121,4 +121,188 @@ async fn controllers_read_the_kinds_of_a_later_version_and_cannot_write_them() {
     };
     let refused = api.call(request).await;
     assert!(refused.expect_err("it is not served").is_not_found());
+}
+
+#[tokio::test]
+async fn a_new_default_is_no_change_of_an_older_object() {
+    let (c, version) = start_oldest().await;
+    let labels = json!({"a": "b"});
+    let pod = json!({"containers": [{"name": "c", "image": "i"}]});
+    let template = json!({"metadata": {"labels": labels}, "spec": pod});
+    let set = json!({"selector": {"matchLabels": labels}, "template": template});
+    let cases = [
+        (
+            "/apis/apps/v1/namespaces/default/statefulsets",
+            set,
+            "/spec/updateStrategy/rollingUpdate/maxUnavailable",
+        ),
+        (
+            "/apis/storage.k8s.io/v1/csidrivers",
+            json!({}),
+            "/spec/preventPodSchedulingIfMissing",
+        ),
+    ];
+    let create = async |path, name: &str, spec: &Value| {
+        let object = json!({"metadata": {"name": name}, "spec": spec});
+        c.send_as_admin(Method::POST, path, object).await.json()
+    };
+    let mut stored = Vec::new();
+    for (path, spec, field) in &cases {
+        let old = create(path, "old", spec).await;
+        assert!(
+            old["spec"].is_object() && old.pointer(field).is_none(),
+            "{old}"
+        );
+        stored.push(old);
+    }
+    version.set(KubernetesVersion::newest());
+    for ((path, spec, field), old) in cases.iter().zip(stored) {
+        assert!(create(path, "new", spec).await.pointer(field).is_some());
+        let (path, metadata) = (format!("{path}/old"), json!({ "labels": labels }));
+        for patch in [json!({ "metadata": metadata }), json!({ "spec": spec })] {
+            let new = c.send_as_admin(Method::PATCH, &path, patch).await.json();
+            assert_eq!(new["metadata"]["labels"], labels);
+            assert_eq!(new["metadata"]["generation"], old["metadata"]["generation"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_autoscaler_has_a_generation_and_scales_to_zero_only_with_the_gates() {
+    const PATH: &str = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
+    let (c, version) = start_oldest().await;
+    let external = json!({"metric": {"name": "m"}, "target": {"type": "Value", "value": "1"}});
+    let spec = json!({
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"},
+        "maxReplicas": 3, "metrics": [{"type": "External", "external": external}],
+    });
+    let generation = |r: TestResponse| (r.status, r.json()["metadata"]["generation"].as_i64());
+    let create = async |name: &str| {
+        let hpa = json!({"metadata": {"name": name}, "spec": spec});
+        generation(c.send_as_admin(Method::POST, PATH, hpa).await)
+    };
+    let set_min = async |min: i64| {
+        let patch = json!({"spec": {"minReplicas": min}});
+        generation(
+            c.send_as_admin(Method::PATCH, &format!("{PATH}/old"), patch)
+                .await,
+        )
+    };
+    assert_eq!(create("old").await, (201, None));
+    assert_eq!(
+        [set_min(0).await, set_min(2).await],
+        [(422, None), (200, None)]
+    );
+    version.set(KubernetesVersion::newest());
+    assert_eq!(create("new").await, (201, Some(1)));
+    assert_eq!(
+        [set_min(2).await, set_min(0).await],
+        [(200, None), (200, Some(1))]
+    );
+}
+
+#[tokio::test]
+async fn what_pods_may_set_follows_the_version() {
+    let (c, version) = start_oldest().await;
+    let labels = json!({"pod-security.kubernetes.io/warn": "baseline"});
+    let namespace = json!({"metadata": {"name": "n", "labels": labels}});
+    c.send_as_admin(Method::POST, "/api/v1/namespaces", namespace)
+        .await;
+    let create = async |context: Value| {
+        let spec = json!({"containers": [{"name": "c", "image": "i"}], "securityContext": context});
+        let object = json!({"metadata": {"generateName": "t"}, "template": {"spec": spec}});
+        let response = c
+            .send_as_admin(Method::POST, "/api/v1/namespaces/n/podtemplates", object)
+            .await;
+        (response.status, response.headers.contains_key("warning"))
+    };
+    let mount = json!({"seLinuxChangePolicy": "MountOption"});
+    let sysctl = json!({"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat", "value": "1"}]});
+    assert_eq!(create(mount.clone()).await, (422, false));
+    assert_eq!(create(sysctl.clone()).await, (201, true));
+    version.set(KubernetesVersion::newest());
+    assert_eq!(create(mount).await, (201, true));
+    assert_eq!(create(sysctl).await, (201, false));
+}
+
+#[tokio::test]
+async fn webhooks_miss_reviews_and_unsafe_deletions_are_refused_only_with_the_gates() {
+    let (c, version) = start_oldest().await;
+    let rule = json!({
+        "operations": ["*"], "apiGroups": ["authentication.k8s.io"], "apiVersions": ["*"],
+        "resources": ["*"],
+    });
+    let webhook = json!({
+        "name": "a.example.com", "clientConfig": {"url": "https://127.0.0.1:1"}, "rules": [rule],
+        "sideEffects": "None", "admissionReviewVersions": ["v1"],
+    });
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    let configuration = json!({"metadata": {"name": "a"}, "webhooks": [webhook]});
+    c.send_as_admin(Method::POST, path, configuration).await;
+    let statuses = async || {
+        let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+        let review = c.send_as_admin(Method::POST, reviews, json!({})).await;
+        let options = json!({"ignoreStoreReadErrorWithClusterBreakingPotential": true});
+        let deletion = c
+            .send_as_admin(Method::DELETE, "/api/v1/nodes/a", options)
+            .await;
+        (review.status, deletion.status)
+    };
+    assert_eq!(statuses().await, (500, 404));
+    version.set(KubernetesVersion::newest());
+    assert_eq!(statuses().await, (201, 422));
+}
+
+/// The requests of upstream's conformance test of StorageVersionMigrations.
+#[tokio::test]
+async fn a_migration_is_created_changed_listed_and_deleted() {
+    use super::requests::{APPLY, JSON, MERGE, send};
+    const PATH: &str = "/apis/storagemigration.k8s.io/v1/storageversionmigrations";
+    let c = start_apiserver().await;
+    let request = async |method: &str, suffix: &str, kind: &str, body: &Value| {
+        let response = send(&c, &format!("{method} {PATH}{suffix}"), kind, body).await;
+        assert!(
+            response.status < 300,
+            "{method} {suffix}: {:?}",
+            response.body
+        );
+        response.json()
+    };
+    let object = |value: &str| {
+        let condition = json!({
+            "type": "Test", "status": "True", "reason": value, "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        });
+        json!({
+            "apiVersion": "storagemigration.k8s.io/v1", "kind": "StorageVersionMigration",
+            "metadata": {"name": "m", "labels": {"a": value}},
+            "spec": {"resource": {"group": "", "resource": "foo"}},
+            "status": {"conditions": [condition]},
+        })
+    };
+    let mut stored = request("POST", "", JSON, &object("A")).await;
+    assert_eq!(stored["status"], json!({}));
+    let strategic = "application/strategic-merge-patch+json";
+    for (method, kind, query, value) in [
+        ("PUT", JSON, "", "B"),
+        ("PATCH", MERGE, "", "C"),
+        ("PATCH", strategic, "", "D"),
+        ("PATCH", APPLY, "?fieldManager=t&force=true", "E"),
+    ] {
+        let mut sent = object(value);
+        for part in ["/status", ""] {
+            sent["metadata"]["resourceVersion"] = stored["metadata"]["resourceVersion"].clone();
+            stored = request(method, &format!("/m{part}{query}"), kind, &sent).await;
+            assert_eq!(stored["status"], sent["status"]);
+            assert_eq!(stored["metadata"]["labels"]["a"] == value, part.is_empty());
+        }
+    }
+    let count = async || {
+        request("GET", "", JSON, &json!({})).await["items"]
+            .as_array()
+            .map(Vec::len)
+    };
+    assert_eq!(count().await, Some(1));
+    request("DELETE", "?labelSelector=a%3DE", JSON, &json!({})).await;
+    assert_eq!(count().await, Some(0));
 }

@@ -592,8 +592,8 @@ async fn names_are_generated_between_mutating_and_validating_webhooks() {
 }
 
 #[tokio::test]
-async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
-    let c = start_apiserver().await;
+async fn before_their_exclusion_reviews_are_sent_to_webhooks_but_not_to_policies() {
+    let (c, _) = super::served_versions::start_oldest().await;
     let hooks = FakeWebhookServer::start_with_alpn(&["h2"]).await;
     let rule = json!({"apiGroups": ["authorization.k8s.io"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
     let policy = json!({"metadata": {"name": "p"}, "spec": {

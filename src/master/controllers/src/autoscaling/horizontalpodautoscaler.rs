@@ -65,9 +65,8 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     hpas.add_event_handler(move |e| {
-        // An updated autoscaler is evaluated in its next period, so that its measurements stay
-        // comparable.
-        if !matches!(e, InformerEvent::Updated { .. }) {
+        // Other updates wait for the next period, so that the measurements stay comparable.
+        if !matches!(e, InformerEvent::Updated { .. }) || e.changes(|hpa| hpa.metadata.generation) {
             q.add(key_of(&e.object().metadata));
         }
     });
@@ -94,7 +93,8 @@ impl Reconciler<ControllerKey> for HorizontalController {
             self.targets.lock().remove(key);
             return Ok(Action::AwaitChange);
         };
-        if self.register_if_new(key) {
+        let version = self.context.api.kubernetes_version();
+        if self.register_if_new(key) && !version.has(plan::GENERATION) {
             // The built-in metrics API scrapes the kubelets only while clients request metrics.
             // This request starts the scraping, so that a result exists when the autoscaler is
             // first evaluated, one period later.
@@ -135,7 +135,8 @@ impl HorizontalController {
         key: &ControllerKey,
         hpa: &HorizontalPodAutoscaler,
     ) -> Result<(), CallError> {
-        let plan = ScalingPlan::new(hpa, self.context.clock.now());
+        let version = self.context.api.kubernetes_version();
+        let plan = ScalingPlan::new(hpa, version, self.context.clock.now());
         let scale = match self.read_target_scale(hpa).await {
             Ok(scale) => scale,
             Err(why) => {
@@ -153,6 +154,18 @@ impl HorizontalController {
         };
         let mut history = self.take_history(key);
         let mut plan = plan.decide(hpa, replicas, measured, &mut history);
+        // The condition `ScaledToZero` is stored first: without it, nothing would scale the target
+        // up again.
+        let mut announced = None;
+        if plan.rescale.as_ref().is_some_and(|r| r.replicas == 0)
+            && let Some(patch) = plan.status_patch(hpa)
+        {
+            match self.hpas.patch_subresource(hpa, "status", patch).await {
+                Ok(Some(_)) => announced = self.hpas.get(&key.0, &key.1),
+                _ => plan.rescale = None,
+            }
+        }
+        let hpa = announced.as_deref().unwrap_or(hpa);
         if let Some(rescale) = plan.rescale.take() {
             let (size, reason) = (rescale.replicas, rescale.reason);
             let object_ref = self.hpas.object_ref(hpa);

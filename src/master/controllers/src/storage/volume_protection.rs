@@ -33,6 +33,7 @@ pub fn start_for_claims(context: &ControllerContext) {
     add_pvc_indexer(&pods);
     let claims: CachedClient<PersistentVolumeClaim> =
         context.cached_client(known::persistentvolumeclaims(), "pvc-protection-controller");
+    super::unused_claims::start(context, claims.clone(), pods.clone());
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     pods.add_event_handler(move |e| {

@@ -125,6 +125,22 @@ async fn a_volume_that_was_created_by_hand_is_bound_and_keeps_its_data() {
         "storageClassName": "manual", "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": "/data"}}}));
     let bound = wait_for_claim_phase(&fake, "Bound").await;
     assert_eq!(bound["status"]["capacity"]["storage"], "5Gi");
+    let wait_for_unused = async |status: &str| {
+        let has_status = |claims: &[Value]| {
+            let condition = &claims[0]["status"]["conditions"][0];
+            condition["type"] == "Unused" && condition["status"] == status
+        };
+        fake.wait_for(known::persistentvolumeclaims(), status, has_status)
+            .await;
+    };
+    wait_for_unused("True").await;
+    let spec = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});
+    let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": spec});
+    let mut pod = fake.put(known::pods(), pod);
+    wait_for_unused("False").await;
+    pod["status"]["phase"] = "Succeeded".into();
+    fake.put(known::pods(), pod);
+    wait_for_unused("True").await;
     fake.remove(known::persistentvolumeclaims(), "ns", "data");
     fake.wait_for(volumes, "be released", |v| {
         v[0]["status"]["phase"] == "Released"

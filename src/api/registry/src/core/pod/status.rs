@@ -33,6 +33,12 @@ pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodSta
             .observed_generation()
             .copy_from(old.observed_generation());
     }
+    if status.read().resource_claim_statuses().is_empty() {
+        (status.resource_claim_statuses()).copy_from(old.resource_claim_statuses());
+    }
+    if !status.read().extended_resource_claim_status().is_set() {
+        (status.extended_resource_claim_status()).copy_from(old.extended_resource_claim_status());
+    }
     let is_observed = |c: Field<'_, PodCondition>| c.observed_generation().get() != 0;
     if !status.read().conditions().iter().all(is_observed)
         && old.conditions().iter().any(is_observed)
@@ -237,10 +243,9 @@ fn validate_users(errors: &mut Errors, statuses: Statuses<'_>, spec: Field<'_, P
             errors.forbidden(user, "cannot be set for a windows pod");
             continue;
         }
-        for id in [user.uid(), user.gid()]
-            .into_iter()
-            .chain(user.supplemental_groups().iter())
-        {
+        // An image can name a user that a pod's spec cannot.
+        errors.check_between(user.uid(), 0..=u32::MAX.into());
+        for id in user.supplemental_groups().iter().chain([user.gid()]) {
             validate_id(errors, id);
         }
     }

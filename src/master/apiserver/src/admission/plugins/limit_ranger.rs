@@ -118,8 +118,6 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
             effects.is_mutated_by_admission = true;
             let note = format!("LimitRanger plugin set: {}", notes.join("; "));
             pod.metadata().annotations().insert(ANNOTATION, note);
-            // The requests of the pod as a whole follow from those of its containers.
-            kontiki_registry::default_pod_level_resources(&mut pod.spec());
         }
     });
     bytes

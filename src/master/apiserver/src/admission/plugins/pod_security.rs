@@ -206,7 +206,7 @@ impl PodSecurity {
         self.annotate_errors(request, &errors, cx);
         annotate(cx, "enforce-policy", policy.enforce.to_string());
 
-        let enforced = evaluate(policy.enforce, pod);
+        let enforced = evaluate(policy.enforce.at_most(cx.version), pod);
         let decision = if enforced.is_empty() {
             PodSecurityDecision::Allow
         } else {
@@ -299,7 +299,7 @@ impl PodSecurity {
         pod: &Value,
         cx: &mut AdmissionContext<'_>,
     ) {
-        let violations = evaluate(policy, pod);
+        let violations = evaluate(policy.at_most(cx.version), pod);
         if violations.is_empty() {
             return;
         }
@@ -354,7 +354,14 @@ impl PodSecurity {
             let deadline = Instant::now() + EXISTING_PODS_TIME_MAX.min(time_left / 2);
             let is_exempt = |pod: &Value| self.configuration.exempts_runtime_class_of(pod);
             let check = || {
-                existing_pods::warnings(cx.objects, request.name, new.enforce, &is_exempt, deadline)
+                existing_pods::warnings(
+                    cx.objects,
+                    cx.version,
+                    request.name,
+                    new.enforce,
+                    &is_exempt,
+                    deadline,
+                )
             };
             let warnings = kontiki_base::run_cpu_bound(check);
             cx.effects.warnings.extend(warnings);

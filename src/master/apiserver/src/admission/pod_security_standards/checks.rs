@@ -112,6 +112,7 @@ const CHECKS: [Check; 19] = [
             (27, |pod| sysctls::forbidden_in_minor_version(pod, 27)),
             (29, |pod| sysctls::forbidden_in_minor_version(pod, 29)),
             (32, |pod| sysctls::forbidden_in_minor_version(pod, 32)),
+            (37, |pod| sysctls::forbidden_in_minor_version(pod, 37)),
         ],
     ),
     baseline("windowsHostProcess", &[(0, host::windows_process)]),

@@ -76,6 +76,20 @@ pub(crate) struct LevelVersion {
     pub(crate) version: PodSecurityVersion,
 }
 
+impl LevelVersion {
+    /// The policy that is in effect: `latest` and future versions mean the served one.
+    pub(crate) fn at_most(self, served: kontiki_api::KubernetesVersion) -> LevelVersion {
+        let minor = match self.version {
+            PodSecurityVersion::Minor(minor) => minor.min(served.minor()),
+            PodSecurityVersion::Latest => served.minor(),
+        };
+        LevelVersion {
+            version: PodSecurityVersion::Minor(minor),
+            ..self
+        }
+    }
+}
+
 impl fmt::Display for LevelVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = self.level.as_str();

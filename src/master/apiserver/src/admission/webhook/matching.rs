@@ -1,14 +1,18 @@
 //! Decides whether a webhook is called for a request, by its rules, selectors and `matchConditions`
 //! (upstream's `generic.Webhook.ShouldCallHook`).
 
-use kontiki_api::{ApiError, Resource, UserInfo};
+use kontiki_api::{ApiError, Feature, Resource, UserInfo};
 use kontiki_auth::authorizer::Attributes;
+use kontiki_auth::reviews::is_review;
 use kontiki_auth::serviceaccount;
 use kontiki_registry::{AuthorizationCheck, AuthorizationDecision, ConditionVariables};
 
 use super::compiled::Webhook;
 use super::review::ReviewRequest;
 use crate::admission::{AdmissionContext, AdmissionRequest};
+
+/// With it, a broken webhook cannot keep clients from authenticating and authorizing.
+const EXCLUDE_REVIEWS: Feature = Feature::named("ExcludeAdmissionWebhookVirtualResources");
 
 /// Returns the resource to call the webhook with, whose version can differ from the request's, or
 /// `None` if the webhook does not match.
@@ -21,6 +25,10 @@ pub(in crate::admission) async fn matched_resource(
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<Option<&'static Resource>, ApiError> {
+    if is_review(request.resource.group, request.resource.plural) && cx.version.has(EXCLUDE_REVIEWS)
+    {
+        return Ok(None);
+    }
     let Some(resource) = webhook.criteria.matched_resource(request, cx)? else {
         return Ok(None);
     };

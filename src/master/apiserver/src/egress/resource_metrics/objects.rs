@@ -17,7 +17,7 @@ use kontiki_registry::{Column, Strategy};
 use super::usage::{ClusterUsage, UsageMeasurement};
 use super::{ResourceMetrics, watch_not_supported};
 use crate::engine::request::{RequestQuery, ResourcePath};
-use crate::kinds::api_services::METRICS_GROUP_VERSION;
+use crate::kinds::api_services::METRICS_GROUP;
 use crate::server::negotiate::{AcceptedMediaType, OfferedRepresentations, Transform, negotiate};
 use crate::server::table::{self, ColumnDefinitions};
 use crate::storage::cache::{CacheFilter, Entry, ResourceScope};
@@ -193,7 +193,7 @@ impl ResourceMetrics {
                 let entries = kind.map(|k| k.cache.snapshot(&filter).entries);
                 let entries = entries.iter().flatten();
                 let objects = entries.filter_map(|e| metrics_of(resource, &usage, e, now));
-                list_of(resource, objects.collect(), &accepted, now)
+                list_of(resource, path, objects.collect(), &accepted, now)
             }
             _ => return Err(watch_not_supported(&path.resource)),
         };
@@ -228,9 +228,9 @@ impl ResourceMetrics {
         let entry = entry.ok_or_else(|| not_found("", &path.resource, &path.name))?;
         let metrics = metrics_of(resource, &*self.usage().await, &entry, now);
         let mut object =
-            metrics.ok_or_else(|| not_found(METRICS_GROUP_VERSION.0, metrics_resource, &name))?;
+            metrics.ok_or_else(|| not_found(METRICS_GROUP, metrics_resource, &name))?;
         object["kind"] = kind_of(resource).into();
-        object["apiVersion"] = api_version().into();
+        object["apiVersion"] = api_version(path).into();
         Ok(object)
     }
 }
@@ -242,21 +242,22 @@ fn kind_of(resource: MeasuredResource) -> &'static str {
     }
 }
 
-fn api_version() -> String {
-    format!("{}/{}", METRICS_GROUP_VERSION.0, METRICS_GROUP_VERSION.1)
+fn api_version(path: &ResourcePath) -> String {
+    format!("{METRICS_GROUP}/{}", path.version)
 }
 
 /// A list in the form that the client accepts. Tables without rows have no columns, as those of
 /// metrics-server.
 fn list_of(
     resource: MeasuredResource,
+    path: &ResourcePath,
     objects: Vec<Value>,
     accepted: &AcceptedMediaType,
     now: Timestamp,
 ) -> Value {
     match accepted.transform {
         Transform::None | Transform::Reduced(_) => json!({
-            "kind": format!("{}List", kind_of(resource)), "apiVersion": api_version(), "metadata": {}, "items": objects,
+            "kind": format!("{}List", kind_of(resource)), "apiVersion": api_version(path), "metadata": {}, "items": objects,
         }),
         Transform::Table => {
             let columns = if objects.is_empty() {
@@ -301,7 +302,7 @@ mod tests {
 
     #[test]
     fn missing_metrics_have_the_messages_of_metrics_server() {
-        let missing = not_found(METRICS_GROUP_VERSION.0, "podmetrics", "n/p");
+        let missing = not_found(METRICS_GROUP, "podmetrics", "n/p");
         assert_eq!(
             missing.to_string(),
             "podmetrics.metrics.k8s.io \"n/p\" not found"

@@ -5,7 +5,7 @@
 
 use kontiki_api::field::{Error, subtract};
 use kontiki_json::Value;
-use kontiki_registry::Context;
+use kontiki_registry::{Context, disabled_value_errors};
 
 use crate::engine::{WritablePart, metadata, validate_without_blocking_others};
 use crate::kinds::kind::Kind;
@@ -38,7 +38,11 @@ fn strategy_errors(
             kind.strategy.validate_status_update(cx, new, old)
         }
         WritablePart::Finalize => kind.strategy.validate_finalize(cx, new),
-        _ => kind.strategy.validate_update(cx, new, old),
+        _ => {
+            let mut errors = kind.strategy.validate_update(cx, new, old);
+            errors.extend(disabled_value_errors(kind.resource, cx.version, new));
+            errors
+        }
     })
 }
 

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::Router;
 use crate::audit::RequestAudit;
-use crate::kinds::api_services::METRICS_GROUP_VERSION;
+use crate::kinds::api_services::METRICS_GROUP;
 use crate::server::body::Body;
 use crate::server::connection::ClientConnection;
 use crate::server::negotiate::header_text;
@@ -211,7 +211,7 @@ impl Router {
             (&Method::GET, "usage") => {
                 let attributes = Attributes {
                     verb: "list",
-                    group: METRICS_GROUP_VERSION.0,
+                    group: METRICS_GROUP,
                     resource: "nodes",
                     ..Attributes::default()
                 };

@@ -132,9 +132,7 @@ fn complete_rolling_update(set: &StatefulSet, status: &mut StatefulSetStatus) {
         status.ready_replicas,
         status.replicas,
     ];
-    if set.spec.update_strategy.kind == StatefulSetUpdateStrategyType::RollingUpdate
-        && counts == [set.replicas(); 3]
-    {
+    if counts == [set.replicas(); 3] {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }
@@ -375,12 +373,16 @@ impl StatefulSetPlanner<'_> {
             let available = replicas.values().filter(|p| is_available(p)).count();
             let desired = usize::try_from(self.set.replicas()).unwrap_or(0);
             let unavailable = desired.saturating_sub(available);
-            let allowed = usize::try_from(max.max(1))
-                .unwrap_or(1)
-                .saturating_sub(unavailable);
+            let max = usize::try_from(max.max(1)).unwrap_or(1);
             let candidates = replicas.range(first_updated..).rev().map(|(_, pod)| pod);
-            let outdated = candidates.filter(|p| is_outdated(p));
-            deleted.extend(outdated.take(allowed).cloned());
+            // Pods that have ended are deleted already.
+            let outdated = candidates.filter(|p| is_outdated(p) && !p.is_terminated());
+            let (working, broken): (Vec<_>, Vec<_>) = outdated.partition(|p| is_available(p));
+            // Replacing a broken pod costs no availability, and the update may be its repair.
+            let repairs = max.saturating_sub(unavailable.saturating_sub(broken.len()));
+            deleted.extend(broken.into_iter().take(repairs).cloned());
+            let allowed = max.saturating_sub(unavailable);
+            deleted.extend(working.into_iter().take(allowed).cloned());
         } else {
             for ordinal in (first_updated..ordinals.end).rev() {
                 match replicas.get(&ordinal) {

@@ -38,8 +38,9 @@ fn resource(group: &'static str, version: &'static str, plural: &'static str) ->
     })
 }
 
-static POD_METRICS: LazyLock<&Resource> =
-    LazyLock::new(|| resource("metrics.k8s.io", "v1beta1", "pods"));
+/// An extension server may have only one of the versions.
+static POD_METRICS: LazyLock<[&Resource; 2]> =
+    LazyLock::new(|| ["v1beta1", "v1"].map(|v| resource("metrics.k8s.io", v, "pods")));
 /// Custom metrics are requested as subpaths of a namespace.
 static CUSTOM_METRICS: LazyLock<[&Resource; 2]> = LazyLock::new(|| {
     ["v1beta2", "v1beta1"].map(|v| resource("custom.metrics.k8s.io", v, "namespaces"))
@@ -127,7 +128,11 @@ impl MetricsReader<'_> {
     /// The metrics of the target's pods for all resources.
     pub(super) async fn fetch_resource_metrics(&self) -> Result<MetricList, String> {
         let query = vec![("labelSelector", self.selector.to_owned())];
-        let response = self.get(*POD_METRICS, String::new(), query).await;
+        let [beta, stable] = *POD_METRICS;
+        let mut response = self.get(beta, String::new(), query.clone()).await;
+        if response.as_ref().is_err_and(is_not_served) {
+            response = self.get(stable, String::new(), query).await;
+        }
         response.map_err(|e| {
             let why = format_call_error(&e, "pods.metrics.k8s.io");
             format!("unable to fetch metrics from resource metrics API: {why}")

@@ -7,7 +7,9 @@ use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, int, time_text};
+use kontiki_api::{Feature, KubernetesVersion};
 use kontiki_json::{Value, json};
+use kontiki_model::autoscaling_v2::{self, MetricSourceType, MetricSpec};
 
 use super::behavior::{ReplicaProposal, ScalingHistory};
 use super::pods::{MeasuredPod, Tolerances, parse_milli_value};
@@ -18,6 +20,8 @@ use crate::views::{HorizontalPodAutoscaler, ScalingBehavior, ScalingRules};
 /// The relative deviation from the target value that causes no scaling (upstream's
 /// `--horizontal-pod-autoscaler-tolerance`).
 const TOLERANCE: f64 = 0.1;
+const SCALE_TO_ZERO: Feature = Feature::named("HPAScaleToZero");
+pub(super) const GENERATION: Feature = Feature::named("HPAGeneration");
 const ABLE_TO_SCALE: ConditionType = ConditionType::AbleToScale;
 const SCALING_ACTIVE: ConditionType = ConditionType::ScalingActive;
 const SCALING_LIMITED: ConditionType = ConditionType::ScalingLimited;
@@ -61,6 +65,9 @@ pub(super) struct ScalingPlan {
     desired_replicas: i32,
     metrics: Value,
     last_scale_time: Value,
+    /// The generation to report as observed. Autoscalers from before the gate may have none.
+    generation: Option<i64>,
+    version: KubernetesVersion,
     now: Timestamp,
 }
 
@@ -78,8 +85,15 @@ pub(super) enum ScalingBasis {
 /// Returns which input determines the desired replicas of a target.
 pub(super) fn scaling_basis(hpa: &HorizontalPodAutoscaler, current: i32) -> ScalingBasis {
     let (min, max) = (hpa.spec.min_replicas.unwrap_or(1), hpa.spec.max_replicas);
+    let conditions = autoscaling_v2::HorizontalPodAutoscalerStatus::of(&hpa.status).conditions();
+    let is_scaled_to_zero = conditions::is_true(conditions.items(), ConditionType::ScaledToZero);
+    let needs_no_pods = |metric: &Value| {
+        let kind = MetricSpec::of(metric).type_();
+        kind.is(MetricSourceType::Object) || kind.is(MetricSourceType::External)
+    };
     match current {
-        0 => ScalingBasis::Disabled,
+        0 if !is_scaled_to_zero => ScalingBasis::Disabled,
+        0 if min == 0 && !hpa.spec.metrics.iter().any(needs_no_pods) => ScalingBasis::Disabled,
         n if n > max => ScalingBasis::ReplicasOutOfBounds(
             max,
             "Current number of replicas above Spec.MaxReplicas",
@@ -106,7 +120,11 @@ fn tolerances(hpa: &HorizontalPodAutoscaler) -> Tolerances {
 
 impl ScalingPlan {
     /// A plan that changes nothing.
-    pub(super) fn new(hpa: &HorizontalPodAutoscaler, now: Timestamp) -> ScalingPlan {
+    pub(super) fn new(
+        hpa: &HorizontalPodAutoscaler,
+        version: KubernetesVersion,
+        now: Timestamp,
+    ) -> ScalingPlan {
         let status = &hpa.status;
         let number = |key| int(status, &[key]).and_then(|n| i32::try_from(n).ok());
         let status_field = |key| get(status, &[key]).cloned().unwrap_or_default();
@@ -118,6 +136,8 @@ impl ScalingPlan {
             desired_replicas: number("desiredReplicas").unwrap_or(0),
             metrics: status_field("currentMetrics"),
             last_scale_time: status_field("lastScaleTime"),
+            generation: Some(hpa.metadata.generation).filter(|n| *n > 0 && version.has(GENERATION)),
+            version,
             now,
         }
     }
@@ -130,8 +150,24 @@ impl ScalingPlan {
         reason: &str,
         message: impl Into<String>,
     ) {
-        let new = Condition::new(kind, status, reason, message, self.now);
+        let mut new = Condition::new(kind, status, reason, message, self.now);
+        let observed = self
+            .generation
+            .map(|n| ("observedGeneration".to_owned(), n.into()));
+        new.other.extend(observed);
         conditions::set(&mut self.conditions, new);
+    }
+
+    /// Sets the condition that tells a target that this controller has scaled to zero from one that
+    /// a user has.
+    fn set_scaled_to_zero(&mut self, is_zero: bool) {
+        let (reason, verb) = if is_zero {
+            ("ScaledToZero", "scaled")
+        } else {
+            ("NotScaledToZero", "did not scale")
+        };
+        let message = format!("the HPA controller {verb} the workload to zero");
+        self.set_condition(ConditionType::ScaledToZero, is_zero.into(), reason, message);
     }
 
     /// Records that the scale of the target cannot be read.
@@ -168,6 +204,12 @@ impl ScalingPlan {
         history.record_initial_replicas(current, self.now);
         self.current_replicas = current;
         self.metrics = Value::Null;
+        if !self.version.has(SCALE_TO_ZERO) {
+            conditions::remove(&mut self.conditions, ConditionType::ScaledToZero);
+        } else if current > 0 && conditions::is_true(&self.conditions, ConditionType::ScaledToZero)
+        {
+            self.set_scaled_to_zero(false);
+        }
         let (desired, reason) = match scaling_basis(hpa, current) {
             ScalingBasis::Disabled => {
                 let message = "scaling is disabled since the replica count of the target is zero";
@@ -208,10 +250,9 @@ impl ScalingPlan {
                 (limited.replicas, reason)
             }
         };
-        // Upstream sets this condition when it scales a target to zero. This controller never sets
-        // it.
-        self.conditions
-            .retain(|c| !c.is(ConditionType::ScaledToZero));
+        if desired == 0 && current > 0 {
+            self.set_scaled_to_zero(true);
+        }
         self.desired_replicas = desired;
         self.rescale = (desired != current).then_some(Rescale {
             replicas: desired,
@@ -315,6 +356,9 @@ impl ScalingPlan {
             message,
         );
         self.last_scale_time = time_text(self.now).into();
+        if self.version.has(SCALE_TO_ZERO) {
+            self.set_scaled_to_zero(self.desired_replicas == 0);
+        }
     }
 
     /// Records that the target could not be scaled.
@@ -326,18 +370,21 @@ impl ScalingPlan {
             "FailedUpdateScale",
             message,
         );
-        self.desired_replicas = ScalingPlan::new(hpa, self.now).desired_replicas;
+        self.desired_replicas = ScalingPlan::new(hpa, self.version, self.now).desired_replicas;
     }
 
     /// The merge patch for the status; `None` if the status is up to date.
     pub(super) fn status_patch(&self, hpa: &HorizontalPodAutoscaler) -> Option<Value> {
-        let status = json!({
+        let mut status = json!({
             "currentReplicas": Some(self.current_replicas).filter(|n| *n != 0),
             "desiredReplicas": self.desired_replicas,
             "currentMetrics": self.metrics,
             "conditions": self.conditions,
             "lastScaleTime": self.last_scale_time,
         });
+        if let Some(generation) = self.generation {
+            status["observedGeneration"] = generation.into();
+        }
         let fields = status.as_object().into_iter().flatten();
         let mut is_same =
             fields.map(|(key, new)| hpa.status.get(key).unwrap_or(&Value::Null) == new);

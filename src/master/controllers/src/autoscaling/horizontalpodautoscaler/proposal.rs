@@ -401,6 +401,6 @@ impl ProposalContext<'_> {
         } else {
             to_replicas(usage / target)
         };
-        (replicas, (usage / current).ceil() as i64)
+        (replicas, (usage / current.max(1.0)).ceil() as i64)
     }
 }

@@ -21,6 +21,7 @@ type CheckedPod = Option<(String, String)>;
 /// of each controller come first, as the pods of one controller are alike.
 pub(super) fn warnings(
     objects: &dyn ObjectReader,
+    served: kontiki_api::KubernetesVersion,
     namespace: &str,
     enforce: LevelVersion,
     is_exempt: &dyn Fn(&Value) -> bool,
@@ -42,7 +43,7 @@ pub(super) fn warnings(
             &mut others
         };
         if group.len() < PODS_MAX {
-            let violations = evaluate(enforce, pod);
+            let violations = evaluate(enforce.at_most(served), pod);
             group.push(
                 (!violations.is_empty()).then(|| (violations.reasons(), name(pod).to_owned())),
             );

@@ -236,7 +236,14 @@ fn the_number_of_checked_pods_is_limited() {
     // On a busy machine the plugin's own deadline would end the check first.
     let deadline = Instant::now() + Duration::from_secs(300);
     assert_eq!(
-        existing_pods::warnings(&objects, "ns", enforce, &|_| false, deadline),
+        existing_pods::warnings(
+            &objects,
+            kontiki_api::KubernetesVersion::newest(),
+            "ns",
+            enforce,
+            &|_| false,
+            deadline
+        ),
         ["new PodSecurity enforce level only checked against the first 3000 of 3002 existing pods"]
     );
 }

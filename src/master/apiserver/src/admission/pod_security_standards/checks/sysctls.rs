@@ -5,7 +5,7 @@ use crate::admission::pod_security_standards::pod::PodMetadataAndSpec;
 
 /// The sysctls that affect only the pod, each with the minor version of Kubernetes that first
 /// allows it.
-const SAFE_SINCE: [(&str, u32); 12] = [
+const SAFE_SINCE: [(&str, u32); 14] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
     ("net.ipv4.tcp_syncookies", 0),
@@ -18,6 +18,8 @@ const SAFE_SINCE: [(&str, u32); 12] = [
     ("net.ipv4.tcp_keepalive_probes", 29),
     ("net.ipv4.tcp_rmem", 32),
     ("net.ipv4.tcp_wmem", 32),
+    ("net.ipv4.tcp_slow_start_after_idle", 37),
+    ("net.ipv4.tcp_notsent_lowat", 37),
 ];
 
 /// Reports the sysctls that this minor version of Kubernetes does not allow.

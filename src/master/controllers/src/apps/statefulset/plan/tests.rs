@@ -216,6 +216,23 @@ fn with_on_delete_only_deleted_pods_are_updated() {
     model.pods.remove("web-1");
     model.converge();
     assert_eq!(model.images(), ["one", "two"]);
+    assert_eq!(model.current_revision, "one");
+    model.pods.remove("web-0");
+    model.converge();
+    assert_eq!(model.current_revision, "two");
+}
+
+#[test]
+fn broken_parallel_pods_do_not_block_the_update_that_repairs_them() {
+    let mut model = StatefulSetModel::new(3, &json!({"podManagementPolicy": "Parallel"}));
+    model.set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 1.into();
+    model.converge();
+    model.update_revision = "broken".into();
+    model.converge();
+    assert_eq!(model.images(), ["one", "one", "broken"]);
+    model.update_revision = "two".into();
+    model.converge();
+    assert_eq!(model.images(), ["two"; 3]);
 }
 
 #[test]

@@ -63,7 +63,12 @@ fn decide(
         status: replicas,
     };
     let measured = Ok(TargetMeasurements { pods, metrics });
-    ScalingPlan::new(hpa, now()).decide(hpa, replicas, measured, &mut ScalingHistory::default())
+    ScalingPlan::new(hpa, KubernetesVersion::newest(), now()).decide(
+        hpa,
+        replicas,
+        measured,
+        &mut ScalingHistory::default(),
+    )
 }
 
 fn running_pods(n: usize) -> Vec<MeasuredPod> {
@@ -247,4 +252,56 @@ fn pods_belong_to_one_autoscaler() {
         "SelectorRequired"
     );
     assert!(parse_selector("a in (").is_err());
+}
+
+/// Decides on an autoscaler of generation 3 by the length of a queue, and stores the status.
+fn scale_by_queue(hpa: &mut HorizontalPodAutoscaler, current: i32, length: i64) -> Option<i32> {
+    let measured = vec![Ok(MetricMeasurement::External(vec![length * 1000]))];
+    let mut plan = decide(hpa, current, Vec::new(), measured);
+    if plan.rescale.is_some() {
+        plan.record_rescale_success();
+    }
+    hpa.status = plan.status_patch(hpa).expect("it changes")["status"].take();
+    rescaled_replicas(&plan)
+}
+
+fn hpa_of_queue() -> HorizontalPodAutoscaler {
+    let target = json!({"type": "AverageValue", "averageValue": "10"});
+    let external = json!({"metric": {"name": "queue"}, "target": target});
+    let mut hpa = hpa(&[json!({"type": "External", "external": external})]);
+    let policies = json!([{"type": "Pods", "value": 4, "periodSeconds": 15}]);
+    let rules =
+        json!({"stabilizationWindowSeconds": 0, "selectPolicy": "Max", "policies": policies});
+    let behavior = json!({"scaleUp": rules, "scaleDown": rules});
+    hpa.spec.behavior = kontiki_json::from_value(behavior).expect("a behavior");
+    hpa.spec.min_replicas = Some(0);
+    hpa.metadata.generation = 3;
+    hpa
+}
+
+#[test]
+fn only_a_target_that_the_controller_has_scaled_to_zero_is_scaled_up_again() {
+    let mut hpa = hpa_of_queue();
+    assert_eq!(scale_by_queue(&mut hpa, 2, 0), Some(0));
+    assert_eq!(scale_by_queue(&mut hpa, 0, 0), None);
+    assert_eq!(scale_by_queue(&mut hpa, 0, 25), Some(3));
+    let current = &hpa.status["currentMetrics"][0]["external"]["current"];
+    assert_eq!(current["averageValue"], "25");
+    assert_eq!(scale_by_queue(&mut hpa, 0, 25), None, "a user has done it");
+
+    assert_eq!(scale_by_queue(&mut hpa, 2, 0), Some(0));
+    hpa.spec.min_replicas = Some(2);
+    assert_eq!(scale_by_queue(&mut hpa, 0, 0), Some(2));
+}
+
+#[test]
+fn the_observed_generation_is_reported_only_with_its_gate() {
+    let hpa = hpa_of_queue();
+    let observed = |version| {
+        let plan = ScalingPlan::new(&hpa, version, now()).record_get_scale_failure("");
+        let status = plan.status_patch(&hpa).expect("it changes")["status"].take();
+        [&status, &status["conditions"][0]].map(|part| part["observedGeneration"].as_i64())
+    };
+    assert_eq!(observed(KubernetesVersion::OLDEST), [None; 2]);
+    assert_eq!(observed(KubernetesVersion::newest()), [Some(3); 2]);
 }
