@@ -7,6 +7,7 @@
 
 mod claim;
 mod slice;
+mod taint_rule;
 
 pub use claim::{
     AllocatedDevice, AllocatedDeviceStatus, AllocatedDevices, AllocationConfiguration,
@@ -20,6 +21,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use slice::{
     CapacityRange, Counter, CounterConsumption, CounterSet, Device, DeviceAttribute,
     DeviceCapacity, NodeSelection, RequestPolicy, ResourcePool, ResourceSlice, ResourceSliceSpec,
+};
+pub use taint_rule::{
+    DeviceTaintRule, DeviceTaintRuleSpec, DeviceTaintRuleStatus, DeviceTaintSelector,
 };
 
 /// The finalizer of claims that the scheduler has allocated.

@@ -16,7 +16,8 @@ use std::sync::{Arc, Weak};
 use jiff::Timestamp;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::{
-    ConditionStatus, NodeSelectorOperator, PodConditionType, PodPhase, PreemptionPolicy, Protocol,
+    ConditionStatus, ContainerRestartRuleAction, NodeSelectorOperator, PodConditionType, PodPhase,
+    PreemptionPolicy, Protocol,
 };
 use kontiki_api::pod::InitContainer;
 use kontiki_api::taints::Toleration;
@@ -57,8 +58,6 @@ pub struct Pod {
     /// The hashes of the images of containers, init containers and image volumes. Empty once the
     /// pod is bound.
     pub image_hashes: Vec<u64>,
-    /// The number of containers and init containers.
-    pub container_count: usize,
     /// The containers' requests for extended resources. Empty once the pod is bound.
     pub container_extended_requests: Vec<ExtendedRequest>,
     /// `spec.hostname`, or empty.
@@ -126,6 +125,10 @@ pub struct PodSpec {
     pub inline_network_disks: Vec<Disk>,
     /// The pod's ResourceClaims.
     pub resource_claims: Vec<PodResourceClaim>,
+    /// Whether a restart rule has the action `RestartAllContainers`.
+    pub restarts_all_containers: bool,
+    /// Whether a volume has a `clusterTrustBundle` or `podCertificate` source.
+    pub projects_certificates: bool,
 }
 
 impl Pod {
@@ -261,7 +264,12 @@ impl PodSpec {
             port: p.host_port,
         });
         let (volumes, claims) = (spec.volumes.iter(), &status.resource_claim_statuses);
+        let containers = spec.init_containers.iter().chain(&spec.containers);
+        let mut restart_rules = containers.flat_map(|c| &c.restart_policy_rules);
         PodSpec {
+            restarts_all_containers: restart_rules
+                .any(|r| r.action == ContainerRestartRuleAction::RestartAllContainers),
+            projects_certificates: volumes.clone().any(RawVolume::projects_certificates),
             priority: spec.priority.unwrap_or(0),
             can_preempt: spec.preemption_policy != PreemptionPolicy::Never,
             request: total_request(&spec, status, Resources::from_list).capped_against_overflow(),
@@ -326,7 +334,6 @@ impl From<RawPod> for Pod {
                 .filter(|p| !p.name.is_empty())
                 .cloned()
                 .collect(),
-            container_count: spec.containers.len() + spec.init_containers.len(),
             node_name: std::mem::take(&mut spec.node_name),
             hostname: std::mem::take(&mut spec.hostname),
             subdomain: std::mem::take(&mut spec.subdomain),

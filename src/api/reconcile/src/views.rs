@@ -352,6 +352,7 @@ pub struct NodeStatus {
     pub addresses: Vec<NodeAddress>,
     pub volumes_in_use: Vec<String>,
     pub volumes_attached: Vec<AttachedVolume>,
+    pub declared_features: Vec<String>,
 }
 
 #[view(of = core_v1::AttachedVolume, PartialEq, Eq, Serialize)]
@@ -562,6 +563,7 @@ pub struct CsiDriver {
 pub struct CsiDriverSpec {
     pub storage_capacity: Option<bool>,
     pub attach_required: Option<bool>,
+    pub prevent_pod_scheduling_if_missing: Option<bool>,
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use kontiki_api::ServedVersion;
+
 pub use affinity_terms::{AssignedPodTerm, TermKind};
 pub use node_criteria::NodeCriteria;
 pub use pod_counts::{NodeCounts, PodFilter};
@@ -98,6 +100,8 @@ impl NodeInfo {
 /// The nodes with their pods.
 #[derive(Debug, Default)]
 pub struct SchedulerCache {
+    /// The version of Kubernetes whose feature gates count.
+    pub kubernetes_version: ServedVersion,
     /// The PersistentVolumeClaims of pods, and their volumes.
     pub storage: StorageObjects,
     /// The ResourceClaims of pods, and the devices.

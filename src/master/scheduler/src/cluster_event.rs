@@ -33,7 +33,7 @@ pub enum ClusterEvent {
     /// A CSINode, CSIDriver or CSIStorageCapacity has changed, or a VolumeAttachment was deleted.
     CsiChanged,
     ResourceClaimChanged(Arc<ResourceClaim>),
-    /// Devices were deallocated, or a ResourceSlice or DeviceClass has changed.
+    /// Devices were deallocated, or a ResourceSlice, DeviceClass or DeviceTaintRule has changed.
     DevicesChanged,
 }
 

@@ -1,5 +1,5 @@
-//! [`DeviceObjects`]: the scheduler's cache of ResourceClaims, DeviceClasses and ResourceSlices,
-//! and of the devices in use. No I/O.
+//! [`DeviceObjects`]: the scheduler's cache of ResourceClaims, DeviceClasses, ResourceSlices and
+//! DeviceTaintRules, and of the devices in use. No I/O.
 //!
 //! Invariant: a device counts as in use from the moment that it is selected for a claim until the
 //! claim is known not to have it.
@@ -15,7 +15,9 @@ use std::sync::Arc;
 
 use kontiki_api::ObjectMeta;
 use kontiki_cel::DeviceSelector;
-use kontiki_reconcile::devices::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use kontiki_reconcile::devices::{
+    AllocationResult, DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice,
+};
 use parking_lot::Mutex;
 
 use crate::cache_update::CacheUpdate;
@@ -45,6 +47,7 @@ pub struct DeviceObjects {
     /// The claims by namespace and name.
     claims: HashMap<String, Arc<ResourceClaim>>,
     classes: HashMap<String, Arc<DeviceClass>>,
+    taint_rules: HashMap<String, Arc<DeviceTaintRule>>,
     /// The slices by name.
     slices: HashMap<String, Arc<ResourceSlice>>,
     pools: HashMap<PoolId, ResourceSlicePool>,
@@ -99,6 +102,15 @@ impl DeviceObjects {
     /// Stores or removes a class.
     pub fn set_class(&mut self, class: &Arc<DeviceClass>, update: CacheUpdate) {
         update.apply(&mut self.classes, class.metadata.name.clone(), class);
+    }
+
+    /// Stores or removes a DeviceTaintRule. Returns whether devices may have lost a taint.
+    pub fn set_taint_rule(&mut self, rule: &Arc<DeviceTaintRule>, update: CacheUpdate) -> bool {
+        let name = &rule.metadata.name;
+        let old = self.taint_rules.get(name);
+        let is_lifted = old.is_some_and(|o| update == CacheUpdate::Remove || o.spec != rule.spec);
+        update.apply(&mut self.taint_rules, name.clone(), rule);
+        is_lifted
     }
 
     /// Stores or removes a slice.

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::by_name;
 use kontiki_base::{CancellationToken, Clock, Metrics, SystemClock, Tasks};
-use kontiki_reconcile::devices::{DeviceClass, ResourceClaim, ResourceSlice};
+use kontiki_reconcile::devices::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 pub use kontiki_reconcile::pod::{self, constraints, extended_request, resources, volumes};
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use kontiki_reconcile::{
@@ -80,6 +80,7 @@ struct SchedulerInformers {
     resource_claims: Informer<ResourceClaim>,
     device_classes: Informer<DeviceClass>,
     resource_slices: Informer<ResourceSlice>,
+    device_taint_rules: Informer<DeviceTaintRule>,
 }
 
 /// The informers for the storage objects that pods with claims depend on.
@@ -116,6 +117,7 @@ impl SchedulerInformers {
             resource_claims: get(source, ("resource.k8s.io", "resourceclaims")),
             device_classes: get(source, ("resource.k8s.io", "deviceclasses")),
             resource_slices: get(source, ("resource.k8s.io", "resourceslices")),
+            device_taint_rules: get(source, ("resource.k8s.io", "devicetaintrules")),
             storage: StorageInformers {
                 claims: get(source, ("", "persistentvolumeclaims")),
                 volumes: get(source, ("", "persistentvolumes")),
@@ -139,6 +141,7 @@ impl SchedulerInformers {
             self.resource_claims.wait_for_sync(),
             self.device_classes.wait_for_sync(),
             self.resource_slices.wait_for_sync(),
+            self.device_taint_rules.wait_for_sync(),
             storage.claims.wait_for_sync(),
             storage.volumes.wait_for_sync(),
             storage.classes.wait_for_sync(),

@@ -23,6 +23,10 @@ pub struct SchedulerNode {
     pub pods_max: i64,
     /// The images on the node.
     pub images: NodeImages,
+    /// `status.declaredFeatures`.
+    pub declared_features: Vec<String>,
+    /// The minor number of the kubelet's version, as in `37`, if the node reports one.
+    pub kubelet_minor: Option<u32>,
 }
 
 impl SchedulerNode {
@@ -32,6 +36,8 @@ impl SchedulerNode {
             || self.taints != other.taints
             || self.allocatable != other.allocatable
             || self.pods_max != other.pods_max
+            || self.declared_features != other.declared_features
+            || self.kubelet_minor != other.kubelet_minor
             || self.metadata.labels != other.metadata.labels
     }
 }
@@ -44,7 +50,10 @@ impl From<NodeView> for SchedulerNode {
             .allocatable
             .get("pods")
             .and_then(|p| p.parse().ok());
+        let minor = node.status.node_info.kubelet_version.split('.').nth(1);
         SchedulerNode {
+            kubelet_minor: minor.and_then(|m| m.parse().ok()),
+            declared_features: node.status.declared_features,
             metadata: node.metadata,
             unschedulable: node.spec.unschedulable,
             taints: node.spec.taints,

@@ -7,6 +7,7 @@ pub mod dynamic_resources;
 pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
+pub mod node_declared_features;
 pub mod node_name;
 pub mod node_ports;
 pub mod node_resources_balanced_allocation;
@@ -91,6 +92,7 @@ plugins!(
     PodTopologySpread,
     InterPodAffinity,
     DynamicResources,
+    NodeDeclaredFeatures,
     NodeResourcesBalancedAllocation,
     ImageLocality
 );
@@ -120,6 +122,9 @@ impl Plugin {
             Plugin::PodTopologySpread => pod_topology_spread::may_become_schedulable(pod, event),
             Plugin::InterPodAffinity => inter_pod_affinity::may_become_schedulable(pod, event),
             Plugin::DynamicResources => dynamic_resources::may_become_schedulable(pod, event),
+            Plugin::NodeDeclaredFeatures => {
+                event.node_newly_satisfies(|node| node_declared_features::filter(pod, node).is_ok())
+            }
             Plugin::NodeName => event.is_new_node(),
             Plugin::NodeResourcesBalancedAllocation | Plugin::ImageLocality => false,
         }
@@ -279,6 +284,9 @@ impl<'a> CycleState<'a> {
                 !spec.pvcs.is_empty()
             }
             Plugin::DynamicResources => self.devices.is_some(),
+            Plugin::NodeDeclaredFeatures => {
+                spec.restarts_all_containers || spec.projects_certificates
+            }
             Plugin::PodTopologySpread => !self.spread.is_empty(),
             Plugin::InterPodAffinity => !self.affinity.is_empty(),
             _ => true,
@@ -325,6 +333,7 @@ impl<'a> CycleState<'a> {
                         devices.filter(pod, node, info.index, &self.cache.devices)?;
                     }
                 }
+                Plugin::NodeDeclaredFeatures => node_declared_features::filter(pod, node)?,
                 Plugin::NodeResourcesBalancedAllocation | Plugin::ImageLocality => {}
             }
         }
@@ -382,6 +391,15 @@ impl<'a> CycleState<'a> {
                 Plugin::NodeAffinity => normalize_scores(score_each(nodes, |n, _| {
                     node_affinity::score(pod, n, self.profile)
                 })),
+                Plugin::VolumeBinding
+                    if self
+                        .volume_binding
+                        .is_scored(self.cache.kubernetes_version.get()) =>
+                {
+                    score_each(nodes, |n, _| {
+                        self.volume_binding.score(n, &self.cache.storage)
+                    })
+                }
                 Plugin::ImageLocality => image_locality::score(pod, nodes, self.cache),
                 Plugin::PodTopologySpread => {
                     pod_topology_spread::score(pod, nodes, self.cache, self.profile)

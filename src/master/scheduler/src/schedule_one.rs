@@ -206,6 +206,8 @@ impl SchedulingLoop {
             .profile(pod)
             .expect("the queue holds only pods that have a profile");
         state.cycle = state.cycle.wrapping_add(1);
+        let version = self.client.api().kubernetes_version();
+        state.cache.kubernetes_version.set(version);
         let fit_error = match schedule_pod(pod, &state.cache, profile, &mut state.search) {
             Ok(node) => {
                 reserve_volumes(pod, &node, &mut state.cache);
@@ -360,7 +362,14 @@ impl SchedulingLoop {
         let deallocation_message = self
             .post_filter_devices(pod, unavailable_claim.as_deref())
             .await;
-        let preemption_message = preemption.as_ref().err().map_or("", |e| e.message.as_str());
+        let preemption_message = match preemption {
+            Ok(Preemption { candidate, .. }) => &format!(
+                "found a potential placement for pod on node {}, preempting {} victims",
+                candidate.node,
+                candidate.victims.len()
+            ),
+            Err(e) => &e.message,
+        };
         let message = fit_error.message(deallocation_message, preemption_message);
         tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
         self.record_failed_scheduling(pod, &message);

@@ -13,7 +13,19 @@ use crate::objects::{Pod, labels_text};
 
 const NAMES_MAX: usize = 5;
 /// A part of each reason, and its remedy.
-const REMEDIES: [(&str, &str); 11] = [
+const REMEDIES: [(&str, &str); 14] = [
+    (
+        "cannot allocate all claims",
+        "Devices that fit are missing, in use or tainted: see `kubectl get resourceslices,resourceclaims -A` and `kubectl get devicetaintrules`.",
+    ),
+    (
+        "had a kubelet older than",
+        "Upgrade these nodes; `kubectl get nodes` shows their versions.",
+    ),
+    (
+        "CSI driver is not installed",
+        "Start the driver's node plugin on these nodes; `kubectl get csinodes` counts their drivers.",
+    ),
     (
         "Insufficient",
         "Lower the pod's requests, or add a node that has room; `kubectl describe nodes` shows what is taken.",

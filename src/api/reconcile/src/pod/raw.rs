@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::{
-    ContainerRestartPolicy, PodConditionType, PodPhase, PreemptionPolicy, Protocol, RestartPolicy,
+    ContainerRestartPolicy, ContainerRestartRuleAction, PodConditionType, PodPhase,
+    PreemptionPolicy, Protocol, RestartPolicy,
 };
 use kontiki_api::pod::InitContainer;
 use kontiki_api::taints::Toleration;
@@ -57,6 +58,12 @@ pub(super) struct RawContainer {
     pub(super) resources: RawResources,
     pub(super) ports: Vec<PodPort>,
     pub(super) restart_policy: OpenEnum<ContainerRestartPolicy>,
+    pub(super) restart_policy_rules: Vec<RawRestartRule>,
+}
+
+#[view(of = core_v1::ContainerRestartRule)]
+pub(super) struct RawRestartRule {
+    pub(super) action: OpenEnum<ContainerRestartRuleAction>,
 }
 
 #[view(of = core_v1::ResourceRequirements, Hash)]

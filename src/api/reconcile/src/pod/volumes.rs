@@ -48,6 +48,18 @@ pub(crate) struct RawVolume {
     aws_elastic_block_store: Option<EbsSource>,
     iscsi: Option<IscsiSource>,
     rbd: Option<RbdSource>,
+    projected: Option<ProjectedSource>,
+}
+
+#[view(of = core_v1::ProjectedVolumeSource)]
+struct ProjectedSource {
+    sources: Vec<Projection>,
+}
+
+#[view(of = core_v1::VolumeProjection)]
+struct Projection {
+    cluster_trust_bundle: Option<IgnoredAny>,
+    pod_certificate: Option<IgnoredAny>,
 }
 
 #[view(of = core_v1::PersistentVolumeClaimVolumeSource)]
@@ -95,6 +107,12 @@ impl RawVolume {
             (None, None) => return None,
         };
         Some(PodPvc { name, is_ephemeral })
+    }
+
+    /// Whether the volume has a `clusterTrustBundle` or `podCertificate` source.
+    pub(crate) fn projects_certificates(&self) -> bool {
+        let mut sources = self.projected.iter().flat_map(|p| &p.sources);
+        sources.any(|s| s.cluster_trust_bundle.is_some() || s.pod_certificate.is_some())
     }
 
     /// The image of an image volume.

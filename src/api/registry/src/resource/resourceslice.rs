@@ -66,6 +66,7 @@ impl Strategy for ResourceSlice {
         vec![
             ("spec.driver", spec.driver().get().into()),
             ("spec.nodeName", spec.node_name().get().into()),
+            ("spec.pool.name", spec.pool().name().get().into()),
         ]
     }
 
@@ -160,6 +161,23 @@ mod tests {
                 "spec.devices[0]",
             ]
         );
+    }
+
+    #[test]
+    fn a_range_has_a_positive_step_and_no_negative_min() {
+        for (min, step, field) in [("0", "0", "step"), ("-2", "2", "min")] {
+            let policy = json!({"default": "0", "validRange": {"min": min, "step": step}});
+            let capacity = json!({"c": {"value": "8", "requestPolicy": policy}});
+            let o = slice(
+                &json!({"name": "a", "allowMultipleAllocations": true, "capacity": capacity}),
+            );
+            assert_eq!(
+                error_paths(&ResourceSlice.validate(&empty_cluster_context(), &o)),
+                [format!(
+                    "spec.devices[0].capacity[c].requestPolicy.validRange.{field}"
+                )]
+            );
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use kontiki_api::names;
 use kontiki_cel::DeviceSelector;
 use kontiki_json::Value;
-use kontiki_model::resource_v1::OpaqueDeviceConfiguration;
+use kontiki_model::resource_v1::{DeviceTaint, OpaqueDeviceConfiguration};
 use kontiki_model::{Field, Json, List, Report, resource_v1};
 
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
@@ -136,6 +136,12 @@ pub(super) fn validate_pool_name(errors: &mut Errors, name: Field<'_, str>) {
             .find(|m| !m.is_empty())
             .unwrap_or_default()
     });
+}
+
+pub(super) fn validate_device_taint(errors: &mut Errors, taint: Field<'_, DeviceTaint>) {
+    errors.check_text(taint.key(), names::qualified_name_errors);
+    errors.check_text(taint.value(), names::label_value_errors);
+    errors.check_required_known(taint.effect());
 }
 
 /// The name of an attribute or capacity is a C identifier, with or without a domain.

@@ -675,3 +675,44 @@ async fn the_pages_of_a_long_list_keep_their_objects_and_counts_while_others_com
     }
     c.tasks.stop().await;
 }
+
+/// The steps of upstream's conformance spec "CRUD Tests resource.k8s.io/v1 DeviceTaintRule".
+#[tokio::test]
+async fn a_device_taint_rule_has_all_verbs_and_a_status() {
+    const RULES: &str = "/apis/resource.k8s.io/v1/devicetaintrules";
+    let c = start_apiserver().await;
+    let send = async |method, suffix: &str, body| {
+        let response = c
+            .send_as_admin(method, &format!("{RULES}{suffix}"), body)
+            .await;
+        assert!(response.status < 300, "{}", response.json());
+        response.json()
+    };
+    let status = json!({"conditions": [{"type": "EvictionInProgress", "status": "False",
+        "reason": "NotStarted", "lastTransitionTime": "2020-01-01T00:00:00Z"}]});
+    let rule = json!({"apiVersion": "resource.k8s.io/v1", "kind": "DeviceTaintRule", "status": status,
+        "metadata": {"name": "r", "labels": {"a": "b"}}, "spec": {"taint": {"key": "k", "effect": "None"}}});
+    let mut stored = send(Method::POST, "", rule.clone()).await;
+    assert!(stored["spec"]["taint"]["timeAdded"].is_string());
+    assert_eq!(stored["status"], json!({}));
+    assert_eq!(send(Method::GET, "/r", Value::Null).await, stored);
+
+    stored["spec"]["taint"]["effect"] = "NoSchedule".into();
+    stored["status"] = status.clone();
+    let updated = send(Method::PUT, "/r", stored).await;
+    assert_eq!(updated["metadata"]["generation"], 2);
+    assert_eq!(updated["status"], json!({}));
+    let patch = json!({"metadata": {"labels": {"a": "c"}}, "spec": {"taint": {"key": "l"}}, "status": status});
+    let patched = send(Method::PATCH, "/r/status", patch).await;
+    assert_eq!(patched["status"]["conditions"][0]["reason"], "NotStarted");
+    assert_eq!(patched["spec"], updated["spec"]);
+    assert_eq!(patched["metadata"]["generation"], 2);
+    let listed = send(Method::GET, "?labelSelector=a%3Db", Value::Null).await;
+    assert_eq!(listed["items"][0]["metadata"], patched["metadata"]);
+
+    let deleted = send(Method::DELETE, "/r", Value::Null).await;
+    assert_eq!(deleted["kind"], "DeviceTaintRule");
+    send(Method::POST, "", rule).await;
+    send(Method::DELETE, "?labelSelector=a%3Db", Value::Null).await;
+    assert_eq!(send(Method::GET, "", Value::Null).await["items"], json!([]));
+}

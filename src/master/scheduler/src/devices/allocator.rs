@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use kontiki_api::resource_v1::DeviceAllocationMode;
+use kontiki_api::taints::Taint;
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_cel::{DeviceSelector, EvaluationError};
 use kontiki_reconcile::devices::{
@@ -67,6 +68,8 @@ struct DeviceCandidate<'a> {
     pool_usage: Option<&'a HashMap<String, SingleDeviceUsage>>,
     usage_by_other_claims: Option<&'a SingleDeviceUsage>,
     device: &'a PoolDevice,
+    /// The taints of the DeviceTaintRules that select the device.
+    rule_taints: Vec<&'a Taint>,
 }
 
 /// A request with `exactly`, or a subrequest.
@@ -138,6 +141,14 @@ pub fn allocate(
             search.unusable_pool.get_or_insert((id, content.state));
             continue;
         }
+        let rules = objects.taint_rules.values();
+        let rules = Vec::from_iter(rules.filter(|r| r.selects_pool(&id.driver, &id.name)));
+        let rule_taints = |device: &str| {
+            let rules = rules
+                .iter()
+                .filter(|r| r.selects(&id.driver, &id.name, device));
+            rules.map(|&r| &r.spec.taint).collect()
+        };
         let devices = content
             .devices
             .iter()
@@ -149,6 +160,7 @@ pub fn allocate(
                 pool_content: content,
                 pool_usage,
                 usage_by_other_claims: pool_usage.and_then(|u| u.get(&device.spec().name)),
+                rule_taints: rule_taints(&device.spec().name),
                 device,
             }));
     }
@@ -322,9 +334,10 @@ impl<'a> Search<'a> {
         let earlier_picks = self.picks.len();
         for candidate in 0..self.candidates.len() {
             self.spend_work_budget(1)?;
-            // A device without enough capacity for the request is not among the selected ones.
+            // A device that is too small for the request is not among the selected ones. One whose
+            // capacity is in use is, so that the request fails.
             if !self.matches_selectors(alternative, candidate)?
-                || self.capacity_to_consume(spec, candidate).is_none()
+                || fit::requested_share(spec, self.candidates[candidate].device.spec()).is_none()
             {
                 continue;
             }

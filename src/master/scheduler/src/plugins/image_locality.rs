@@ -8,8 +8,8 @@ use crate::pod::Pod;
 const MEBIBYTE: i64 = 1024 * 1024;
 /// A node scores only if the total size of the pod's images on it exceeds this size.
 const BYTES_MIN: i64 = 23 * MEBIBYTE;
-/// The total size per container that gives the highest score.
-const BYTES_MAX_PER_CONTAINER: i64 = 1000 * MEBIBYTE;
+/// The total size per image that gives the highest score.
+const BYTES_MAX_PER_IMAGE: i64 = 1000 * MEBIBYTE;
 
 /// The scores of the nodes.
 pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64> {
@@ -32,7 +32,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
             let bytes = node.images.bytes(*hash).unwrap_or(0);
             weighted_bytes(bytes, *nodes_with_image, all_nodes)
         });
-        score_from_bytes(sum.sum(), pod.container_count)
+        score_from_bytes(sum.sum(), pod.image_hashes.len())
     };
     nodes.iter().map(score_node).collect()
 }
@@ -48,9 +48,9 @@ fn weighted_bytes(bytes: i64, nodes_with_image: i64, all_nodes: usize) -> i64 {
     (bytes as f64 * (nodes_with_image as f64 / all_nodes as f64)) as i64
 }
 
-fn score_from_bytes(bytes: i64, containers: usize) -> i64 {
-    let containers = i64::try_from(containers).unwrap_or(i64::MAX);
-    let bytes_max = BYTES_MAX_PER_CONTAINER.saturating_mul(containers);
+fn score_from_bytes(bytes: i64, images: usize) -> i64 {
+    let images = i64::try_from(images).unwrap_or(i64::MAX);
+    let bytes_max = BYTES_MAX_PER_IMAGE.saturating_mul(images);
     if bytes_max <= BYTES_MIN {
         return 0;
     }
@@ -95,5 +95,11 @@ mod tests {
         );
         assert_eq!(scores_for("db:1"), [0, 48, 48, 0]);
         assert_eq!(scores_for("db:2"), [0; 4]);
+        let as_volume =
+            json!({"containers": [{"image": "x"}], "volumes": [{"image": {"reference": "db:1"}}]});
+        let as_container = json!({"containers": [{"image": "x"}, {"image": "db:1"}]});
+        let [a, b] =
+            [as_volume, as_container].map(|s| score(&pod("p", &json!({}), &s), &infos, &c));
+        assert_eq!(a, b);
     }
 }

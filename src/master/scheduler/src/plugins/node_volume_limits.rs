@@ -1,9 +1,9 @@
 //! The plugin `NodeVolumeLimits`: rejects nodes on which the pod would exceed a CSI driver's limit
-//! of attached volumes.
+//! of attached volumes, or that lack a driver with `preventPodSchedulingIfMissing`.
 
 use std::collections::{HashMap, HashSet};
 
-use super::{NodeRejection, Plugin};
+use super::{NodeRejection, Plugin, Reasons};
 use crate::cache::NodeInfo;
 use crate::cluster_event::ClusterEvent;
 use crate::pod::Pod;
@@ -24,6 +24,16 @@ impl PreFilterState {
 
     /// Rejects nodes to which the volumes of the pod cannot be attached in addition.
     pub fn filter(&self, info: &NodeInfo, storage: &StorageObjects) -> Result<(), NodeRejection> {
+        let drivers = self.0.iter().map(|(driver, _)| driver);
+        let missing = drivers.filter(|d| storage.csi.is_required_and_missing(d, &info.name));
+        if let Some(driver) = missing.min() {
+            let text = format!("{driver} CSI driver is not installed on the node");
+            return Err(NodeRejection {
+                plugin: Plugin::NodeVolumeLimits,
+                reasons: Reasons::Many(vec![text.into()]),
+                is_resolvable_by_preemption: true,
+            });
+        }
         let Some(node) = storage.csi.node(&info.name).filter(|_| !self.0.is_empty()) else {
             return Ok(());
         };
@@ -120,5 +130,13 @@ mod tests {
             .csi
             .set_attachment(&Arc::new(attachment), CacheUpdate::Store);
         assert_eq!(fits_by_node(&using("p", &["b"]), &c), [false, true]);
+
+        // The node `free` has no CSINode.
+        for is_required in [false, true] {
+            let driver = json!({"metadata": {"name": "d"}, "spec": {"preventPodSchedulingIfMissing": is_required}});
+            let driver = Arc::new(kontiki_json::from_value(driver).expect("a CSIDriver"));
+            c.storage.csi.set_driver(&driver, CacheUpdate::Store);
+            assert_eq!(fits_by_node(&using("p", &["a"]), &c), [true, !is_required]);
+        }
     }
 }

@@ -56,6 +56,7 @@ impl Default for Profile {
                 (Plugin::TaintToleration, 3),
                 (Plugin::NodeAffinity, 2),
                 (Plugin::NodeResourcesFit, 1),
+                (Plugin::VolumeBinding, 1),
                 (Plugin::PodTopologySpread, 2),
                 (Plugin::InterPodAffinity, 2),
                 (Plugin::DynamicResources, 2),

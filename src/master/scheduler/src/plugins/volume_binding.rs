@@ -1,19 +1,23 @@
 //! The plugin `VolumeBinding`: a pod fits on a node where its PersistentVolumes are accessible, or
-//! can be bound or provisioned.
+//! can be bound or provisioned. Nodes on which more storage stays free score higher.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes::{self, DATA_SOURCE_NODE_ANNOTATION};
 use kontiki_api::well_known::NO_PROVISIONER;
+use kontiki_api::{Feature, KubernetesVersion, Quantity};
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
-use super::{NodeRejection, Plugin, Reasons};
+use super::{NodeRejection, Plugin, Reasons, SCORE_MAX};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::storage::StorageObjects;
 use crate::volumes::PodPvc;
+
+const SCORING: Feature = Feature::named("StorageCapacityScoring");
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
 const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to bind";
@@ -120,6 +124,44 @@ impl PreFilterState {
         }
     }
 
+    /// Whether the volumes of the pod have a part in the scores of nodes.
+    pub fn is_scored(&self, version: KubernetesVersion) -> bool {
+        !self.delayed_claims.is_empty() && version.has(SCORING)
+    }
+
+    /// The percentage of storage that the claims leave free, averaged over their classes: of the
+    /// existing volumes that they get, or without any, of what the drivers report for the node.
+    pub fn score(&self, node: &SchedulerNode, storage: &StorageObjects) -> i64 {
+        let chosen = self.choose_volumes(node, storage).unwrap_or_default();
+        let bytes = |q: Option<Quantity>| q.map_or(0, |q| i128::from(q.to_int_rounded_up()));
+        let mut by_class: BTreeMap<&str, (i128, i128)> = BTreeMap::new();
+        for DelayedClaim { claim, class, .. } in &self.delayed_claims {
+            let (name, size) = (class.metadata.name.as_str(), claim.requested_size());
+            if let Some((volume, _)) = chosen.iter().find(|(_, c)| Arc::ptr_eq(c, claim)) {
+                let (requested, capacity) = by_class.entry(name).or_default();
+                *requested += bytes(size);
+                *capacity += bytes(volume.capacity());
+            } else if chosen.is_empty()
+                && let Some(size) = size
+                && let Some(free) =
+                    storage
+                        .csi
+                        .free_capacity(&class.provisioner, name, size, &node.metadata)
+            {
+                let (requested, capacity) = by_class.entry(name).or_default();
+                *requested += bytes(Some(size));
+                *capacity = bytes(Some(free));
+            }
+        }
+        let scores = by_class.values().map(|(requested, capacity)| {
+            let used = (requested * i128::from(SCORE_MAX)).checked_div(*capacity);
+            let used = used.and_then(|u| i64::try_from(u).ok());
+            used.map_or(0, |u| SCORE_MAX - u.clamp(0, SCORE_MAX))
+        });
+        let (sum, count) = scores.fold((0, 0), |(sum, count), s| (sum + s, count + 1));
+        (2 * sum + count).checked_div(2 * count).unwrap_or(0)
+    }
+
     /// Chooses a distinct existing volume for each delayed claim where possible. Fails if a
     /// remaining claim cannot get a provisioned volume.
     fn choose_volumes(
@@ -224,7 +266,8 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use kontiki_json::{Value, json};
 
-    use super::super::testing::{node, pod};
+    use super::super::testing::{cache_with, node, pod};
+    use super::super::{CycleState, Profile};
     use super::*;
     use crate::cache_update::CacheUpdate;
 
@@ -345,6 +388,35 @@ mod tests {
             all.csi.set_capacity(&capacity, CacheUpdate::Store);
             assert_eq!(reasons(&all), [want; 2]);
         }
+    }
+
+    #[test]
+    fn nodes_score_by_the_storage_that_stays_free() {
+        let claim = json!({"metadata": {"namespace": "ns", "name": "d"},
+            "spec": {"storageClassName": "c", "resources": {"requests": {"storage": "5Gi"}}}});
+        let mut all = storage(&claim, "driver", "WaitForFirstConsumer");
+        let driver = json!({"metadata": {"name": "driver"}, "spec": {"storageCapacity": true}});
+        let driver = Arc::new(kontiki_json::from_value(driver).expect("a CSIDriver"));
+        all.csi.set_driver(&driver, CacheUpdate::Store);
+        let nodes = [("a", "10Gi"), ("b", "50Gi")].map(|(name, free)| {
+            let capacity = json!({"metadata": {"name": name}, "storageClassName": "c", "capacity": free,
+                "nodeTopology": {"matchLabels": {"node": name}}});
+            let capacity = Arc::new(kontiki_json::from_value(capacity).expect("a capacity"));
+            all.csi.set_capacity(&capacity, CacheUpdate::Store);
+            node(name, &json!({"node": name}), &json!({}))
+        });
+        let spec = json!({"volumes": [{"persistentVolumeClaim": {"claimName": "d"}}]});
+        let pod = pod("p", &json!({}), &spec);
+        let (mut cache, profile) = (cache_with(nodes.into(), vec![]), Profile::default());
+        cache.storage = all;
+        let lead_of_b = |version| {
+            cache.kubernetes_version.set(version);
+            let state = CycleState::new(&pod, &cache, &profile).expect("the claim exists");
+            let scores = state.score(&Vec::from_iter(cache.nodes().map(|(_, info)| info)));
+            scores[1] - scores[0]
+        };
+        assert_eq!(lead_of_b(KubernetesVersion::newest()), 90 - 50);
+        assert_eq!(lead_of_b(KubernetesVersion::OLDEST), 0);
     }
 
     #[test]

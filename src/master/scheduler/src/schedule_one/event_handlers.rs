@@ -52,6 +52,10 @@ impl SchedulingLoop {
             c.devices.set_slice(slice, update);
             Some(ClusterEvent::DevicesChanged)
         });
+        self.add_cache_handler(&informers.device_taint_rules, |c, rule, update| {
+            let may_free_devices = c.devices.set_taint_rule(rule, update);
+            may_free_devices.then_some(ClusterEvent::DevicesChanged)
+        });
     }
 
     fn add_storage_event_handlers(self: &Arc<Self>, storage: &StorageInformers) {

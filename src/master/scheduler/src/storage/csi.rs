@@ -111,6 +111,14 @@ impl CsiObjects {
         self.nodes.get(name).map(|n| &**n)
     }
 
+    /// Whether a driver is missing on a node, and has asked not to get pods on such nodes.
+    pub fn is_required_and_missing(&self, driver: &str, node: &str) -> bool {
+        let object = self.drivers.get(driver);
+        let mut installed = self.node(node).into_iter().flat_map(|n| &n.spec.drivers);
+        object.is_some_and(|d| d.spec.prevent_pod_scheduling_if_missing == Some(true))
+            && !installed.any(|d| d.name == driver)
+    }
+
     /// The VolumeAttachments of a node.
     pub fn attachments(&self, node: &str) -> impl Iterator<Item = &VolumeAttachment> {
         let node_attachments = self.attachments.get(node).into_iter();
@@ -126,15 +134,43 @@ impl CsiObjects {
         size: Option<Quantity>,
         node: &ObjectMeta,
     ) -> bool {
+        let size = size.filter(|_| self.reports_capacity(driver));
+        size.is_none_or(|size| {
+            self.capacities_with_room(class, size, node)
+                .next()
+                .is_some()
+        })
+    }
+
+    /// The most free storage that a driver reports for a new volume of a class on a node.
+    pub fn free_capacity(
+        &self,
+        driver: &str,
+        class: &str,
+        size: Quantity,
+        node: &ObjectMeta,
+    ) -> Option<Quantity> {
+        if !self.reports_capacity(driver) {
+            return None;
+        }
+        let capacities = self.capacities_with_room(class, size, node);
+        capacities
+            .filter_map(|c| c.capacity.as_ref()?.parse().ok())
+            .max()
+    }
+
+    fn reports_capacity(&self, driver: &str) -> bool {
         let driver = self.drivers.get(driver);
-        let reports = driver.is_some_and(|d| d.spec.storage_capacity == Some(true));
-        let Some(size) = size.filter(|_| reports) else {
-            return true;
-        };
-        let mut class_capacities = self
-            .capacities
-            .values()
-            .filter(|c| c.storage_class_name == class);
-        class_capacities.any(|c| c.has_room(size, node))
+        driver.is_some_and(|d| d.spec.storage_capacity == Some(true))
+    }
+
+    fn capacities_with_room(
+        &self,
+        class: &str,
+        size: Quantity,
+        node: &ObjectMeta,
+    ) -> impl Iterator<Item = &Arc<CsiStorageCapacity>> {
+        let all = self.capacities.values();
+        all.filter(move |c| c.storage_class_name == class && c.has_room(size, node))
     }
 }

@@ -184,6 +184,10 @@ async fn a_pod_preempts_pods_of_lower_priority() {
         }) && important.is_some_and(|v| v["status"]["nominatedNodeName"] == "a")
     })
     .await;
+    let text = "preemption: found a potential placement for pod on node a, preempting 1 victims";
+    let has_text = |e: &Value| e["message"].as_str().is_some_and(|m| m.ends_with(text));
+    fake.wait_for(known::events(), text, |e| e.iter().any(has_text))
+        .await;
     // Pods of lower priority do not get the resources of the victims.
     fake.put(known::pods(), with_priority("late", 5));
     fake.remove(known::pods(), "ns", "low");

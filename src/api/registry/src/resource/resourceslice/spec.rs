@@ -13,7 +13,7 @@ use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::resource::validation::{
     ITEMS_MAX, items_within_limit, unique_items_within_limit, validate_attribute_name,
-    validate_binding_conditions, validate_pool_name,
+    validate_binding_conditions, validate_device_taint, validate_pool_name,
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -153,9 +153,7 @@ fn validate_device(errors: &mut Errors, device: Field<'_, Device>) {
         }
     }
     for taint in items_within_limit(errors, device.taints(), TAINTS_MAX) {
-        errors.check_text(taint.key(), names::qualified_name_errors);
-        errors.check_text(taint.value(), names::label_value_errors);
-        errors.check_required_known(taint.effect());
+        validate_device_taint(errors, taint);
     }
     for set in
         unique_items_within_limit(errors, device.consumes_counters(), CONSUMED_SETS_MAX, |s| {
@@ -290,13 +288,9 @@ fn validate_range(
     let Some(step) = range.step().opt() else {
         return;
     };
-    // Upstream lacks this rule, and divides by zero.
-    check(
-        step.to_int_rounded_up() > 0,
-        range.step(),
-        step,
-        "must be greater than zero".into(),
-    );
+    if step <= Quantity::ZERO {
+        return errors.invalid_showing(range.step(), step.to_string(), "must be greater than zero");
+    }
     let first = min + step;
     check(
         first <= capacity,
@@ -304,6 +298,11 @@ fn validate_range(
         step,
         too_large(&format!("one step {first}")),
     );
+    // Upstream also refuses bounds above 64 bits. A `Quantity` is capped there.
+    if min.is_negative() {
+        let why = "must be greater than or equal to 0";
+        return errors.invalid_showing(range.min(), min.to_string(), why);
+    }
     for value in range.max().opt().into_iter().chain([default]) {
         let rest = (value - min)
             .to_int_rounded_up()

@@ -65,6 +65,30 @@ fn capacity_consumption(
         .then_some(SerdeQuantity(rounded))
 }
 
+/// The capacity that a request consumes of a device that allows multiple allocations; empty for
+/// other devices. `None` if the whole device is too small.
+pub(super) fn requested_share(
+    spec: &ExactDeviceRequest,
+    device: &Device,
+) -> Option<BTreeMap<String, SerdeQuantity>> {
+    let requested = &spec.capacity.requests;
+    let has_capacity = |(name, amount): (&String, &SerdeQuantity)| {
+        let capacity = device.capacity.get(name);
+        !amount.0.is_negative() && capacity.is_some_and(|c| amount.0 <= c.value.0)
+    };
+    if !requested.iter().all(has_capacity) {
+        return None;
+    }
+    if !device.allow_multiple_allocations {
+        return Some(BTreeMap::new());
+    }
+    let shares = device.capacity.iter().map(|(name, capacity)| {
+        let amount = capacity_consumption(requested.get(name).copied(), capacity)?;
+        (amount.0 <= capacity.value.0).then(|| (name.clone(), amount))
+    });
+    shares.collect()
+}
+
 /// The amount of a counter that a device consumes.
 fn counter_consumption(device: &Device, set: &str, counter: &str) -> Quantity {
     let set_consumption = device
@@ -86,14 +110,16 @@ impl Search<'_> {
         let a = &self.alternatives[alternative];
         let (spec, device) = (a.spec, self.candidates[candidate].device.spec());
         let constraints = self.claims[a.claim_index].spec.devices.constraints.len();
-        let comparisons = 1 + constraints + device.capacity.len() + device.taints.len();
+        let taint_count = device.taints.len() + self.candidates[candidate].rule_taints.len();
+        let comparisons = 1 + constraints + device.capacity.len() + taint_count;
         self.spend_work_budget(1 + (self.picks.len() + 1) * comparisons / 8)?;
         if !self.is_free(alternative, candidate)
             || !self.matches_selectors(alternative, candidate)?
         {
             return Ok(None);
         }
-        let mut taints = device.taints.iter();
+        let rule_taints = self.candidates[candidate].rule_taints.iter().copied();
+        let mut taints = device.taints.iter().chain(rule_taints);
         let is_tainted = taints.any(|t| {
             matches!(
                 t.effect.variant(),
@@ -139,28 +165,15 @@ impl Search<'_> {
         }
     }
 
-    /// The capacity that a request consumes of a device that allows multiple allocations; empty for
-    /// other devices. `None` if the device does not have enough capacity.
-    pub(super) fn capacity_to_consume(
+    /// The [`requested_share`] of a device, if its other uses leave that much.
+    fn capacity_to_consume(
         &self,
         spec: &ExactDeviceRequest,
         candidate: usize,
     ) -> Option<BTreeMap<String, SerdeQuantity>> {
-        let (c, requested) = (&self.candidates[candidate], &spec.capacity.requests);
-        let device = c.device.spec();
-        let has_capacity = |(name, amount): (&String, &SerdeQuantity)| {
-            let capacity = device.capacity.get(name);
-            !amount.0.is_negative() && capacity.is_some_and(|c| amount.0 <= c.value.0)
-        };
-        if !requested.iter().all(has_capacity) {
-            return None;
-        }
-        let mut share = BTreeMap::new();
-        if !device.allow_multiple_allocations {
-            return Some(share);
-        }
-        for (name, capacity) in &device.capacity {
-            let amount = capacity_consumption(requested.get(name).copied(), capacity)?;
+        let c = &self.candidates[candidate];
+        let share = requested_share(spec, c.device.spec())?;
+        let is_left = |(name, amount): (&String, &SerdeQuantity)| {
             let used_by_others = c
                 .usage_by_other_claims
                 .and_then(|u| u.consumed_capacity.get(name))
@@ -172,12 +185,9 @@ impl Search<'_> {
                 .map(|a| a.0)
                 .chain(used_by_others)
                 .fold(amount.0, |a, b| a + b);
-            if sum > capacity.value.0 {
-                return None;
-            }
-            share.insert(name.clone(), amount);
-        }
-        Some(share)
+            sum <= c.device.spec().capacity[name].value.0
+        };
+        share.iter().all(is_left).then_some(share)
     }
 
     /// Whether the counters of its pool suffice for a device. A device that is already in use

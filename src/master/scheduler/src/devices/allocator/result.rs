@@ -64,12 +64,14 @@ impl Search<'_> {
             if used[..i].iter().any(|b| has_class(&b)) {
                 continue;
             }
+            // An empty list stands for all requests.
+            let is_for_all = used.iter().all(|b| has_class(&b));
             configs.extend(a.class.spec.config.iter().map(|c| {
                 AllocationConfiguration {
                     source: AllocationConfigSource::FromClass.into(),
                     requests: used
                         .iter()
-                        .filter(has_class)
+                        .filter(|b| !is_for_all && has_class(b))
                         .map(|b| b.name.clone())
                         .collect(),
                     opaque: c.opaque.clone(),

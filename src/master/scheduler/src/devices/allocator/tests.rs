@@ -153,7 +153,8 @@ fn the_first_subrequest_that_fits_is_allocated_with_its_configuration() {
     let result =
         |device| json!({"request": "r/two", "driver": "d.io", "pool": "p", "device": device});
     let claim_config = |request| merged(config(request), &json!({"source": "FromClaim"}));
-    let class_config = json!({"source": "FromClass", "requests": ["r/two"], "opaque": {"driver": "d.io", "parameters": {"of": "class"}}});
+    let class_config =
+        json!({"source": "FromClass", "opaque": {"driver": "d.io", "parameters": {"of": "class"}}});
     let name = json!({"key": "metadata.name", "operator": "In", "values": ["n"]});
     assert_eq!(
         json!(claim.expect("two fit").status.allocation),
@@ -271,6 +272,36 @@ fn shares_are_rounded_up_and_never_exceed_the_capacity() {
     assert_eq!(share(json!({"rate": "3"})), None);
     assert_eq!(share(json!({"rate": "1"})), Some(2));
     assert_eq!(share(json!({})), None);
+}
+
+#[test]
+fn a_request_for_all_devices_fails_if_the_capacity_of_one_is_in_use() {
+    let nic = |name, rate| json!({"name": name, "allowMultipleAllocations": true, "capacity": {"rate": {"value": rate}}});
+    let nics = [nic("small", "1"), nic("a", "3"), nic("b", "4")];
+    let mut c = DeviceCluster::new(&[slice("s", &json!({"devices": nics}))]);
+    let all = json!({"allocationMode": "All", "capacity": {"requests": {"rate": "2"}}});
+    assert_eq!(c.request_outcome(&all), "r=a r=b");
+    assert_eq!(c.request_outcome(&all), NO_DEVICES_ERROR);
+}
+
+#[test]
+fn a_taint_rule_keeps_claims_from_the_devices_that_it_selects() {
+    for (selector, effect, tolerated, expected) in [
+        (json!({"device": "d0"}), "NoSchedule", "", "r=d1"),
+        (json!({"device": "d0"}), "NoSchedule", "k", "r=d0"),
+        (json!({"device": "d0"}), "None", "", "r=d0"),
+        (json!({"pool": "other"}), "NoExecute", "", "r=d0"),
+        (json!({"driver": "other"}), "NoExecute", "", "r=d0"),
+        (json!({}), "NoExecute", "", NO_DEVICES_ERROR),
+        (Value::Null, "NoExecute", "", "r=d0"),
+    ] {
+        let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 0]))]);
+        let spec = json!({"deviceSelector": selector, "taint": {"key": "k", "effect": effect}});
+        let rule = view(&json!({"spec": spec}));
+        c.objects.set_taint_rule(&rule, CacheUpdate::Store);
+        let request = json!({"tolerations": [{"key": tolerated}]});
+        assert_eq!(c.request_outcome(&request), expected, "{spec}");
+    }
 }
 
 #[test]

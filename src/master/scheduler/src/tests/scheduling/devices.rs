@@ -290,3 +290,18 @@ async fn a_selector_error_on_one_node_makes_the_pod_unschedulable() {
     wait_for_bound(&fake, 1).await;
     tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_pod_is_bound_when_the_taint_rule_of_its_device_is_deleted() {
+    let fake = FakeApi::default();
+    put_node_with_devices(&fake, "a", &json!([{"name": "x"}]));
+    let spec = json!({"deviceSelector": {}, "taint": {"key": "k", "effect": "NoSchedule"}});
+    let rule = json!({"metadata": {"name": "r"}, "spec": spec});
+    fake.put(known::devicetaintrules(), rule);
+    put_pod_and_claim(&fake, "p");
+    let tasks = start_scheduler(&fake);
+    wait_for_event(&fake, "1 cannot allocate all claims").await;
+    fake.remove(known::devicetaintrules(), "", "r");
+    wait_for_bound(&fake, 1).await;
+    tasks.stop().await;
+}
