@@ -28,6 +28,8 @@ pub struct MachineInfo {
     pub has_apparmor: bool,
     /// Whether SELinux is enabled.
     pub has_selinux: bool,
+    /// Whether the kubelet runs in another user namespace than the initial one.
+    pub is_in_user_namespace: bool,
     /// Bytes of the file system with the pods' files.
     pub disk_bytes: i64,
     /// The maximum number of processes and threads.
@@ -56,6 +58,12 @@ fn read_trimmed(path: &str) -> String {
         .to_owned()
 }
 
+/// The initial user namespace maps all ids to themselves. A kernel without user namespaces has no
+/// map.
+fn is_nested_uid_map(map: &str) -> bool {
+    !map.is_empty() && !map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
 impl MachineInfo {
     /// Reads the facts of this machine. `root_dir` is the kubelet's directory for the pods' files;
     /// it need not exist yet.
@@ -80,6 +88,7 @@ impl MachineInfo {
             huge_pages: HugePagePools::detect(Path::new("/sys/kernel/mm/hugepages")),
             has_apparmor: read_trimmed("/sys/module/apparmor/parameters/enabled") == "Y",
             has_selinux: kontiki_host::selinux::labels_containers(),
+            is_in_user_namespace: is_nested_uid_map(&read_trimmed("/proc/self/uid_map")),
             disk_bytes: i64::try_from(disk).unwrap_or(i64::MAX),
             pids_max: KernelStats.processes().max,
             architecture: Architecture::CURRENT.name(),
@@ -200,5 +209,11 @@ mod tests {
             thermal_throttle_paths(dir.path()),
             [with.to_string_lossy().into_owned()]
         );
+    }
+
+    #[test]
+    fn only_a_partial_uid_map_is_that_of_a_nested_user_namespace() {
+        let maps = ["", "0          0 4294967295", "0       1000          1"];
+        assert_eq!(maps.map(is_nested_uid_map), [false, false, true]);
     }
 }

@@ -139,6 +139,7 @@ fn status(
             "kubeProxyVersion": "",
             "operatingSystem": "linux",
             "architecture": machine.architecture,
+            "runningInUserNamespace": machine.is_in_user_namespace,
             "swap": (machine.swap_bytes > 0).then(|| json!({"capacity": machine.swap_bytes})),
         },
         "images": images,

@@ -121,7 +121,10 @@ impl<'a> KubeletRoute<'a> {
 
     fn allows(self, method: &Method) -> bool {
         match self {
-            KubeletRoute::Stream(..) => [Method::GET, Method::POST].contains(method),
+            KubeletRoute::Stream(..) | KubeletRoute::NodeLogs(_) => {
+                [Method::GET, Method::POST].contains(method)
+            }
+            KubeletRoute::ContainerLogs(_) => method == Method::GET,
             _ => [Method::GET, Method::HEAD].contains(method),
         }
     }
@@ -286,5 +289,7 @@ mod tests {
             assert_eq!(KubeletRoute::parse(wrong), None, "{wrong}");
         }
         assert!(!KubeletRoute::Pods.allows(&Method::DELETE));
+        let allowed = [Method::POST, Method::HEAD].map(|m| KubeletRoute::NodeLogs("/").allows(&m));
+        assert_eq!(allowed, [true, false]);
     }
 }

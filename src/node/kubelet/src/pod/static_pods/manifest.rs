@@ -182,7 +182,10 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
         objects: &NoObjects,
         warnings: &(),
     };
-    strategy.prepare_for_create(&cx, pod);
+    // The defaults of pod-level resources and the QoS class must not change with an upgrade of the
+    // kubelet: the pod keeps running in the cgroup of its class.
+    let version = KubernetesVersion::OLDEST;
+    strategy.prepare_for_create(&Context { version, ..cx }, pod);
     let field_errors = |field: &str, errors: Vec<String>| {
         let field = field.to_owned();
         errors.into_iter().map(move |e| format!("{field}: {e}"))
@@ -274,6 +277,18 @@ spec:
         ] {
             let e = error(&manifest);
             assert!(e.contains(expected), "{expected}: {e}");
+        }
+    }
+
+    #[test]
+    fn the_qos_class_is_the_one_that_the_previous_release_gave() {
+        let container = "{name: c, image: i, resources: {limits: {cpu: 1, memory: 1Gi}}}";
+        for (resources, class) in [("{}", "BestEffort"), ("{requests: {cpu: 1}}", "Burstable")] {
+            let spec = format!("{{resources: {resources}, containers: [{container}]}}");
+            let manifest =
+                format!("{{apiVersion: v1, kind: Pod, metadata: {{name: a}}, spec: {spec}}}");
+            let pod = read(&manifest).expect("a valid manifest").pod;
+            assert_eq!(pod.status.qos_class.as_str(), class);
         }
     }
 }

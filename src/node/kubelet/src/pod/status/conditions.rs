@@ -54,11 +54,16 @@ pub(super) fn conditions(
             out.push(condition(input, kind, is_true, reason, message));
         };
     let has_sandbox = input.observed().ready_sandbox().is_some();
+    let can_start = has_sandbox && !is_completed;
+    let why_not = match input.observed().sandboxes[..] {
+        [] => "no pod sandbox exists",
+        _ => "pod sandbox is not ready",
+    };
     add(
         PodConditionType::PodReadyToStartContainers,
-        has_sandbox && !is_completed,
-        None,
-        None,
+        can_start,
+        (!can_start).then_some("PodSandboxNotReady"),
+        Some(why_not.to_owned()),
     );
     let uninitialized = names_without(init, &is_initialized);
     // The runtime can have lost init containers after the main containers were started.

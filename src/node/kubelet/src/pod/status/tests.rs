@@ -104,6 +104,10 @@ fn a_pod_goes_from_pending_to_running_and_ready() {
         condition_of(&pod_status, "PodReadyToStartContainers"),
         "False"
     );
+    assert_eq!(
+        pod_status["conditions"][0]["message"],
+        "no pod sandbox exists"
+    );
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use kontiki_api::Quantity;
+use kontiki_api::pod::InitContainer;
 use kontiki_host::DiskUsage;
 
 use crate::pod::view::resources::{EPHEMERAL_STORAGE, storage_limit};
@@ -101,7 +102,8 @@ pub fn violation(
         };
         usage_of(&usage.logs, &c.name) + layer
     };
-    pod.spec.containers.iter().find_map(|c| {
+    let sidecars = pod.spec.init_containers.iter().filter(|c| c.is_sidecar());
+    pod.spec.containers.iter().chain(sidecars).find_map(|c| {
         let limit = c.resources.limit(EPHEMERAL_STORAGE)?;
         exceeds(used(c), limit).then(|| StorageLimitViolation {
             signal: "ephemeralcontainerfs.limit",
@@ -163,6 +165,11 @@ mod tests {
             check(&usage(50, 0, 51)),
             "Pod ephemeral local storage usage exceeds the total limit of containers 100Mi. "
         );
+        let sidecar = json!({"name": "a", "restartPolicy": "Always", "resources": limits("10Mi")});
+        let spec = json!({"initContainers": [sidecar], "containers": [spec["containers"][1]]});
+        let with_sidecar: Pod = kontiki_json::from_value(json!({"spec": spec})).expect("a pod");
+        let found = violation(&with_sidecar, &container_over_limit, false);
+        assert_eq!(found.map(|v| v.signal), Some("ephemeralcontainerfs.limit"));
         let unlimited =
             json!({"spec": {"containers": [{"name": "a"}], "volumes": [{"name": "v"}]}});
         assert!(!has_storage_limits(

@@ -133,10 +133,10 @@ impl PodExecutor {
             Some(_) => !is_allowed(&[]),
             None => policy != PullPolicy::Never,
         };
-        let credentials = if needs_credentials {
+        let (credentials, missing_secrets) = if needs_credentials {
             self.image_credentials(pod, &parsed).await
         } else {
-            Vec::new()
+            (Vec::new(), Vec::new())
         };
         if is_allowed(&credentials)
             && let Some(found) = found
@@ -160,6 +160,13 @@ impl PodExecutor {
         self.pull(object_ref, named, &parsed.full_name(), credentials)
             .await
             .map_err(|e| {
+                if !missing_secrets.is_empty() {
+                    let message = format!(
+                        "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                        missing_secrets.join(", ")
+                    );
+                    context.record_warning(pod, "FailedToRetrieveImagePullSecret", message);
+                }
                 let message = format!("Failed to pull image \"{image}\": {}", e.grpc_errors);
                 recorder.warning(object_ref.clone(), "Failed", message);
                 let (reason, message) =
@@ -282,12 +289,12 @@ impl PodExecutor {
     }
 
     /// The credentials for each mirror of an image and for its registry: those of the pod's pull
-    /// secrets, and then those of the node.
+    /// secrets, and then those of the node. Also returns the pull secrets that cannot be read.
     async fn image_credentials(
         &self,
         pod: &Pod,
         image: &ImageReference<'_>,
-    ) -> Vec<PullCredentials> {
+    ) -> (Vec<PullCredentials>, Vec<String>) {
         let context = &self.context;
         let secrets = pod.spec.image_pull_secrets.iter().map(|s| &s.name);
         let references = ConfigReferences {
@@ -304,18 +311,10 @@ impl PodExecutor {
                 ConfigObjects::default()
             });
         let secrets = references.secrets.iter();
-        let missing: Vec<&str> = secrets
+        let missing = secrets
             .filter(|s| objects.secret(s).is_none())
-            .map(String::as_str)
+            .cloned()
             .collect();
-        if !missing.is_empty() {
-            let message = format!(
-                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-                missing.join(", ")
-            );
-            let reason = "FailedToRetrieveImagePullSecret";
-            context.record_warning(pod, reason, message);
-        }
         let hosts_file =
             registry_mirrors::read_hosts_file(&context.config.registries_dir, image.registry);
         let mut credentials = Vec::new();
@@ -339,7 +338,7 @@ impl PodExecutor {
             credentials.extend(pod_credentials.into_iter().map(PullCredentials::Pod));
             credentials.extend(node_credentials.into_iter().map(PullCredentials::Node));
         }
-        credentials
+        (credentials, missing)
     }
 }
 
