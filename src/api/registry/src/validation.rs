@@ -7,6 +7,7 @@ pub(crate) mod network;
 pub(crate) mod node_labels;
 pub(crate) mod pvc_spec;
 pub(crate) mod seen;
+pub(crate) mod signers;
 pub(crate) mod values;
 pub(crate) mod warnings;
 pub(crate) mod workload;

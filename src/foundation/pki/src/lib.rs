@@ -22,6 +22,7 @@ pub mod kubeconfig;
 mod master_pki;
 mod peer_key;
 mod pem;
+pub mod pod_certificate;
 mod revocation;
 // Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 pub mod rotation;
@@ -30,6 +31,7 @@ mod setup_code;
 pub mod sign;
 pub mod subject;
 pub mod tls;
+pub mod trust_bundle;
 
 pub use bootstrap::BootstrapToken;
 pub use ca::{

@@ -37,3 +37,39 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     }
     Ok(certs)
 }
+
+/// A block of a PEM text.
+pub(crate) struct PemBlock<'a> {
+    pub(crate) label: &'a str,
+    pub(crate) has_headers: bool,
+    pub(crate) der: Vec<u8>,
+}
+
+/// The blocks of any label. As Go's `pem.Decode`, this skips other text and malformed blocks.
+pub(crate) fn blocks(text: &str) -> Vec<PemBlock<'_>> {
+    let mut blocks = Vec::new();
+    let (mut open, mut has_headers, mut encoded) = (None, false, String::new());
+    for line in text.lines().map(str::trim_end) {
+        let label_after = |prefix: &str| line.strip_prefix(prefix)?.strip_suffix("-----");
+        if let Some(label) = label_after("-----BEGIN ") {
+            open = Some(label);
+            has_headers = false;
+            encoded.clear();
+        } else if let Some(label) = label_after("-----END ") {
+            if open.take() == Some(label)
+                && let Ok(der) = STANDARD.decode(&encoded)
+            {
+                blocks.push(PemBlock {
+                    label,
+                    has_headers,
+                    der,
+                });
+            }
+        } else if encoded.is_empty() && line.contains(':') {
+            has_headers = true;
+        } else {
+            encoded.extend(line.split_ascii_whitespace());
+        }
+    }
+    blocks
+}

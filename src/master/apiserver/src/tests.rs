@@ -13,6 +13,7 @@ mod amplification;
 mod audit;
 mod authorization;
 mod basic_requests;
+mod certificates;
 // Details of kube-apiserver's behaviour that clients rely on.
 mod compatibility;
 mod conversion;

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use kontiki_base::files::ignore_not_found;
-use kontiki_base::{CancellationToken, Metrics, Tasks};
+use kontiki_base::{CancellationToken, Metrics, SystemClock, Tasks};
 use kontiki_host::mounts::{MountError, Mounts};
 use kontiki_host::project_quotas::KernelProjectQuotas;
 use kontiki_reconcile::events::EventRecorder;
@@ -50,6 +50,7 @@ mod locks;
 mod metrics;
 mod ownership;
 pub mod plugins;
+mod pod_certificates;
 mod selinux;
 pub(crate) mod size_limits;
 pub mod subpath;
@@ -72,6 +73,7 @@ use plugins::iscsi::{IscsiPlugin, IscsiVolume};
 use plugins::local::LocalVolumes;
 use plugins::nfs::{NfsPlugin, NfsVolume};
 use plugins::projected::{ProjectedPlugin, ProjectedVolume};
+use pod_certificates::PodCertificates;
 use size_limits::SizeLimits;
 use token::TokenCache;
 pub use usage::UsedClaims;
@@ -282,6 +284,9 @@ impl Volumes {
             client.clone(),
             tokens.clone(),
         );
+        let clock = Arc::new(SystemClock);
+        let certificates =
+            PodCertificates::new(client.clone(), recorder.clone(), clock, node_name.clone());
         Volumes {
             pods_dir: root.join("pods"),
             local_volumes_dir: config.local_volumes_dir(),
@@ -292,7 +297,7 @@ impl Volumes {
                 root,
                 cri_socket: config.cri_socket.clone(),
             },
-            projected: ProjectedPlugin::new(mounts.clone(), tokens),
+            projected: ProjectedPlugin::new(mounts.clone(), tokens, certificates),
             image: Arc::new(ImagePlugin::new(mounts.clone(), runtime)),
             nfs: NfsPlugin::new(mounts.clone()),
             local: LocalVolumes::new(
@@ -566,7 +571,7 @@ impl Volumes {
         removal.await
     }
 
-    /// Drops the cached tokens and the SELinux relabelling rules of a finished pod.
+    /// Drops the cached tokens, the keys and the SELinux relabelling rules of a finished pod.
     pub fn forget_pod(&self, uid: &str) {
         self.projected.forget_pod(uid);
         self.selinux_relabel_rules.forget_pod(uid);

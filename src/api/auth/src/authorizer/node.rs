@@ -12,6 +12,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_api::well_known::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, NODES_GROUP};
 use kontiki_cost::Lazy;
 use kontiki_json::Value;
+use kontiki_model::certificates_v1::PodCertificateRequest;
 use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_model::resource_v1::ResourceSlice;
 use kontiki_model::storage_v1::VolumeAttachment;
@@ -65,6 +66,9 @@ pub(super) fn authorize(
         }
         ("resource.k8s.io", "resourceslices") => {
             authorize_resource_slice(node, attributes, objects)
+        }
+        ("certificates.k8s.io", "podcertificaterequests") => {
+            authorize_pod_certificate_request(node, attributes, objects)
         }
         ("", "nodes") => authorize_node(node, attributes),
         (own_kinds::GROUP, "machines") => match (attributes.subresource, attributes.verb) {
@@ -143,6 +147,9 @@ fn authorize_related_object(
         }
         "resourceslices" => {
             object().is_some_and(|s| ResourceSlice::of(&s).spec().node_name().get() == node)
+        }
+        "podcertificaterequests" => {
+            object().is_some_and(|r| PodCertificateRequest::of(&r).spec().node_name().get() == node)
         }
         "pods" => {
             objects.any_pod_on_node(node, &mut |p| (p.namespace, p.name) == (namespace, name))
@@ -285,6 +292,25 @@ fn authorize_resource_slice(
             "can only list/watch/deletecollection resourceslices with nodeName field selector"
                 .into(),
         ),
+    }
+}
+
+fn authorize_pod_certificate_request(
+    node: &str,
+    attributes: &Attributes<'_>,
+    objects: &dyn ObjectReader,
+) -> Result<(), String> {
+    match attributes.verb {
+        _ if !attributes.subresource.is_empty() => {
+            Err("nodes may not access the status subresource of PodCertificateRequests".into())
+        }
+        "create" => Ok(()),
+        "get" => authorize_related_object(node, attributes, objects),
+        "list" | "watch" if field_selector_requires(attributes, "spec.nodeName", node) => Ok(()),
+        "list" | "watch" => {
+            Err("can only list/watch podcertificaterequests with nodeName field selector".into())
+        }
+        verb => Err(format!("nodes may not {verb} podcertificaterequests")),
     }
 }
 

@@ -243,8 +243,7 @@ fn a_new_pod_is_prepared() {
     let pod = created(json!({
         "metadata": {"annotations": {"pod.beta.kubernetes.io/init-containers": "",
             "container.apparmor.security.beta.kubernetes.io/c": "unconfined"}},
-        "spec": {"schedulingGroup": {}, "overhead": {"cpu": "1500u"},
-            "containers": [{"name": "c", "lifecycle": {"stopSignal": "SIGINT"}}]}}));
+        "spec": {"overhead": {"cpu": "1500u"}, "containers": [{"name": "c"}]}}));
     let spec = &pod["spec"];
     assert_eq!(
         pod["metadata"]["annotations"]
@@ -257,14 +256,14 @@ fn a_new_pod_is_prepared() {
         "Unconfined"
     );
     assert_eq!(spec["overhead"]["cpu"], "2m");
-    assert!(spec["schedulingGroup"].is_null() && spec["containers"][0]["lifecycle"].is_null());
 }
 
 #[test]
 fn a_key_type_that_no_kubelet_generates_has_a_warning() {
     let warnings = |key_type: &str| {
         let source = json!({"podCertificate": {"keyType": key_type}});
-        let pod = json!({"spec": {"volumes": [{"projected": {"sources": [source]}}]}});
+        let spec = json!({"volumes": [{"projected": {"sources": [source]}}]});
+        let pod = json!({"metadata": {"name": "p"}, "spec": spec});
         Pod.warnings(&pod, None)
     };
     assert_eq!(warnings("ED25519"), [""; 0]);

@@ -1,9 +1,14 @@
 //! The admission plugins with fixed rules, one file each. Those that users configure with webhooks
 //! and policies are beside this module.
 
-pub(super) mod certificate_approval;
-pub(super) mod certificate_signing;
-pub(super) mod certificate_subject_restriction;
+pub(super) mod certificates {
+    pub(in crate::admission) mod certificate_approval;
+    pub(in crate::admission) mod certificate_signing;
+    pub(in crate::admission) mod certificate_subject_restriction;
+    pub(in crate::admission) mod cluster_trust_bundle_attest;
+    pub(in crate::admission) mod pod_certificate_signing;
+    pub(in crate::admission) mod signers;
+}
 pub(super) mod default_class;
 pub(super) mod default_ingress_class;
 pub(super) mod default_storage_class;
@@ -26,6 +31,5 @@ pub(super) mod resource_claim_status;
 pub(super) mod resource_quota;
 pub(super) mod runtime_class;
 pub(super) mod service_account;
-pub(super) mod signers;
 pub(super) mod storage_object_in_use_protection;
 pub(super) mod taint_nodes_by_condition;

@@ -4,10 +4,11 @@
 use super::AdmissionConfiguration;
 
 /// The plugins that kube-apiserver runs by default.
-const DEFAULT: [&str; 24] = [
+const DEFAULT: [&str; 25] = [
     "CertificateApproval",
     "CertificateSigning",
     "CertificateSubjectRestriction",
+    "ClusterTrustBundleAttest",
     "DefaultIngressClass",
     "DefaultStorageClass",
     "DefaultTolerationSeconds",
@@ -45,10 +46,9 @@ const OWN: [&str; 5] = [
 ];
 
 /// The plugins that only kube-apiserver has. None has an effect with its default flags.
-const MISSING: [&str; 15] = [
+const MISSING: [&str; 14] = [
     "AlwaysDeny",
     "AlwaysPullImages",
-    "ClusterTrustBundleAttest",
     "DenyServiceExternalIPs",
     "EventRateLimit",
     "ExtendedResourceToleration",
@@ -117,7 +117,8 @@ mod tests {
             [
                 "RbacEscalation",
                 "PolicyParamsAccess",
-                "ResourceClaimStatus"
+                "ResourceClaimStatus",
+                "PodCertificateSigning"
             ]
         );
     }

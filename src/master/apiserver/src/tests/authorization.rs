@@ -15,12 +15,12 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 
 impl TestApiServer {
-    fn certificate(&self, user: &str, group: &str) -> Identity {
+    pub(super) fn certificate(&self, user: &str, group: &str) -> Identity {
         let profile = CertificateProfile::client(user, group);
         self.pki.ca().issue(&profile).expect("a certificate")
     }
 
-    async fn create_ok(&self, path: &str, object: Value) -> Value {
+    pub(super) async fn create_ok(&self, path: &str, object: Value) -> Value {
         let a = self.send_as_admin(Method::POST, path, object).await;
         assert_eq!(a.status, 201, "{path}: {:?}", a.body);
         a.json()

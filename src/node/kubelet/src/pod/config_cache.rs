@@ -1,4 +1,5 @@
-//! ConfigMaps and Secrets that pods refer to, fetched from the API server on demand and cached.
+//! ConfigMaps, Secrets and ClusterTrustBundles that pods refer to, fetched from the API server on
+//! demand and cached.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -8,12 +9,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kontiki_api::catalogue::known;
 use kontiki_api::view;
-use kontiki_reconcile::{CallError, Client};
+use kontiki_json::Value;
+use kontiki_model::certificates_v1::ClusterTrustBundle;
+use kontiki_pki::trust_bundle;
+use kontiki_reconcile::{CallError, Client, ListParams};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::pod::view::Pod;
-use crate::pod::view::volume::VolumeSource;
+use crate::pod::view::volume::{ClusterTrustBundleProjection, VolumeSource};
 
 /// The maximum age of a cached object. Changes reach the volumes of running pods within about this
 /// time.
@@ -24,6 +28,8 @@ pub const RECENT_AGE_MAX: Duration = Duration::from_secs(1);
 const CACHED_MAX: usize = 4096;
 /// The same happens when the cached data has this size.
 const CACHED_BYTES_MAX: usize = 16 << 20;
+/// The only key in the data of a [`BundleQuery`].
+const ANCHORS_KEY: &str = "anchors";
 
 /// The data of a ConfigMap or Secret.
 pub type ConfigData = BTreeMap<String, Vec<u8>>;
@@ -33,9 +39,44 @@ pub type ConfigData = BTreeMap<String, Vec<u8>>;
 pub struct ConfigObjects {
     config_maps: HashMap<String, Option<Arc<ConfigData>>>,
     secrets: HashMap<String, Option<Arc<ConfigData>>>,
+    trust_bundles: HashMap<BundleQuery, Option<Arc<ConfigData>>>,
+}
+
+/// The selectors of the ClusterTrustBundles of one file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct BundleQuery {
+    fields: String,
+    labels: String,
+}
+
+impl BundleQuery {
+    /// `None` for a signer without a label selector, which matches nothing.
+    fn of(source: &ClusterTrustBundleProjection) -> Option<BundleQuery> {
+        Some(match &source.name {
+            Some(name) => BundleQuery {
+                fields: format!("metadata.name={name}"),
+                labels: String::new(),
+            },
+            None => BundleQuery {
+                fields: format!("spec.signerName={}", source.signer_name),
+                labels: source
+                    .label_selector
+                    .as_ref()?
+                    .to_selector()
+                    .ok()?
+                    .to_string(),
+            },
+        })
+    }
 }
 
 impl ConfigObjects {
+    /// The merged certificates of the bundles that a source selects, as PEM, if there are any.
+    pub fn trust_anchors(&self, source: &ClusterTrustBundleProjection) -> Option<&[u8]> {
+        let data = self.trust_bundles.get(&BundleQuery::of(source)?)?;
+        data.as_ref()?.get(ANCHORS_KEY).map(Vec::as_slice)
+    }
+
     /// The data of a ConfigMap, if it exists.
     pub fn config_map(&self, name: &str) -> Option<&ConfigData> {
         self.config_maps.get(name).and_then(|d| d.as_deref())
@@ -64,6 +105,7 @@ pub struct ConfigReferences {
     pub config_maps: BTreeSet<String>,
     /// Secrets.
     pub secrets: BTreeSet<String>,
+    pub(crate) trust_bundles: BTreeSet<BundleQuery>,
 }
 
 impl ConfigReferences {
@@ -83,12 +125,14 @@ impl ConfigReferences {
         ConfigReferences {
             config_maps,
             secrets,
+            trust_bundles: BTreeSet::new(),
         }
     }
 
     /// Collects the references in the pod's volumes.
     pub fn from_volumes(pod: &Pod) -> ConfigReferences {
         let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
+        let mut trust_bundles = BTreeSet::new();
         for v in &pod.spec.volumes {
             match &v.source {
                 VolumeSource::ConfigMap(s) => config_maps.extend([s.name.clone()]),
@@ -97,6 +141,8 @@ impl ConfigReferences {
                     for p in &s.sources {
                         config_maps.extend(p.config_map.iter().map(|s| s.name.clone()));
                         secrets.extend(p.secret.iter().map(|s| s.secret_name.clone()));
+                        trust_bundles
+                            .extend(p.cluster_trust_bundle.as_deref().and_then(BundleQuery::of));
                     }
                 }
                 _ => {}
@@ -105,6 +151,7 @@ impl ConfigReferences {
         ConfigReferences {
             config_maps,
             secrets,
+            trust_bundles,
         }
     }
 }
@@ -137,9 +184,10 @@ fn decode(encoded: BTreeMap<String, String>) -> impl Iterator<Item = (String, Ve
 enum ObjectKind {
     ConfigMap,
     Secret,
+    TrustBundles,
 }
 
-/// Kind, namespace, name.
+/// Kind, namespace and name; for trust bundles the label selector and the field selector.
 type ObjectKey = (ObjectKind, String, String);
 
 struct CachedObject {
@@ -191,7 +239,47 @@ impl ConfigCache {
             let data = self.object(ObjectKind::Secret, namespace, name, age_max);
             objects.secrets.insert(name.clone(), data.await?);
         }
+        for query in &refs.trust_bundles {
+            let data = self.object(
+                ObjectKind::TrustBundles,
+                &query.labels,
+                &query.fields,
+                age_max,
+            );
+            objects.trust_bundles.insert(query.clone(), data.await?);
+        }
         Ok(objects)
+    }
+
+    async fn fetch(&self, key: &ObjectKey) -> Result<Option<ConfigData>, CallError> {
+        let (kind, namespace, name) = key;
+        let resource = match kind {
+            ObjectKind::ConfigMap => known::configmaps(),
+            ObjectKind::Secret => known::secrets(),
+            ObjectKind::TrustBundles => return self.fetch_trust_anchors(key).await,
+        };
+        let object = self.client.get_opt::<DataObject>(resource, namespace, name);
+        Ok(object.await?.map(|object| object.into_data(*kind)))
+    }
+
+    async fn fetch_trust_anchors(
+        &self,
+        (_, labels, fields): &ObjectKey,
+    ) -> Result<Option<ConfigData>, CallError> {
+        let params = ListParams {
+            label_selector: labels.clone(),
+            field_selector: fields.clone(),
+            ..ListParams::default()
+        };
+        let bundles: Vec<Value> = self
+            .client
+            .list(known::clustertrustbundles(), params)
+            .await?;
+        let texts = bundles
+            .iter()
+            .map(|b| ClusterTrustBundle::of(b).spec().trust_bundle().get());
+        let pem = trust_bundle::merge(texts).into_bytes();
+        Ok((!pem.is_empty()).then(|| [(ANCHORS_KEY.to_owned(), pem)].into()))
     }
 
     async fn object(
@@ -212,14 +300,8 @@ impl ConfigCache {
         {
             return Ok(data.clone());
         }
-        let resource = match kind {
-            ObjectKind::ConfigMap => known::configmaps(),
-            ObjectKind::Secret => known::secrets(),
-        };
-        let fetched = self.client.get::<DataObject>(resource, ns, name).await;
-        let data = match (fetched, cached) {
-            (Ok(object), _) => Some(Arc::new(object.into_data(kind))),
-            (Err(e), _) if e.is_not_found() => None,
+        let data = match (self.fetch(&key).await, cached) {
+            (Ok(data), _) => data.map(Arc::new),
             (Err(CallError::Unavailable { .. }), Some((_, data))) => return Ok(data),
             (Err(e), _) => return Err(e),
         };

@@ -15,6 +15,7 @@ use kontiki_reconcile::fake::FakeApi;
 use super::*;
 use crate::pod::view::volume::ClaimSource;
 
+mod certificates;
 mod csi;
 mod fs_group;
 // Tests of the read-only containerd snapshots that image volumes use.

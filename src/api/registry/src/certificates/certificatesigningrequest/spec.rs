@@ -3,19 +3,18 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::names;
 use kontiki_json::Value;
+use kontiki_model::Report;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
-use kontiki_model::{Field, Report};
 use kontiki_pki::csr;
 
 use crate::validation::Errors;
-use crate::validation::checks::{Checks, Format};
+use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
+use crate::validation::signers::validate_signer_name;
 
 /// A signer of `v1beta1` that `v1` does not allow.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
-const SIGNER_BYTES_MAX: usize = 571;
 /// The minimum of `expirationSeconds`.
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 
@@ -76,7 +75,7 @@ pub(super) fn validate(object: &Value) -> Errors {
             spec.signer_name(),
             "the legacy signerName is not allowed via this API version",
         );
-    } else if errors.check_not_empty(spec.signer_name()) {
+    } else {
         validate_signer_name(&mut errors, spec.signer_name());
     }
     let why = "may not specify a duration less than 600 seconds (10 minutes)";
@@ -84,46 +83,10 @@ pub(super) fn validate(object: &Value) -> Errors {
     errors
 }
 
-/// Signer names have the form `domain/path`.
-fn validate_signer_name(errors: &mut Errors, signer: Field<'_, str>) {
-    let Some((domain, path)) = signer
-        .get()
-        .split_once('/')
-        .filter(|(_, path)| !path.contains('/'))
-    else {
-        let why = "must be a fully qualified domain and path of the form \
-            'example.com/signer-name'";
-        return errors.invalid(signer, why);
-    };
-    if domain.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
-        errors.too_long(signer, names::DNS_SUBDOMAIN_BYTES_MAX);
-    }
-    report_first_invalid_label(errors, signer, domain, names::dns1123_label_errors);
-    if !domain.contains('.') {
-        let why = "should be a domain with at least two segments separated by dots";
-        errors.invalid_showing(signer, domain, why);
-    }
-    report_first_invalid_label(errors, signer, path, names::dns1123_subdomain_errors);
-    errors.check_bytes(signer, SIGNER_BYTES_MAX);
-}
-
-/// Reports the first invalid label only; the errors of the others would be the same.
-fn report_first_invalid_label(
-    errors: &mut Errors,
-    signer: Field<'_, str>,
-    part: &str,
-    format: Format,
-) {
-    if let Some(label) = part.split('.').find(|label| !format(label).is_empty()) {
-        for why in format(label) {
-            errors.invalid_showing(signer, part, format!("validating label {label:?}: {why}"));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kontiki_json::json;
+    use kontiki_model::Field;
 
     use super::*;
     use crate::testing::error_paths;

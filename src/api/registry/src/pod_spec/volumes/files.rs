@@ -2,14 +2,20 @@
 //! API, and projections of these.
 
 use kontiki_model::core_v1::{
-    DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, ProjectedVolumeSource,
+    ClusterTrustBundleProjection, DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath,
+    PodCertificateProjection, ProjectedVolumeSource,
 };
 use kontiki_model::{Field, List, Report};
 
 use crate::pod_spec::env::{validate_field_ref, validate_resource_field_ref};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::labels::validate_label_selector;
 use crate::validation::seen::Seen;
+use crate::validation::signers::{
+    POD_CERTIFICATE_SECONDS_MIN, pod_certificate_seconds_max, trust_bundle_name_errors,
+    validate_signer_name, validate_user_annotations,
+};
 use crate::validation::values::validate_local_descending_path;
 
 /// The fields of a pod that downward API volumes can project.
@@ -19,6 +25,14 @@ const DOWNWARD_API_FIELDS: [&str; 5] = [
     "metadata.name",
     "metadata.namespace",
     "metadata.uid",
+];
+const KEY_TYPES: [&str; 6] = [
+    "RSA3072",
+    "RSA4096",
+    "ECDSAP256",
+    "ECDSAP384",
+    "ECDSAP521",
+    "ED25519",
 ];
 const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
@@ -116,15 +130,80 @@ pub(super) fn validate_projected<'a>(
             validate_token_lifetime(errors, token.expiration_seconds());
             validate_path(errors, token.reported_as(volume).path());
         }
+        let bundle = source.cluster_trust_bundle();
+        if bundle.is_set() {
+            validate_trust_bundle(errors, bundle);
+            validate_path(errors, bundle.path());
+            check_unique(errors, bundle.path(), bundle.path().get());
+        }
+        let certificate = source.pod_certificate();
+        if certificate.is_set() {
+            validate_pod_certificate(errors, certificate);
+            let paths = [
+                certificate.credential_bundle_path(),
+                certificate.key_path(),
+                certificate.certificate_chain_path(),
+            ];
+            for path in paths.into_iter().filter(|path| !path.is_empty()) {
+                validate_path(errors, path);
+                check_unique(errors, path, path.get());
+            }
+            if paths.iter().all(|path| path.is_empty()) {
+                let why = "specify at least one of credentialBundlePath, keyPath, and \
+                    certificateChainPath";
+                errors.required(certificate, why);
+            }
+        }
         let types = [
             objects[0].is_set(),
             objects[1].is_set(),
             downward.is_set(),
             token.is_set(),
+            bundle.is_set(),
+            certificate.is_set(),
         ];
         if types.into_iter().filter(|is_set| *is_set).count() > 1 {
             errors.forbidden(source, "may not specify more than 1 volume type per source");
         }
+    }
+}
+
+fn validate_trust_bundle(errors: &mut Errors, source: Field<'_, ClusterTrustBundleProjection>) {
+    let (name, signer, selector) = (source.name(), source.signer_name(), source.label_selector());
+    match (name.opt(), signer.opt()) {
+        (Some(_), Some(_)) => errors.invalid(source, "only one of name and signerName may be used"),
+        (Some(text), None) => {
+            errors.check_has_text(name, "must be a valid object name");
+            let signer = text.rsplit_once(':').map_or("", |(signer, _)| signer);
+            for why in trust_bundle_name_errors(&signer.replace(':', "/"), text, false) {
+                errors.invalid(name, format!("not a valid clustertrustbundlename: {why}"));
+            }
+            if selector.is_set() {
+                errors.invalid(selector, "labelSelector must be unset if name is specified");
+            }
+        }
+        (None, Some(_)) => {
+            errors.check_has_text(signer, "must be a valid signer name");
+            validate_signer_name(errors, signer);
+            validate_label_selector(errors, selector);
+        }
+        (None, None) => errors.required(source, "either name or signerName must be specified"),
+    }
+}
+
+fn validate_pod_certificate(errors: &mut Errors, source: Field<'_, PodCertificateProjection>) {
+    validate_signer_name(errors, source.signer_name());
+    validate_user_annotations(errors, source.user_annotations());
+    errors.check_text_in(source.key_type(), &KEY_TYPES);
+    let seconds = source.max_expiration_seconds();
+    let why = format!("if provided, maxExpirationSeconds must be >= {POD_CERTIFICATE_SECONDS_MIN}");
+    errors.check_minimum(seconds, POD_CERTIFICATE_SECONDS_MIN, &why);
+    let max = pod_certificate_seconds_max(source.signer_name().get());
+    if seconds.get() > max {
+        errors.invalid(
+            seconds,
+            format!("if provided, maxExpirationSeconds must be <= {max}"),
+        );
     }
 }
 
@@ -166,6 +245,58 @@ mod tests {
         let errors = errors_of(&same);
         assert_eq!(error_paths(&errors), ["p", "p"]);
         assert_eq!(errors[0].detail, "conflicting duplicate paths");
+    }
+
+    #[test]
+    fn a_trust_bundle_is_selected_by_name_or_by_signer() {
+        for (mut source, field) in [
+            (json!({"name": "a.b:c:d"}), None),
+            (json!({"signerName": "a.b/c", "labelSelector": {}}), None),
+            (json!({}), Some("")),
+            (json!({"name": "a", "signerName": "a.b/c"}), Some("")),
+            (json!({"name": "a.b:c:D"}), Some(".name")),
+            (
+                json!({"name": "a", "labelSelector": {}}),
+                Some(".labelSelector"),
+            ),
+            (json!({"signerName": "a"}), Some(".signerName")),
+        ] {
+            source["path"] = "ca".into();
+            let errors = errors_of(&json!([{"clusterTrustBundle": source}]));
+            let expected = field.map(|field| format!("p.sources[0].clusterTrustBundle{field}"));
+            assert_eq!(error_paths(&errors), Vec::from_iter(expected));
+        }
+    }
+
+    #[test]
+    fn each_field_of_a_pod_certificate_is_validated() {
+        for (key, value, why) in [
+            ("maxExpirationSeconds", json!(3599), "must be >= 3600"),
+            (
+                "maxExpirationSeconds",
+                json!(7_862_401),
+                "must be <= 7862400",
+            ),
+            ("signerName", json!("kubernetes.io/a"), "must be <= 86400"),
+            ("keyType", json!("RSA1024"), "supported values"),
+            ("keyPath", json!(""), "specify at least one"),
+            ("keyPath", json!("../k"), "must not contain '..'"),
+            (
+                "certificateChainPath",
+                json!("k"),
+                "conflicting duplicate paths",
+            ),
+            ("userAnnotations", json!({"a": ""}), "domain-prefixed"),
+        ] {
+            let mut source = json!({"signerName": "a.b/c", "keyType": "ED25519", "keyPath": "k",
+                "maxExpirationSeconds": 7_862_400});
+            source[key] = value;
+            let errors = errors_of(&json!([{"podCertificate": source}]));
+            assert!(
+                matches!(&errors[..], [e] if e.detail.contains(why)),
+                "{errors:?}"
+            );
+        }
     }
 
     #[test]

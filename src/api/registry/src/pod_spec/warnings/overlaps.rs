@@ -59,11 +59,28 @@ pub(super) fn add_warnings(out: &mut Vec<String>, volume: Field<'_, Volume>) {
         let secret = Source("Secret", Some(source.secret().name().get()));
         let token = source.service_account_token().path().opt();
         let downward_api = Source("DownwardAPI", None);
-        let by_kind: [Vec<File<'_>>; 4] = [
+        let bundle = source.cluster_trust_bundle();
+        let bundle_name = bundle.name().opt().or(bundle.signer_name().opt());
+        let bundle_source = Some(Source("ClusterTrustBundle", bundle_name));
+        let certificate = source.pod_certificate();
+        let credentials = [
+            (certificate.certificate_chain_path(), "PodCertificate chain"),
+            (certificate.key_path(), "PodCertificate key"),
+            (
+                certificate.credential_bundle_path(),
+                "PodCertificate credential bundle",
+            ),
+        ];
+        let credentials = credentials.into_iter().filter(|(path, _)| !path.is_empty());
+        let by_kind: [Vec<File<'_>>; 6] = [
             files(source.config_map().items(), Some(config_map)).collect(),
             files(source.secret().items(), Some(secret)).collect(),
             files(source.downward_api().items().cast(), Some(downward_api)).collect(),
             Vec::from_iter(token.map(|path| (path, Some(Source("ServiceAccountToken", None))))),
+            Vec::from_iter(bundle.path().opt().map(|path| (path, bundle_source))),
+            credentials
+                .map(|(path, kind)| (path.get(), Some(Source(kind, None))))
+                .collect(),
         ];
         // A source of several kinds is invalid, and only its first kind counts.
         by_kind

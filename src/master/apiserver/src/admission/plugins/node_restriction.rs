@@ -1,6 +1,6 @@
 //! The `NodeRestriction` admission plugin: limits a kubelet's writes to its own Node (except taints
-//! and restricted labels), the status of its pods, its mirror pods and Leases, and token requests
-//! for its pods.
+//! and restricted labels), the status of its pods, its mirror pods and Leases, and token and
+//! certificate requests for its pods.
 
 use async_trait::async_trait;
 use kontiki_api::object::{self, text};
@@ -23,6 +23,7 @@ use kontiki_registry::read_certificate_request;
 
 pub(in crate::admission) mod addresses;
 mod labels;
+mod pod_certificates;
 
 pub(in crate::admission) struct NodeRestriction;
 
@@ -109,6 +110,9 @@ fn check(
         (own_kinds::GROUP, "machines") if !has_node_name => refuse_name("Machine"),
         (own_kinds::GROUP, "machines") => check_machine(request),
         ("resource.k8s.io", "resourceslices") => check_resource_slice(node, request),
+        ("certificates.k8s.io", "podcertificaterequests") => {
+            Ok(pod_certificates::check(node, request, cx)?)
+        }
         ("certificates.k8s.io", "certificatesigningrequests") => {
             check_certificate_request(node, request)
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use kontiki_api::core_v1::{
     HostPathType, MountPropagationMode, PullPolicy, RecursiveReadOnlyMode, StorageMedium,
 };
+use kontiki_api::labels::LabelSelector;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::{OpenEnum, Quantity, ViewOf, view};
 use serde::Deserialize;
@@ -213,6 +214,28 @@ pub struct VolumeProjection {
     #[serde(rename = "downwardAPI")]
     pub downward_api: Option<DownwardApiSource>,
     pub service_account_token: Option<ServiceAccountTokenProjection>,
+    pub cluster_trust_bundle: Option<Box<ClusterTrustBundleProjection>>,
+    pub pod_certificate: Option<Box<PodCertificateProjection>>,
+}
+
+#[view(of = core_v1::ClusterTrustBundleProjection)]
+pub struct ClusterTrustBundleProjection {
+    pub name: Option<String>,
+    pub signer_name: String,
+    pub label_selector: Option<LabelSelector>,
+    pub optional: Option<bool>,
+    pub path: String,
+}
+
+#[view(of = core_v1::PodCertificateProjection)]
+pub struct PodCertificateProjection {
+    pub signer_name: String,
+    pub key_type: String,
+    pub max_expiration_seconds: Option<i64>,
+    pub credential_bundle_path: String,
+    pub key_path: String,
+    pub certificate_chain_path: String,
+    pub user_annotations: BTreeMap<String, String>,
 }
 
 #[view(of = core_v1::ServiceAccountTokenProjection)]

@@ -11,13 +11,14 @@ use crate::blocking;
 use crate::pod::config_cache::ConfigData;
 use crate::pod::view::Pod;
 use crate::pod::view::volume::{
-    ConfigMapSource, DownwardApiSource, KeyToPath, ProjectedSource, SecretSource,
-    ServiceAccountTokenProjection, VolumeProjection,
+    ClusterTrustBundleProjection, ConfigMapSource, DownwardApiSource, KeyToPath, ProjectedSource,
+    SecretSource, ServiceAccountTokenProjection, VolumeProjection,
 };
 use crate::runtime::downward_api::{field_value, resource_value};
 use crate::volumes::atomic_writer::{self, VolumeFile, VolumeFiles};
 use crate::volumes::locks::PathLocks;
 use crate::volumes::ownership::{common_run_as_user, fs_group};
+use crate::volumes::pod_certificates::PodCertificates;
 use crate::volumes::token::TokenCache;
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, ensure_tmpfs};
 
@@ -128,6 +129,7 @@ fn nested_mount_points(pod: &Pod, volume: &str) -> Vec<String> {
 pub struct ProjectedPlugin {
     mounts: Arc<dyn Mounts>,
     tokens: Arc<TokenCache>,
+    certificates: PodCertificates,
     /// Held by the thread that writes a volume, which keeps running when its caller is cancelled.
     /// The keys are `POD_UID/VOLUME`.
     write_locks: PathLocks,
@@ -146,8 +148,8 @@ impl VolumePlugin for ProjectedPlugin {
         name: &str,
         source: &ProjectedVolume,
     ) -> Result<PathBuf, VolumeError> {
-        let files = self.files(context, source).await?;
         let dir = context.volumes_dir.join(source.dir_name).join(name);
+        let files = self.files(context, source, &dir).await?;
         if source.in_memory {
             // Neither the size nor the group of the tmpfs is set.
             ensure_tmpfs(&*self.mounts, &dir, None, None)?;
@@ -180,23 +182,27 @@ impl ProjectedPlugin {
     pub(in crate::volumes) fn new(
         mounts: Arc<dyn Mounts>,
         tokens: Arc<TokenCache>,
+        certificates: PodCertificates,
     ) -> ProjectedPlugin {
         ProjectedPlugin {
             mounts,
             tokens,
+            certificates,
             write_locks: PathLocks::default(),
         }
     }
 
-    /// Drops the cached tokens of a pod.
+    /// Drops the cached tokens and the keys of a pod.
     pub(in crate::volumes) fn forget_pod(&self, pod_uid: &str) {
         self.tokens.forget_pod(pod_uid);
+        self.certificates.forget_pod(pod_uid);
     }
 
     async fn files(
         &self,
         context: &VolumeContext<'_>,
         volume: &ProjectedVolume,
+        dir: &Path,
     ) -> Result<VolumeFiles, VolumeError> {
         let mode = volume.mode;
         let (pod, objects) = (context.pod, context.config_maps_and_secrets);
@@ -204,7 +210,7 @@ impl ProjectedPlugin {
         let count = volumes.filter(|v| v.source.projects_api_objects()).count();
         let mut room = VolumeRoom(POD_BYTES_MAX / count.max(1));
         let mut out = VolumeFiles::new();
-        for projection in &volume.projections {
+        for (index, projection) in volume.projections.iter().enumerate() {
             if let Some(m) = &projection.config_map {
                 let selection = KeySelection {
                     kind: "configmap",
@@ -231,30 +237,68 @@ impl ProjectedPlugin {
             if let Some(t) = &projection.service_account_token {
                 out.insert(t.path.clone(), self.token_file(context, t, mode).await?);
             }
+            if let Some(b) = &projection.cluster_trust_bundle {
+                let pem = trust_anchors(b, objects.trust_anchors(b))?;
+                room.charge(pem.len())?;
+                out.insert(b.path.clone(), credential_file(pod, pem.to_vec(), mode)?);
+            }
+            if let Some(c) = &projection.pod_certificate {
+                let files = self
+                    .certificates
+                    .files(pod, c, (dir, index), context.terminating);
+                // Boxed, so that the futures of other volumes do not grow.
+                for (path, content) in Box::pin(files).await? {
+                    room.charge(content.len())?;
+                    out.insert(path, credential_file(pod, content, mode)?);
+                }
+            }
         }
         Ok(out)
     }
 
-    /// A token is readable only by the containers' common `runAsUser` or the pod's `fsGroup`.
-    /// Without either, containers can run as any user, so the file has the volume's mode.
     async fn token_file(
         &self,
         context: &VolumeContext<'_>,
         projection: &ServiceAccountTokenProjection,
         mode: u32,
     ) -> Result<VolumeFile, VolumeError> {
-        let user = common_run_as_user(context.pod)?;
-        let is_private = user.is_some() || fs_group(context.pod)?.is_some();
         let audience = projection.audience.as_deref().filter(|a| !a.is_empty());
         let seconds = projection
             .expiration_seconds
             .unwrap_or(TOKEN_EXPIRATION_SECONDS_DEFAULT);
         let token = self.tokens.get(context.pod, audience, seconds).await;
-        Ok(VolumeFile {
-            content: token.map_err(VolumeError::Token)?.token.into_bytes(),
-            mode: if is_private { 0o600 } else { mode },
-            user,
-        })
+        let token = token.map_err(VolumeError::Token)?.token;
+        credential_file(context.pod, token.into_bytes(), mode)
+    }
+}
+
+/// Such a file is readable only by the containers' common `runAsUser` or the pod's `fsGroup`.
+/// Without either, containers can run as any user, so the file has the volume's mode.
+fn credential_file(pod: &Pod, content: Vec<u8>, mode: u32) -> Result<VolumeFile, VolumeError> {
+    let user = common_run_as_user(pod)?;
+    let is_private = user.is_some() || fs_group(pod)?.is_some();
+    Ok(VolumeFile {
+        content,
+        mode: if is_private { 0o600 } else { mode },
+        user,
+    })
+}
+
+/// The content of a `clusterTrustBundle` file. `found` has the anchors of the matching bundles.
+fn trust_anchors<'a>(
+    source: &ClusterTrustBundleProjection,
+    found: Option<&'a [u8]>,
+) -> Result<&'a [u8], VolumeError> {
+    match (found, &source.name) {
+        (Some(pem), _) => Ok(pem),
+        (None, _) if source.optional == Some(true) => Ok(&[]),
+        (None, Some(name)) => Err(VolumeError::Missing(format!(
+            "clustertrustbundle {name:?} not found"
+        ))),
+        (None, None) => Err(VolumeError::Missing(format!(
+            "no ClusterTrustBundle of signer {:?} matches the labelSelector",
+            source.signer_name
+        ))),
     }
 }
 

@@ -1,5 +1,4 @@
-//! The authorization check on `signers` that the plugins `CertificateApproval` and
-//! `CertificateSigning` share.
+//! The authorization check on `signers` that the plugins for `certificates.k8s.io` share.
 
 use kontiki_api::ApiError;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
@@ -17,9 +16,23 @@ pub(in crate::admission) fn authorize(
 ) -> Result<(), ApiError> {
     let old = request.objects::<CertificateSigningRequest>().1;
     let signer = old.spec().signer_name().get();
+    if is_authorized(verb, signer, cx) {
+        return Ok(());
+    }
+    Err(request.forbidden(format!(
+        "user not permitted to {verb} requests with signerName {signer:?}"
+    )))
+}
+
+/// Whether the user has this verb on a signer.
+pub(in crate::admission) fn is_authorized(
+    verb: &str,
+    signer: &str,
+    cx: &AdmissionContext<'_>,
+) -> bool {
     // The permission may name one signer, or all signers of a domain.
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
-    let is_authorized = [signer, &format!("{domain}/*")].into_iter().any(|name| {
+    [signer, &format!("{domain}/*")].into_iter().any(|name| {
         (cx.is_authorized)(&Attributes {
             verb,
             group: GROUP,
@@ -27,13 +40,7 @@ pub(in crate::admission) fn authorize(
             name,
             ..Attributes::default()
         })
-    });
-    if is_authorized {
-        return Ok(());
-    }
-    Err(request.forbidden(format!(
-        "user not permitted to {verb} requests with signerName {signer:?}"
-    )))
+    })
 }
 
 #[cfg(test)]

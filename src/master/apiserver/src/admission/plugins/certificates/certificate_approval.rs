@@ -35,7 +35,7 @@ mod tests {
     use kontiki_json::json;
 
     use super::*;
-    use crate::admission::plugins::signers::testing::validate;
+    use crate::admission::plugins::certificates::signers::testing::validate;
 
     #[test]
     fn approval_requires_permission_on_the_signer() {

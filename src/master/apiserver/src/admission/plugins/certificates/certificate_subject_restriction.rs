@@ -57,7 +57,7 @@ mod tests {
     use kontiki_json::json;
 
     use super::*;
-    use crate::admission::plugins::signers::testing::validate;
+    use crate::admission::plugins::certificates::signers::testing::validate;
 
     #[test]
     fn certificates_for_administrators_are_refused() {

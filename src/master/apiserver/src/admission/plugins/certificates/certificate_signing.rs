@@ -43,7 +43,7 @@ mod tests {
     use kontiki_json::json;
 
     use super::*;
-    use crate::admission::plugins::signers::testing::validate;
+    use crate::admission::plugins::certificates::signers::testing::validate;
 
     /// `permission` is the user's only permission: a verb and the name of a signer.
     #[test]
