@@ -114,12 +114,12 @@ faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED
 	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults $(if $(LIFECYCLE),--lifecycle) --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
 	  $(call option,--seed,$(SEED)) $(call option,--only,$(ONLY))
 
-conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended|image|gateway] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
+conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended|image|gateway] [SERVED=1.36] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
 	$(if $(filter image,$(SET)),$(MAKE) build-image-tool)
 	cargo build --locked -p kontiki-tests --bin conformance
 	KONTIKI_BIN=$(if $(filter image,$(SET)),$(RELEASE_BIN),$(BIN)) $(DEBUG_DIR)/conformance --e2e "$(E2E)" --document docs/$(if $(filter extended image,$(SET)),internals/extended-specs,conformance).md $(call option,--images,$(IMAGES)) \
 	  $(call option,--masters,$(MASTERS)) $(call option,--only,$(ONLY)) $(call option,--set,$(SET)) $(call option,--skip,$(SKIP)) $(call option,--jobs,$(JOBS)) \
-	  $(call option,--resume,$(RESUME)) $(call option,--manifests,$(MANIFESTS))
+	  $(call option,--served,$(SERVED)) $(call option,--resume,$(RESUME)) $(call option,--manifests,$(MANIFESTS))
 
 sim: setup-build ## The store's engine on simulated machines, seed by seed: make sim SEEDS=10000 (or SEEDS=5..9, or SEED=7 TRACE=1); with LIFECYCLE=1, the operator and the updater
 ifneq ($(filter-out 0,$(LIFECYCLE)),)

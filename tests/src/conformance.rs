@@ -25,6 +25,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_api::KubernetesVersion;
 use parking_lot::Mutex;
 use regex::Regex;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -37,6 +38,7 @@ use node_image::NodeImageCluster;
 use worker_registry::WorkerImageRegistry;
 
 use crate::lab::TestLab;
+use crate::process::{kontiki_path, program_serving};
 
 const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
 /// The disks are sparse. Each stress spec reserves 10 GiB for block volumes.
@@ -108,6 +110,8 @@ pub struct Options {
     pub manifests: Option<PathBuf>,
     /// The specs to run.
     pub set: SpecSet,
+    /// The version that a lab serves.
+    pub served: KubernetesVersion,
     /// Leaves out the specs whose names match. The results count them.
     pub skip: Option<Regex>,
     /// Runs only the specs whose names match.
@@ -138,6 +142,8 @@ pub struct SpecResult {
 pub struct Results {
     /// The specs that were selected.
     pub set: SpecSet,
+    /// The version that the cluster has served.
+    pub served: KubernetesVersion,
     /// The pattern of [`Options::skip`], and the number of specs that it left out.
     pub left_out: Option<(String, usize)>,
     /// How many results are those of earlier runs.
@@ -203,6 +209,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     runs.sort_by_key(|(index, _)| *index);
     Ok(Results {
         set: options.set,
+        served: options.served,
         left_out: (options.skip.as_ref()).map(|skip| (skip.to_string(), left_out.len())),
         resumed,
         version: suite.version,
@@ -220,7 +227,8 @@ fn start_lab(options: &Options, pool: Option<&str>) -> Result<(TestLab, Vec<Work
     if let Some(pool) = pool {
         flags.extend(["--network-load-balancer-pool", pool]);
     }
-    let lab = TestLab::start_with_masters(options.masters, &flags)?;
+    let program = program_serving(&kontiki_path()?, options.served)?;
+    let lab = TestLab::start_with_program(&program, options.masters, &flags)?;
     let mut registries = Vec::new();
     if let Some(archive) = &options.images {
         import_images(&lab, archive)?;

@@ -5,6 +5,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_api::KubernetesVersion;
 
 /// Lines of a log that are shown after a failure.
 const LOG_LINES: usize = 40;
@@ -208,4 +209,31 @@ pub fn kontiki_path() -> Result<std::path::PathBuf> {
         );
     }
     Ok(path)
+}
+
+/// The version of Kubernetes that a text such as `1.36` or `Kubernetes v1.36.2` names.
+///
+/// # Errors
+/// This release does not serve it.
+pub fn served_version(text: &str) -> Result<KubernetesVersion> {
+    let minor = text.trim().split('.').nth(1).and_then(|m| m.parse().ok());
+    let found = KubernetesVersion::all().find(|version| Some(version.minor()) == minor);
+    let all = Vec::from_iter(KubernetesVersion::all());
+    found.with_context(|| format!("Kontiki does not serve {}, only {all:?}", text.trim()))
+}
+
+/// A program whose new clusters serve this version, as they do after an upgrade that is not
+/// finalized. For an earlier version it is a copy that has the number of an earlier release.
+///
+/// # Errors
+/// The copy cannot be written.
+pub fn program_serving(program: &Path, version: KubernetesVersion) -> Result<std::path::PathBuf> {
+    if version == KubernetesVersion::newest() {
+        return Ok(program.to_owned());
+    }
+    let copy = xtask::cache_dir(&format!("serving-{version}"))?.join("kontiki");
+    // An earlier copy may still be running.
+    let _absent = std::fs::remove_file(&copy);
+    kontiki_vm::copy_with_version(program, &version.first_release().to_string(), &copy)?;
+    Ok(copy)
 }

@@ -5,9 +5,12 @@
 
 use std::process::ExitCode;
 
+use std::path::PathBuf;
+
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_apidiff::{DiffPlan, run};
 use kontiki_json::Value;
+use kontiki_tests::process;
 
 const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--schemas N] [--expressions N] [--cases FILE] [--only KIND-GROUP-OR-NAMESPACE,…]";
 
@@ -54,10 +57,13 @@ fn plan() -> Result<DiffPlan> {
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }
     }
+    let kontiki: PathBuf = kontiki.context(USAGE)?;
+    let reference: PathBuf = reference
+        .context("the reference is missing: make apidiff REFERENCE=PATH/TO/kube-apiserver")?;
+    let version = process::run(&reference.to_string_lossy(), &["--version"])?;
     Ok(DiffPlan {
-        kontiki: kontiki.context(USAGE)?,
-        reference: reference
-            .context("the reference is missing: make apidiff REFERENCE=PATH/TO/kube-apiserver")?,
+        kontiki: process::program_serving(&kontiki, process::served_version(&version)?)?,
+        reference,
         seed,
         objects,
         requests: requests.unwrap_or(objects / 5),

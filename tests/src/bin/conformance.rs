@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_api::KubernetesVersion;
 use kontiki_tests::conformance::{
     Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, gateway, run, serve_images,
 };
+use kontiki_tests::process::served_version;
 
-const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended|image|gateway] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
+const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended|image|gateway] [--served VERSION] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
 /// Specs mostly wait, so one core can run several.
@@ -38,6 +40,7 @@ fn args() -> Result<Args> {
         images: None,
         manifests: None,
         set: SpecSet::Conformance,
+        served: KubernetesVersion::newest(),
         skip: None,
         only: None,
         // The defaults of these two depend on the set.
@@ -63,6 +66,7 @@ fn args() -> Result<Args> {
             "--set" if value == "image" => options.set = SpecSet::Image,
             "--set" if value == "gateway" => is_gateway = true,
             "--set" => bail!("--set is conformance, extended, image or gateway"),
+            "--served" => options.served = served_version(&value)?,
             "--skip" => options.skip = Some(value.parse().context("--skip")?),
             "--only" => options.only = Some(value.parse().context("--only")?),
             "--masters" => masters = Some(value.parse().context("--masters")?),
@@ -84,6 +88,11 @@ fn args() -> Result<Args> {
             "--e2e has to name the file e2e.test, which is in kubernetes-test-linux-ARCH.tar.gz of a release of Kubernetes, or for the set gateway the test binary of the Gateway API\n{USAGE}"
         );
     }
+    ensure!(
+        options.served == KubernetesVersion::newest()
+            || options.set == SpecSet::Conformance && !is_gateway,
+        "only the set conformance takes --served"
+    );
     let (default_masters, jobs_per_core) = if options.set == SpecSet::Image {
         ensure!(
             masters.is_none() && options.manifests.is_none(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use anyhow::{Context, Result};
+use kontiki_api::KubernetesVersion;
 
 use super::{Outcome, Results, SpecResult, SpecSet, WORKERS};
 
@@ -51,6 +52,7 @@ fn groups(results: &Results) -> Vec<(&str, Counts)> {
 
 pub(super) fn update(page: &str, results: &Results) -> Result<String> {
     let begin = match results.set {
+        SpecSet::Conformance if results.served < KubernetesVersion::newest() => "<!-- earlier -->",
         SpecSet::Conformance => "<!-- conformance -->",
         SpecSet::Extended => "<!-- extended -->",
         SpecSet::Image => "<!-- image -->",
@@ -92,12 +94,15 @@ fn render(results: &Results) -> String {
         earlier => format!("several runs ({earlier} results are from before the last)"),
     };
     line(&format!(
-        "\nKubernetes {}, in {runs} {}:\n",
+        "\nThe specs of Kubernetes {} on a cluster that serves 1.{}, in {runs} {}:\n",
         results.version,
+        results.served.minor(),
         run_conditions(results.masters, results.cores),
     ));
     line("| group | specs | pass | skip themselves | fail |\n|---|---|---|---|---|");
-    for (name, counts) in groups(results) {
+    let mut groups = groups(results);
+    groups.retain(|(name, _)| *name == "all" || results.served == KubernetesVersion::newest());
+    for (name, counts) in groups {
         let (all, passed, skipped) = (counts.all, counts.passed, counts.skipped);
         line(&format!(
             "| {name} | {all} | {passed} | {skipped} | {} |",
@@ -188,6 +193,7 @@ mod tests {
         };
         let results = Results {
             set: SpecSet::Conformance,
+            served: KubernetesVersion::newest(),
             left_out: Some(("CSI".into(), 2)),
             resumed: 0,
             version: "v1.36.2".into(),
@@ -208,7 +214,7 @@ mod tests {
             "a\n<!-- conformance -->\nold\n<!-- end -->\nb\n<!-- extended -->\nc\n<!-- end -->\n";
         let page = update(old, &results).unwrap();
         for expected in [
-            "a\n<!-- conformance -->\n\nKubernetes v1.36.2, in one run of 2 min with 3 masters and 2 workers on 1 CPU core:",
+            "a\n<!-- conformance -->\n\nThe specs of Kubernetes v1.36.2 on a cluster that serves 1.37, in one run of 2 min with 3 masters and 2 workers on 1 CPU core:",
             "| auth | 2 | 1 | 1 | 0 |\n| node | 2 | 1 | 0 | 1 |\n| all | 4 | 2 | 1 | 1 |",
             "**Not run: 2 further specs of the set** (`SKIP='CSI'`)",
             "**Not explained.** (1 failure)\n\n- Pods \\[Serial\\] should end\n\n<!-- end -->\nb\n<!-- extended -->\nc\n",

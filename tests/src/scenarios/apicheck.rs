@@ -10,7 +10,10 @@ use xtask::process::{Run, command};
 
 use crate::host::TestHost;
 use crate::master::TestMaster;
-use crate::process::kontiki_path;
+use crate::process::{kontiki_path, program_serving, served_version};
+
+/// The version of the server whose answers were recorded.
+const RECORDED_VERSION: &str = "1.36";
 
 /// `only` selects cases unless it is empty. The variable `OUT` can name a file for the results.
 ///
@@ -22,8 +25,9 @@ pub fn run(recordings: &str, only: &str) -> Result<()> {
         "RECORDINGS=DIR must name the directory with apicheck.py; the recordings are not in this \
          repository"
     );
+    let program = program_serving(&kontiki_path()?, served_version(RECORDED_VERSION)?)?;
     let _host = TestHost::enter_new_network_namespace()?;
-    let mut master = TestMaster::new(&kontiki_path()?, 1)?;
+    let mut master = TestMaster::new(&program, 1)?;
     // The type of the key that signs tokens and the Service range are those of the recorded server.
     let pki = master.path("config/pki");
     DirBuilder::new().recursive(true).mode(0o700).create(&pki)?;

@@ -131,6 +131,11 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
             command("make", "--no-print-directory portable ARCH=arm64").run()?;
             None
         }
+        "lifecycle" => {
+            // Here, so that the build does not count against the timeout of its test.
+            xtask::artefacts::previous_release()?;
+            Some(build_release()?)
+        }
         "terraform" => {
             command("tests/scripts/setup", part).run()?;
             Some(build_release()?)

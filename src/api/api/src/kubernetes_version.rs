@@ -56,6 +56,18 @@ impl KubernetesVersion {
         KubernetesVersion(found.unwrap_or(0))
     }
 
+    /// The newest version that the masters of a cluster can serve, by the `gitVersion` of
+    /// `/version`. `None` if they are not Kontiki's.
+    pub fn of_masters(git_version: &str) -> Option<KubernetesVersion> {
+        let release = git_version.split_once("+kontiki")?.1.parse().ok()?;
+        Some(KubernetesVersion::of_release(&release))
+    }
+
+    /// The first release of Kontiki that serves it.
+    pub fn first_release(self) -> &'static semver::Version {
+        &RELEASES[self.0].first_kontiki
+    }
+
     /// Its position in [`KubernetesVersion::all`].
     pub fn index(self) -> usize {
         self.0

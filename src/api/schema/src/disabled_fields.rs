@@ -2,7 +2,10 @@
 
 use kontiki_json::Value;
 
-use crate::schema::{Gating, Schema};
+use crate::schema::{Gating, Schema, is_zero};
+
+/// The one struct that upstream drops with its last field. Ephemeral containers may not have it.
+const LIFECYCLE: &str = "io.k8s.api.core.v1.Lifecycle";
 
 /// Removes the disabled fields from `new`, but for those that `old` has in the same place: most
 /// specs are immutable. `old` is null for a new object.
@@ -62,7 +65,11 @@ fn drop_from(schema: &Schema, new: &mut Value, old: &Value) {
                 if property.gating == Gating::Disabled && old[name].is_null() {
                     map.remove(name);
                 } else if let Some(new) = map.get_mut(name) {
+                    let was_empty = is_zero(new);
                     drop_from(&property.schema, new, &old[name]);
+                    if property.schema.name == LIFECYCLE && !was_empty && is_zero(new) {
+                        map.remove(name);
+                    }
                 }
             }
         }
@@ -104,6 +111,14 @@ mod tests {
         );
         let found = dropped(KubernetesVersion::newest(), kind, &new, &Value::Null);
         assert_eq!(found, of(json!({})));
+    }
+
+    #[test]
+    fn fields_without_a_marker_are_dropped_too() {
+        let containers = json!([{"lifecycle": {"stopSignal": "SIGINT"}}]);
+        let new = json!({"spec": {"schedulingGroup": {}, "containers": containers}});
+        let found = dropped(KubernetesVersion::newest(), ["", "Pod"], &new, &Value::Null);
+        assert_eq!(found, json!({"spec": {"containers": [{}]}}));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ApiError, Reason};
+use kontiki_api::{ApiError, KubernetesVersion, Reason};
 use kontiki_client::RestClient;
 use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client};
@@ -117,7 +117,13 @@ fn check_version(local_version: &str, cluster: &str) -> Result<(), PreflightErro
     let is_supported = || {
         let ((own_major, own_minor), (major, minor)) =
             (parse_version(local_version)?, parse_version(cluster)?);
-        Some(own_major == major && own_minor <= minor && minor - own_minor <= OLDER_MINORS_MAX)
+        // Until an upgrade is finalized, masters serve an older version than their release has.
+        let newest = KubernetesVersion::of_masters(cluster).map_or(minor, |v| minor.max(v.minor()));
+        Some(
+            own_major == major
+                && own_minor <= newest
+                && minor <= own_minor.saturating_add(OLDER_MINORS_MAX),
+        )
     };
     if is_supported() == Some(true) {
         return Ok(());
@@ -144,6 +150,13 @@ mod tests {
 
     use super::*;
     use crate::kubeadm::tests::configuration;
+
+    #[test]
+    fn a_worker_of_the_masters_release_joins_before_the_upgrade_is_finalized() {
+        let own = "v1.37.4+kontiki0.2.0";
+        assert!(check_version(own, "v1.36.2+kontiki0.2.0").is_ok());
+        assert!(check_version(own, "v1.36.2+kontiki0.1.0").is_err());
+    }
 
     #[test]
     fn workers_are_not_newer_than_their_masters() {

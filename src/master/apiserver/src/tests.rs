@@ -20,8 +20,6 @@ mod conversion;
 mod custom_resources;
 // The controller of CustomResourceDefinitions.
 mod definitions;
-mod encodings;
-mod encryption;
 // API aggregation.
 mod extensions;
 mod flowcontrol;
@@ -42,7 +40,11 @@ mod rules;
 // Sequences of requests with the answers of kube-apiserver.
 mod sequences;
 mod served_versions;
-mod stored_errors;
+mod storage {
+    mod encodings;
+    mod encryption;
+    mod stored_errors;
+}
 mod streams;
 mod tokens;
 mod tunnels;

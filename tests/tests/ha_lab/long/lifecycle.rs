@@ -2,6 +2,7 @@
 //! that is off.
 
 mod fencing;
+mod previous_release;
 
 use std::time::Duration;
 

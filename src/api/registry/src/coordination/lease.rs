@@ -45,7 +45,6 @@ mod tests {
     use kontiki_json::json;
 
     use super::*;
-    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -63,17 +62,5 @@ mod tests {
                 )
                 .is_empty()
         );
-    }
-
-    #[test]
-    fn the_fields_of_coordinated_elections_are_dropped() {
-        let kind = &Lease;
-        let base = defaulted(
-            kind,
-            json!({"spec": {"strategy": "a", "preferredHolder": "b"}}),
-        );
-        let mut lease = base;
-        kind.prepare_for_create(&empty_cluster_context(), &mut lease);
-        assert_eq!(lease["spec"], json!({}));
     }
 }

@@ -9,7 +9,7 @@ use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Store, Txn};
 
-use super::start_on_store;
+use crate::tests::start_on_store;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 

@@ -2,8 +2,8 @@
 
 use kontiki_raft::{Op, Txn};
 
-use super::requests::{JSON, MERGE, send};
-use super::*;
+use crate::tests::requests::{JSON, MERGE, send};
+use crate::tests::*;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 

@@ -2,8 +2,8 @@
 
 use kontiki_schema::protobuf;
 
-use super::requests::{MERGE, create_pod_a, send};
-use super::*;
+use crate::tests::requests::{MERGE, create_pod_a, send};
+use crate::tests::*;
 
 #[tokio::test]
 async fn objects_as_protobuf_follow_their_changes() {
