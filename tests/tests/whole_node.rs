@@ -40,7 +40,7 @@ fn the_sample_answers_and_everyday_commands_work() -> Result<()> {
 
     let nodes = node.kubectl(&["get", "nodes"])?;
     ensure!(
-        nodes.contains("node-1") && nodes.contains(" Ready ") && nodes.contains("v1.36"),
+        nodes.contains("node-1") && nodes.contains(" Ready ") && nodes.contains("v1.37"),
         "{nodes}"
     );
     let all = node.kubectl(&["get", "pods,deploy,rs,svc", "-o", "wide"])?;

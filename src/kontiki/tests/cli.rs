@@ -37,7 +37,7 @@ fn the_version_names_kubernetes_and_kontiki() {
     let out = kontiki(&["version"]);
     let text = String::from_utf8(out.stdout).expect("text");
     assert!(
-        text.starts_with("kontiki v1.36.") && text.contains("+kontiki"),
+        text.starts_with("kontiki v1.37.") && text.contains("+kontiki"),
         "{text}"
     );
     let out = kontiki(&["version", "--output", "json"]);
@@ -45,7 +45,7 @@ fn the_version_names_kubernetes_and_kontiki() {
     assert!(
         json["version"]
             .as_str()
-            .is_some_and(|v| v.starts_with("v1.36.")),
+            .is_some_and(|v| v.starts_with("v1.37.")),
         "{json}"
     );
     let commit = json["gitCommit"].as_str().expect("a commit");

@@ -99,6 +99,13 @@
     signerName: example.com/a
     usages: [client auth]
     request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTE1EOENBUUF3RERFS01BZ0dBMVVFQXd3QllUQXFNQVVHQXl0bGNBTWhBUGxlWXBjTG9FaFNYaXBLRGNVYwpSNXhHV0RhOHNEejBURWUrcmZNNjRUUy9vQUF3QlFZREsyVndBMEVBckpDOVBFaFFjaXFoWUltTFZBcUVoTnhRCmlOSUd0L0V4b2x4dkNrazA4dUtFU0dSbXg0NmZobWRJUXVPbWRzaTJvbk42WVlRdjJhSWFRczhSMTNXMER3PT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==
+- {apiVersion: certificates.k8s.io/v1, kind: ClusterTrustBundle, metadata: *a, spec: {trustBundle: "-----BEGIN CERTIFICATE-----\nMIIBLjCB4aADAgECAhQv7RFLqqyIl1fgFe1kjpBCaS42xzAFBgMrZXAwDDEKMAgG\nA1UEAwwBYTAgFw0yNzAxMDUwNDUwNTRaGA8yMTI2MTIxMjA0NTA1NFowDDEKMAgG\nA1UEAwwBYTAqMAUGAytlcAMhAIdA7rGZCu6uvS/Q+AqqT13VN6M1fJo6E6YBd11G\nwj2Fo1MwUTAdBgNVHQ4EFgQU/t/dcNNKSWsOhvvsZIAcf+PQhEwwHwYDVR0jBBgw\nFoAU/t/dcNNKSWsOhvvsZIAcf+PQhEwwDwYDVR0TAQH/BAUwAwEB/zAFBgMrZXAD\nQQAJ430MVv/Q/OwhXoRIisl3gtUD7SaueG8tf5btQrMdFQ4H7jgWYahtx2dN2ngc\nGeOwZX09oXNfFlDlhSx/140D\n-----END CERTIFICATE-----\n"}}
+- apiVersion: certificates.k8s.io/v1
+  kind: PodCertificateRequest
+  metadata: *a
+  spec:
+    {signerName: example.com/a, podName: a, podUID: a, serviceAccountName: a, serviceAccountUID: a, nodeName: a, nodeUID: a,
+     stubPKCS10Request: "MIGLMD8CAQAwDDEKMAgGA1UEAwwBYTAqMAUGAytlcAMhAPleYpcLoEhSXipKDcUcR5xGWDa8sDz0TEe+rfM64TS/oAAwBQYDK2VwA0EArJC9PEhQciqhYImLVAqEhNxQiNIGt/ExolxvCkk08uKESGRmx46fhmdIQuOmdsi2onN6YYQv2aIaQs8R13W0Dw=="}
 - {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: *a}
 - {apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: *a, addressType: IPv4, endpoints: [{addresses: [10.1.2.3]}]}
 - {apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: *a, addressType: IPv6, endpoints: [{addresses: ["fd00::1"]}]}
@@ -121,6 +128,7 @@
 - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: *a, spec: &devices {devices: {requests: [{name: a, exactly: {deviceClassName: a}}]}}}
 - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: *a, spec: {devices: {requests: [{name: a, firstAvailable: [{name: b, deviceClassName: a}]}]}}}
 - {apiVersion: resource.k8s.io/v1, kind: ResourceClaimTemplate, metadata: *a, spec: {spec: *devices}}
+- {apiVersion: resource.k8s.io/v1, kind: DeviceTaintRule, metadata: *a, spec: {taint: {key: a, effect: NoSchedule}}}
 - {apiVersion: resource.k8s.io/v1, kind: ResourceSlice, metadata: *a, spec: {driver: a, nodeName: a, pool: &pool {name: a, resourceSliceCount: 1}}}
 - {apiVersion: resource.k8s.io/v1, kind: ResourceSlice, metadata: *a, spec: {driver: a, perDeviceNodeSelection: true, pool: *pool, devices: [{name: a, allNodes: true, allowMultipleAllocations: true}]}}
 - {apiVersion: scheduling.k8s.io/v1, kind: PriorityClass, metadata: *a, value: 1}
@@ -130,3 +138,4 @@
 - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: *a, provisioner: example.com/a}
 - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: *a, spec: {attacher: a, nodeName: a, source: {persistentVolumeName: a}}}
 - {apiVersion: storage.k8s.io/v1, kind: VolumeAttributesClass, metadata: *a, driverName: a, parameters: {a: a}}
+- {apiVersion: storagemigration.k8s.io/v1, kind: StorageVersionMigration, metadata: *a, spec: {resource: {group: example.com, resource: a}}}

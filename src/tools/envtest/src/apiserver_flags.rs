@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(flags.extras, Extras::default());
         let flags = parse(
             "--authorization-mode=Node --service-node-port-range=100-200 \
-             --feature-gates=SidecarContainers=true --runtime-config=batch/v1,api/alpha=false \
+             --feature-gates=UserNamespacesSupport=true --runtime-config=batch/v1,api/alpha=false \
              --enable-admission-plugins=NodeRestriction --disable-admission-plugins=AlwaysPullImages",
         );
         let flags = flags.unwrap();

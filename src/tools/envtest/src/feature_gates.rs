@@ -29,14 +29,12 @@ mod tests {
     #[test]
     fn a_gate_is_accepted_if_kontiki_behaves_so() {
         for (gate, is_accepted_on, is_accepted_off) in [
-            ("SidecarContainers", true, false),
-            // Kubernetes has it off.
-            ("MaxUnavailableStatefulSet", true, false),
+            ("UserNamespacesSupport", true, false),
             ("CBORServingAndStorage", false, true),
-            ("APIServerTracing", false, true),
-            ("BtreeWatchCache", true, true),
+            ("NativeHistograms", false, true),
+            ("EtcdRangeStream", true, true),
             ("AllAlpha", false, true),
-            ("Sidecar", false, false),
+            ("UserNamespaces", false, false),
         ] {
             let is_accepted = |is_on| difference(gate, is_on).is_none();
             assert_eq!(is_accepted(true), is_accepted_on, "{gate}");
