@@ -307,7 +307,7 @@ async fn start_components(
     let (served_version, following) = cluster_version::follow(&*store, &release)?;
     tasks.spawn_until_cancelled("cluster version", async move {
         let _following = following;
-        std::future::pending().await
+        std::future::pending::<()>().await;
     });
     let apiserver_config = kontiki_apiserver::ApiServerConfig {
         listen: vec![SocketAddr::new(config.node.bind_address, config.api.port)],

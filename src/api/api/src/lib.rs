@@ -36,8 +36,6 @@ pub mod reserved_ports;
 pub mod status;
 pub mod taints;
 pub mod user;
-// Orders API versions by preference.
-pub mod versions;
 pub mod view_of;
 pub mod webhook;
 pub mod well_known;

@@ -22,7 +22,7 @@ mod tests;
 mod validation;
 mod version_rules;
 
-use kontiki_api::versions;
+use kontiki_api::catalogue::compare_versions;
 use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::apiextensions_v1::{
@@ -181,7 +181,7 @@ impl Definition {
             .filter(|v| v.served().get() && !v.deprecated().get());
         let preferred = current
             .map(|v| v.name().get())
-            .max_by(|a, b| versions::compare(a, b));
+            .max_by(|a, b| compare_versions(a, b));
         let versions = spec.versions().iter();
         let versions: Vec<CustomResourceVersion> = versions
             .map(|v| parse_version(&group, &names, v, preferred))
@@ -237,7 +237,7 @@ fn parse_version(
 ) -> CustomResourceVersion {
     let name = version.name().get().to_owned();
     let kind = &names.kind;
-    let newer = preferred.filter(|preferred| versions::compare(preferred, &name).is_gt());
+    let newer = preferred.filter(|preferred| compare_versions(preferred, &name).is_gt());
     let warning = || match (version.deprecation_warning().get(), newer) {
         ("", None) => format!("{group}/{name} {kind} is deprecated"),
         ("", Some(newer)) => {

@@ -212,7 +212,8 @@ pub trait Api: Send + Sync + 'static {
     ) -> Result<WatchStream, CallError>;
 
     /// The version of Kubernetes that the cluster serves now. Only the in-process API of a master
-    /// knows it. That one also lists and watches the kinds of later versions, which have no objects.
+    /// knows it. That one also lists and watches the kinds of later versions, which have no
+    /// objects.
     fn kubernetes_version(&self) -> KubernetesVersion {
         KubernetesVersion::newest()
     }

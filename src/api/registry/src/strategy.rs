@@ -2,10 +2,10 @@
 //! engine.
 //!
 //! The engine calls the hooks in the order of Kubernetes (`rest.RESTCreateStrategy`,
-//! `rest.RESTUpdateStrategy`): decoding → [`Strategy::default`] → the fields of disabled features are dropped → [`Strategy::prepare_for_create`]
-//! or [`Strategy::prepare_for_update`] → validation of the metadata → [`Strategy::validate`] or
-//! [`Strategy::validate_update`] → store. Hooks are pure: they read other objects through
-//! [`Context`].
+//! `rest.RESTUpdateStrategy`): decoding → [`Strategy::default`] → the fields of disabled features
+//! are dropped → [`Strategy::prepare_for_create`] or [`Strategy::prepare_for_update`] → validation
+//! of the metadata → [`Strategy::validate`] or [`Strategy::validate_update`] → store. Hooks are
+//! pure: they read other objects through [`Context`].
 
 use std::borrow::Cow;
 

@@ -4,10 +4,10 @@
 //! The index has `name, start, end` of each block. A block's first line is
 //! `type, map type, union, description`; a property's line is
 //! `since, name, type, flags, default, empty, values, map type, patch strategy, merge key,
-//! description, gates`; `gates` is `*` if only fields within it have some. A description is `start:length` in the text of descriptions. A type is `s`
-//! (string), `i` (int32), `l` (int64), `d` (double), `b` (boolean), `y` (bytes; `ya` if annotated
-//! as an atomic list), `?` (any), `o` (struct), `Rn` (definition n), `{}T` (map) or
-//! `[list type=keys]T`.
+//! description, gates`; `gates` is `*` if only fields within it have some. A description is
+//! `start:length` in the text of descriptions. A type is `s` (string), `i` (int32), `l` (int64),
+//! `d` (double), `b` (boolean), `y` (bytes; `ya` if annotated as an atomic list), `?` (any), `o`
+//! (struct), `Rn` (definition n), `{}T` (map) or `[list type=keys]T`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use kontiki_api::apiextensions_v1::{CustomResourceDefinitionConditionType, ResourceScope};
 use kontiki_api::conditions;
-use kontiki_api::{ObjectMeta, OpenEnum, Resource, interned, versions, view};
+use kontiki_api::{ObjectMeta, OpenEnum, Resource, catalogue, interned, view};
 use kontiki_reconcile::Informer;
 use parking_lot::Mutex;
 
@@ -70,7 +70,7 @@ impl CustomResourceDefinition {
         let served = self.spec.versions.iter().filter(|v| v.served);
         let mut served: Vec<&CrdVersionView> = served.collect();
         served.sort_by(|a, b| {
-            let by_name = || versions::compare(&b.name, &a.name);
+            let by_name = || catalogue::compare_versions(&b.name, &a.name);
             b.storage.cmp(&a.storage).then_with(by_name)
         });
         served.iter().map(|v| self.resource(&v.name)).collect()

@@ -66,7 +66,7 @@ impl Strategy for DaemonSet {
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         let status = json!({"currentNumberScheduled": 0, "desiredNumberScheduled": 0,
             "numberMisscheduled": 0, "numberReady": 0});
-        object["status"] = status;
+        apps_v1::DaemonSet::of_mut(object).status().set_json(status);
         set_template_generation(object, template_generation(object).max(1));
     }
 

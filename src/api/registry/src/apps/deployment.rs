@@ -58,7 +58,9 @@ impl Strategy for Deployment {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({});
+        apps_v1::Deployment::of_mut(object)
+            .status()
+            .set_json(json!({}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {

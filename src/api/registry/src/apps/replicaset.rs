@@ -29,7 +29,9 @@ impl Strategy for ReplicaSet {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({"replicas": 0});
+        apps_v1::ReplicaSet::of_mut(object)
+            .status()
+            .set_json(json!({"replicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {

@@ -93,7 +93,9 @@ impl Strategy for StatefulSet {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({"replicas": 0, "availableReplicas": 0});
+        apps_v1::StatefulSet::of_mut(object)
+            .status()
+            .set_json(json!({"replicas": 0, "availableReplicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {

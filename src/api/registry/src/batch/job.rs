@@ -60,7 +60,7 @@ impl Strategy for Job {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({});
+        batch_v1::Job::of_mut(object).status().set_json(json!({}));
         if !batch_v1::Job::of(object).spec().manual_selector().get() {
             let job = batch_v1::Job::of(object);
             let labels = [job.metadata(), job.spec().template().metadata()]

@@ -46,7 +46,9 @@ impl Strategy for ReplicationController {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({"replicas": 0});
+        core_v1::ReplicationController::of_mut(object)
+            .status()
+            .set_json(json!({"replicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {

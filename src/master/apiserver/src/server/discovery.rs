@@ -77,7 +77,7 @@ impl Discovery {
             (Reverse(priority.unwrap_or_else(|| default_priority(g))), *g)
         });
         for (group, versions) in &mut groups {
-            versions.sort_by(|a, b| kontiki_api::versions::compare(b, a));
+            versions.sort_by(|a, b| kontiki_api::catalogue::compare_versions(b, a));
             versions.sort_by_cached_key(|v| Reverse(services.version_priority(group, v)));
         }
         let mut by_version: BTreeMap<(&str, &str), Vec<&Arc<Kind>>> = BTreeMap::new();

@@ -118,9 +118,9 @@ type LatestDocument = Mutex<Option<(u64, ServedOpenApiDocument)>>;
 /// The documents of all served resources. Generating them is slow, so callers run outside of the
 /// async runtime.
 ///
-/// The documents of built-in resources change only with the version. Those of a custom resource group are
-/// regenerated on the first request after a change. Their ETag is computed from the definitions, so
-/// the index does not need to generate them.
+/// The documents of built-in resources change only with the version. Those of a custom resource
+/// group are regenerated on the first request after a change. Their ETag is computed from the
+/// definitions, so the index does not need to generate them.
 pub(crate) struct OpenApi {
     started_at: SystemTime,
     /// For each version of Kubernetes, the oldest first.

@@ -57,10 +57,7 @@ impl TestApiServer {
                 .send_as_admin(Method::GET, &list, Value::Null)
                 .await
                 .json();
-            assert_eq!(
-                list["items"].as_array().map(|items| items.len()),
-                Some(count)
-            );
+            assert_eq!(list["items"].as_array().map(Vec::len), Some(count));
         }
         for (method, status) in [(Method::DELETE, 200), (Method::GET, 404)] {
             assert_eq!(

@@ -148,7 +148,7 @@ pub(super) fn validate_projected<'a>(
                 validate_path(errors, path);
                 check_unique(errors, path, path.get());
             }
-            if paths.iter().all(|path| path.is_empty()) {
+            if paths.iter().all(|path| path.get().is_empty()) {
                 let why = "specify at least one of credentialBundlePath, keyPath, and \
                     certificateChainPath";
                 errors.required(certificate, why);
