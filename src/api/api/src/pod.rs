@@ -3,6 +3,10 @@
 use crate::enums::OpenEnum;
 use crate::enums::core_v1::{ContainerRestartPolicy, PodPhase};
 
+/// Older kubelets start a pod without the files of its `clusterTrustBundle` and `podCertificate`
+/// sources, and report nothing. Upstream has no declared feature for them.
+pub const CERTIFICATES_KUBELET_MINOR_MIN: u32 = 37;
+
 /// An entry of `initContainers`.
 pub trait InitContainer {
     /// Its `restartPolicy`, if it has a known one.

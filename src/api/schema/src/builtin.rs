@@ -189,11 +189,16 @@ fn property(line: &'static str, version: KubernetesVersion) -> Option<Property> 
     };
     let patch_merge_key = Cow::Borrowed(next_column(&mut columns));
     let description = description(next_column(&mut columns));
+    let are_on = |gates: &str, version: KubernetesVersion| {
+        gates.split(',').all(|g| version.has(Feature::named(g)))
+    };
     let gating = match next_column(&mut columns) {
         "" => Gating::None,
         "*" => Gating::Within,
-        gates if gates.split(',').all(|g| version.has(Feature::named(g))) => Gating::Within,
-        _ => Gating::Disabled,
+        gates if are_on(gates, version) => Gating::Within,
+        gates => Gating::Disabled {
+            is_on_later: are_on(gates, KubernetesVersion::newest()),
+        },
     };
     Some(Property {
         name,

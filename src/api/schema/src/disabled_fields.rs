@@ -1,5 +1,7 @@
 //! Drops the fields whose feature gates are off, as upstream's `DropDisabled…Fields` do.
 
+use std::collections::BTreeSet;
+
 use kontiki_json::Value;
 
 use crate::schema::{Gating, Schema, is_zero};
@@ -8,12 +10,19 @@ use crate::schema::{Gating, Schema, is_zero};
 const LIFECYCLE: &str = "io.k8s.api.core.v1.Lifecycle";
 
 /// Removes the disabled fields from `new`, but for those that `old` has in the same place: most
-/// specs are immutable. `old` is null for a new object.
-pub fn drop_disabled_fields(schema: &Schema, new: &mut Value, old: &Value) {
+/// specs are immutable. `old` is null for a new object. Returns the names of the removed fields
+/// that the newest version of Kubernetes would have kept.
+pub fn drop_disabled_fields<'a>(
+    schema: &'a Schema,
+    new: &mut Value,
+    old: &Value,
+) -> BTreeSet<&'a str> {
+    let mut too_new = BTreeSet::new();
     // A change of a shared value copies it, and few objects have such fields.
     if has_disabled_field(schema, new, old) {
-        drop_from(schema, new, old);
+        drop_from(schema, new, old, &mut too_new);
     }
+    too_new
 }
 
 fn has_disabled_field(schema: &Schema, new: &Value, old: &Value) -> bool {
@@ -34,7 +43,7 @@ fn has_disabled_field(schema: &Schema, new: &Value, old: &Value) -> bool {
                 && schema.gated_properties().any(|property| {
                     let name = property.name.as_ref();
                     map.get(name).is_some_and(|new| match property.gating {
-                        Gating::Disabled => old[name].is_null(),
+                        Gating::Disabled { .. } => old[name].is_null(),
                         _ => has_disabled_field(&property.schema, new, &old[name]),
                     })
                 })
@@ -43,7 +52,12 @@ fn has_disabled_field(schema: &Schema, new: &Value, old: &Value) -> bool {
     }
 }
 
-fn drop_from(schema: &Schema, new: &mut Value, old: &Value) {
+fn drop_from<'a>(
+    schema: &'a Schema,
+    new: &mut Value,
+    old: &Value,
+    too_new: &mut BTreeSet<&'a str>,
+) {
     match (
         new,
         schema.items.as_deref(),
@@ -51,22 +65,26 @@ fn drop_from(schema: &Schema, new: &mut Value, old: &Value) {
     ) {
         (Value::Array(items), Some(item), _) => {
             for (i, new) in items.iter_mut().enumerate() {
-                drop_from(item, new, &old[i]);
+                drop_from(item, new, &old[i], too_new);
             }
         }
         (Value::Object(map), _, Some(value)) => {
             for (key, new) in map {
-                drop_from(value, new, &old[key]);
+                drop_from(value, new, &old[key], too_new);
             }
         }
         (Value::Object(map), _, None) => {
             for property in schema.gated_properties() {
                 let name = property.name.as_ref();
-                if property.gating == Gating::Disabled && old[name].is_null() {
-                    map.remove(name);
+                if let Gating::Disabled { is_on_later } = property.gating
+                    && old[name].is_null()
+                {
+                    if map.remove(name).is_some() && is_on_later {
+                        too_new.insert(name);
+                    }
                 } else if let Some(new) = map.get_mut(name) {
                     let was_empty = is_zero(new);
-                    drop_from(&property.schema, new, &old[name]);
+                    drop_from(&property.schema, new, &old[name], too_new);
                     if property.schema.name == LIFECYCLE && !was_empty && is_zero(new) {
                         map.remove(name);
                     }

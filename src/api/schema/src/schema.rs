@@ -108,7 +108,10 @@ pub enum Gating {
     #[default]
     None,
     /// Its gate is off.
-    Disabled,
+    Disabled {
+        /// Whether the newest version of Kubernetes has it on.
+        is_on_later: bool,
+    },
     /// Fields within it may be disabled.
     Within,
 }

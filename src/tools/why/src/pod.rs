@@ -181,7 +181,12 @@ fn explain_set_up(events: &[Event]) -> Finding {
     };
     match &*e.reason {
         "FailedMount" | "FailedAttachVolume" | "FailedMapVolume" => {
-            let remedy = if e.message.contains("not found") || e.message.contains("non-existent") {
+            let mentions = |text: &str| e.message.to_lowercase().contains(text);
+            let remedy = if mentions("clustertrustbundle") {
+                "Create such a ClusterTrustBundle, which has no namespace, or correct the reference."
+            } else if mentions("signer") || mentions("podcertificaterequest") {
+                "Check that the signer runs; `kubectl get podcertificaterequests` shows its answers."
+            } else if mentions("not found") || mentions("non-existent") {
                 CREATE_IT
             } else {
                 "Correct the volume that the message names."

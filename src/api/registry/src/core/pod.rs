@@ -7,6 +7,8 @@ mod table;
 mod update;
 
 use jiff::Timestamp;
+use kontiki_api::pod::CERTIFICATES_KUBELET_MINOR_MIN;
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{Feature, KubernetesVersion};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
@@ -62,14 +64,25 @@ impl Strategy for Pod {
 
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
         let mut pod = core_v1::Pod::of_mut(object);
-        defaults::default_pod_level_resources(&mut pod.spec(), cx.version.has(FIX_DEFAULTING));
+        // A static pod keeps the rules of the oldest version, and its mirror pod has to agree.
+        let mirror = pod
+            .read()
+            .metadata()
+            .annotations()
+            .entry(MIRROR_POD_ANNOTATION);
+        let version = if mirror.is_set() {
+            KubernetesVersion::OLDEST
+        } else {
+            cx.version
+        };
+        defaults::default_pod_level_resources(&mut pod.spec(), version.has(FIX_DEFAULTING));
         let resources = pod.read().spec().resources();
-        let class =
-            if resources.is_set() && !has_amounts(resources) && !cx.version.has(FIX_QOS_CLASS) {
-                PodQOSClass::BestEffort
-            } else {
-                qos_class(pod.read().spec())
-            };
+        let class = if resources.is_set() && !has_amounts(resources) && !version.has(FIX_QOS_CLASS)
+        {
+            PodQOSClass::BestEffort
+        } else {
+            qos_class(pod.read().spec())
+        };
         pod.status().remove();
         pod.status().phase().set(PodPhase::Pending);
         pod.status().qos_class().set(class);
@@ -88,7 +101,7 @@ impl Strategy for Pod {
         }
     }
 
-    fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
+    fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let pod = core_v1::Pod::of(object);
         let spec = pod.spec();
@@ -101,6 +114,7 @@ impl Strategy for Pod {
             errors.forbidden(spec.node_name(), why);
         }
         annotations::validate_profiles_agree(&mut errors, pod.metadata().annotations(), spec);
+        validate_kubelet(&mut errors, cx, spec);
         errors
     }
 
@@ -225,6 +239,32 @@ fn prepare_spec(mut spec: FieldMut<'_, PodSpec>) {
     }
 }
 
+/// Refuses a node whose kubelet would start the pod without its certificates. The scheduler does
+/// the same for pods without a `nodeName`.
+fn validate_kubelet(errors: &mut Errors, cx: &Context<'_>, spec: Field<'_, PodSpec>) {
+    let mut sources = (spec.volumes().iter()).flat_map(|v| v.projected().sources().iter());
+    if !spec.node_name().is_empty()
+        && sources.any(|s| s.cluster_trust_bundle().is_set() || s.pod_certificate().is_set())
+        && let Some(node) = cx.objects.get("", "nodes", "", spec.node_name().get())
+    {
+        let version = core_v1::Node::of(&node)
+            .status()
+            .node_info()
+            .kubelet_version()
+            .get();
+        let minor = version
+            .split('.')
+            .nth(1)
+            .and_then(|minor| minor.parse().ok());
+        if minor.is_some_and(|minor: u32| minor < CERTIFICATES_KUBELET_MINOR_MIN) {
+            let why = format!(
+                "the kubelet {version} ignores clusterTrustBundle and podCertificate: upgrade the node"
+            );
+            errors.forbidden(spec.node_name(), why);
+        }
+    }
+}
+
 fn has_amounts(resources: Field<'_, ResourceRequirements>) -> bool {
     !resources.requests().is_empty() || !resources.limits().is_empty()
 }
@@ -312,6 +352,16 @@ mod tests {
             grace_of(json!({"spec": spec, "status": {"phase": "Failed"}}), None),
             Some(0)
         );
+    }
+
+    #[test]
+    fn a_mirror_pod_has_the_class_of_its_static_pod() {
+        let container = json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}});
+        let spec = json!({"resources": {}, "containers": [container]});
+        let metadata = json!({"annotations": {MIRROR_POD_ANNOTATION: "a"}});
+        let mut pod = defaulted(&Pod, json!({"metadata": metadata, "spec": spec}));
+        Pod.prepare_for_create(&empty_cluster_context(), &mut pod);
+        assert_eq!(pod["status"]["qosClass"], "BestEffort");
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl Engine {
         let name = object::name(&new).to_owned();
         request.name = &name;
         metadata::set_system_fields(&mut new, kind, now);
-        kind.drop_disabled_fields(&mut new, &Value::Null);
+        call.warn(kind.drop_disabled_fields(&mut new, &Value::Null));
         kind.strategy.prepare_for_create(&cx, &mut new);
         // `begin_create` allocates values such as cluster IPs.
         let mut errors = kind.strategy.begin_create(&cx, &mut new);

@@ -223,7 +223,7 @@ impl Engine {
             metadata::keep_system_fields(&mut new, old);
             metadata::remove_duplicate_owners(&mut new, call);
         }
-        kind.drop_disabled_fields(&mut new, old);
+        call.warn(kind.drop_disabled_fields(&mut new, old));
         match part {
             WritablePart::Object | WritablePart::EphemeralContainers => {
                 super::writable_part::keep_status(kind, &mut new, old);

@@ -97,11 +97,19 @@ impl Kind {
     }
 
     /// Drops the fields of disabled features from an object of the engine. `old` is null for a new
-    /// one.
-    pub(crate) fn drop_disabled_fields(&self, new: &mut Value, old: &Value) {
-        if self.custom_resource().is_none() {
-            kontiki_schema::drop_disabled_fields(self.storage_schema(), new, old);
+    /// one. Returns a warning for each field that only the unfinalized upgrade keeps out.
+    pub(crate) fn drop_disabled_fields(&self, new: &mut Value, old: &Value) -> Vec<String> {
+        if self.custom_resource().is_some() {
+            return Vec::new();
         }
+        let too_new = kontiki_schema::drop_disabled_fields(self.storage_schema(), new, old);
+        let warning = |name| {
+            let minor = KubernetesVersion::newest().minor();
+            format!(
+                "{name} is dropped: it needs Kubernetes 1.{minor}, which is served after `kontiki upgrade finalize`"
+            )
+        };
+        too_new.into_iter().map(warning).collect()
     }
 
     /// The kind of its lists.
@@ -154,6 +162,12 @@ impl Kind {
             return self.strategy.default(object);
         }
         convert(object, self.resource, self.storage_resource);
+        if !self.is_storage_version() && self.kubernetes < KubernetesVersion::newest() {
+            // A conversion knows the newest fields, and can take them from an annotation. It has
+            // checked their types.
+            let strictness = kontiki_schema::Strictness::Ignore;
+            let _ = kontiki_schema::check(self.storage_schema(), object, strictness);
+        }
         self.set_defaults(object);
     }
 

@@ -101,6 +101,73 @@ async fn a_field_whose_gate_is_off_is_dropped_from_templates_too() {
 }
 
 #[tokio::test]
+async fn a_field_that_waits_for_the_finalization_is_dropped_with_a_warning() {
+    let (c, _) = start_oldest().await;
+    let sources = json!([{"clusterTrustBundle": {"name": "a", "path": "a"}}]);
+    let spec = json!({
+        "containers": [{"name": "c", "image": "i", "lifecycle": {"stopSignal": "SIGINT"}}],
+        "volumes": [{"name": "v", "projected": {"sources": sources}}],
+    });
+    let template = json!({"metadata": {"name": "t"}, "template": {"spec": spec}});
+    let path = "/api/v1/namespaces/default/podtemplates";
+    let created = c.send_as_admin(Method::POST, path, template).await;
+    let warnings = created.headers.get_all("warning").iter();
+    let warnings = String::from_iter(warnings.filter_map(|warning| warning.to_str().ok()));
+    assert!(
+        warnings.contains("clusterTrustBundle is dropped"),
+        "{warnings}"
+    );
+    assert!(!warnings.contains("stopSignal"), "{warnings}");
+}
+
+#[tokio::test]
+async fn a_conversion_brings_in_no_field_of_a_later_version() {
+    let (c, _) = start_oldest().await;
+    let path = |version| {
+        format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers")
+    };
+    let conditions = r#"[{"type": "A", "status": "True", "observedGeneration": 3}]"#;
+    let annotations = json!({"autoscaling.alpha.kubernetes.io/conditions": conditions});
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
+    let metadata = json!({"name": "a", "annotations": annotations});
+    let object =
+        json!({"metadata": metadata, "spec": {"scaleTargetRef": target, "maxReplicas": 1}});
+    c.send_as_admin(Method::POST, &path("v1"), object.clone())
+        .await;
+    c.send_as_admin(Method::PUT, &(path("v1") + "/a/status"), object)
+        .await;
+    assert!(c.mentions(&path("v2"), r#""type":"A""#).await);
+    assert!(!c.mentions(&path("v2"), r#""observedGeneration":3"#).await);
+}
+
+#[tokio::test]
+async fn a_pod_with_certificates_cannot_name_a_node_with_an_older_kubelet() {
+    let c = start_apiserver().await;
+    let account = json!({"metadata": {"name": "default"}});
+    c.send_as_admin(
+        Method::POST,
+        "/api/v1/namespaces/default/serviceaccounts",
+        account,
+    )
+    .await;
+    for (name, kubelet, status) in [("old", "v1.36.2", 422), ("new", "v1.37.4", 201)] {
+        let info = json!({"nodeInfo": {"kubeletVersion": kubelet}});
+        let node = json!({"metadata": {"name": name}, "status": info});
+        c.send_as_admin(Method::POST, "/api/v1/nodes", node).await;
+        let sources = json!([{"clusterTrustBundle": {"name": "a", "path": "a"}}]);
+        let spec = json!({
+            "nodeName": name, "containers": [{"name": "c", "image": "i"}],
+            "volumes": [{"name": "v", "projected": {"sources": sources}}],
+        });
+        let pod = json!({"metadata": {"name": name}, "spec": spec});
+        let created = c
+            .send_as_admin(Method::POST, "/api/v1/namespaces/default/pods", pod)
+            .await;
+        assert_eq!(created.status, status, "{}", created.json());
+    }
+}
+
+#[tokio::test]
 async fn controllers_read_the_kinds_of_a_later_version_and_cannot_write_them() {
     let (c, _) = start_oldest().await;
     let (api, rules) = (&c.server.in_process, known::devicetaintrules());

@@ -95,7 +95,8 @@ impl Migration {
     /// The conditions with which it ends.
     fn finished(&self, failure: Option<&str>, now: Timestamp) -> Vec<Condition> {
         let mut all = self.status.conditions.clone();
-        let (reason, message) = ("MigrationCompleted", "Migration completed");
+        let reason = "MigrationCompleted";
+        let message = failure.map_or("Migration completed", |_| "Migration failed");
         let stopped = Condition::new(RUNNING, ConditionStatus::False, reason, message, now);
         conditions::set(&mut all, stopped);
         let kind = failure.map_or(SUCCEEDED, |_| FAILED);
@@ -275,6 +276,11 @@ impl Migrator {
             // This comes first, so that the generation in it is not newer than the list.
             let stage = Stage::Running(&migration.metadata.name);
             self.report_in_definition(&migration.key(), stage).await?;
+            // The first list can fail for a long time, as while a conversion webhook is down.
+            let message = "The migration is running: 0 objects are done".to_owned();
+            let status =
+                json!({"conditions": migration.running(message, self.context.clock.now())});
+            self.migrations.patch_status(migration, &status).await?;
         }
         let mut params = ListParams {
             limit: PAGE_OBJECTS,

@@ -1,14 +1,13 @@
 //! The plugin `NodeDeclaredFeatures`: rejects nodes whose kubelet lacks a feature that the pod
 //! needs.
 
+use kontiki_api::pod::CERTIFICATES_KUBELET_MINOR_MIN;
+
 use super::{NodeRejection, Plugin};
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";
-/// Older kubelets start a pod without the files of these sources, and report nothing. Upstream has
-/// no declared feature for them.
-const CERTIFICATES_KUBELET_MINOR_MIN: u32 = 37;
 
 const UNDECLARED: &str = "node(s) didn't match Pod's required features";
 const OLD_KUBELET: &str =

@@ -124,12 +124,6 @@ impl MirrorPods {
         core_v1::PodStatus::of_mut(&mut status)
             .observed_generation()
             .set(metadata.generation);
-        // The class of the mirror pod is immutable, and can be that of a later version's rules.
-        if let Some(class) = mirror.status.qos_class.variant() {
-            core_v1::PodStatus::of_mut(&mut status)
-                .qos_class()
-                .set(class);
-        }
         let view = PodStatus::deserialize(&status).unwrap_or_default();
         let mirror_status = (metadata.uid.clone(), status);
         let is_written =

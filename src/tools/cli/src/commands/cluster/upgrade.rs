@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_api::conditions;
+use kontiki_api::{KubernetesVersion, conditions};
 use kontiki_client::percent_encode;
 use kontiki_cluster::{
     CLUSTER_NAME, ClusterConfig, Machine, RETRY_ANNOTATION, UP_TO_DATE, UpgradePlan,
@@ -66,7 +66,8 @@ pub(crate) enum UpgradeCommand {
     Resume(ClusterAccess),
     /// Returns to the release before the last upgrade; no write is lost
     Rollback(ClusterAccess),
-    /// Lets the release use its new formats and fields; there is no rollback afterwards
+    /// Lets the release serve its version of Kubernetes, and use its new formats; there is no
+    /// rollback afterwards
     Finalize {
         #[command(flatten)]
         access: ClusterAccess,
@@ -188,9 +189,22 @@ async fn run(command: &UpgradeCommand) -> Result<()> {
                 "{version} is finalized when this is resolved: {}",
                 state(&config).1
             );
-            Ok(writeln!(out, "{version} is finalized")?)
+            let served = kubernetes_minor(&version)
+                .map(|minor| format!("; the cluster serves Kubernetes 1.{minor}"));
+            Ok(writeln!(
+                out,
+                "{version} is finalized{}",
+                served.unwrap_or_default()
+            )?)
         }
     }
+}
+
+/// The minor version of Kubernetes of a release, unless that is later than this binary knows.
+fn kubernetes_minor(release: &str) -> Option<u32> {
+    let own = kontiki_machine::release::program_version();
+    let known = release.parse().ok().filter(|_| !is_older(own, release))?;
+    Some(KubernetesVersion::of_release(&known).minor())
 }
 
 /// Where the steps go that precede a result.
@@ -442,6 +456,14 @@ async fn print_status(
         text += &format!(
             "`kontiki upgrade rollback` returns to {earlier}, until `kontiki upgrade finalize` or the next upgrade\n"
         );
+        if let (Some(now), Some(next)) =
+            (kubernetes_minor(earlier), kubernetes_minor(&status.version))
+            && now < next
+        {
+            text += &format!(
+                "until then the cluster serves Kubernetes 1.{now}, and afterwards 1.{next}\n"
+            );
+        }
     }
     if !has_failed {
         text += &format!("{state}: {message}\n");
