@@ -1,6 +1,7 @@
 //! The data directory and the snapshot in `tests/fixtures`, which an earlier program has written.
 
 use anyhow::{Result, ensure};
+use kontiki_machine::release::program_version;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::{process, wait};
@@ -10,6 +11,26 @@ use crate::settings::wait_for_setting;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
+fn wait_for_field(master: &TestMaster, object: &str, field: &str, value: &str) -> Result<()> {
+    let format = format!("jsonpath={{.{field}}}");
+    wait::until(object, std::time::Duration::from_secs(60), || {
+        let found = master.kubectl(&["-n", "shop", "get", object, "-o", &format])?;
+        ensure!(found == value, "{found}");
+        Ok(())
+    })
+}
+
+/// The cluster stays at the release of its data until it is upgraded to that of the program.
+fn check_upgrade(master: &TestMaster) -> Result<()> {
+    let (config, state) = ("clusterconfig/cluster", "status.conditions[-1].reason");
+    wait_for_field(master, config, state, "MachinesBehind")?;
+    let version = master.kubectl(&["get", "--raw", "/version"])?;
+    ensure!(version.contains("v1.36."), "{version}");
+    master.run_kontiki(&["upgrade", "apply", program_version()])?;
+    master.run_kontiki(&["upgrade", "finalize", "--yes"])?;
+    wait_for_field(master, config, state, "UpToDate")
+}
+
 fn check_objects(master: &TestMaster) -> Result<()> {
     for (object, field, value) in [
         ("configmap/prices", "data.apple", "1"),
@@ -17,24 +38,8 @@ fn check_objects(master: &TestMaster) -> Result<()> {
         ("deployment/web", "status.replicas", "2"),
         ("service/web", "spec.ports[0].port", "80"),
         ("order/first", "apples", "3"),
-        (
-            "clusterconfig/cluster",
-            "status.conditions[-1].reason",
-            "UpToDate",
-        ),
     ] {
-        wait::until(object, std::time::Duration::from_secs(60), || {
-            let found = master.kubectl(&[
-                "-n",
-                "shop",
-                "get",
-                object,
-                "-o",
-                &format!("jsonpath={{.{field}}}"),
-            ])?;
-            ensure!(found == value, "{found}");
-            Ok(())
-        })?;
+        wait_for_field(master, object, field, value)?;
     }
     // The ClusterConfig has this as `machineDefaults.evictionHard`, a list.
     wait_for_setting(
@@ -66,6 +71,7 @@ fn the_data_directory_and_the_snapshot_of_an_earlier_version_are_read() -> Resul
     old.start(&["server", "--controllers", "*"])?;
     check_objects(&old)?;
     wait_for_setting(&old, "log.level Machine warn")?;
+    check_upgrade(&old)?;
     old.stop()?;
 
     let mut new = TestMaster::new(&program, 2)?;
@@ -79,5 +85,6 @@ fn the_data_directory_and_the_snapshot_of_an_earlier_version_are_read() -> Resul
         &["snapshot", "restore", &snapshot, "--recovery-file", &key],
     )?;
     new.start(&["server", "--controllers", "*"])?;
-    check_objects(&new)
+    check_objects(&new)?;
+    check_upgrade(&new)
 }
