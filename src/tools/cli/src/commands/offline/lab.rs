@@ -419,6 +419,8 @@ fn exec(node: &NodeArgs, command: &[String]) -> Result<()> {
     nsenter.args(["-t", &pid, "-m", "-u", "-i", "-n", "-p", "--"]);
     // KUBECONFIG of the caller is not valid in the node.
     nsenter.env_remove("KUBECONFIG");
+    // kubectl's cache is keyed by the server's address, which all labs have in common.
+    nsenter.env("KUBECACHEDIR", "/run/kubectl");
     match command {
         // The `kontiki` binary may not be in the node's PATH.
         [first, rest @ ..] if first == "kontiki" => nsenter.arg("/proc/1/exe").args(rest),
