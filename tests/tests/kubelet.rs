@@ -307,6 +307,7 @@ fn pods_run_with_containerd() -> Result<()> {
     exit_codes_and_termination_messages_are_reported(&node)?;
     exits_are_noticed_by_events(&node)?;
     kernel_settings_are_read_only(&node)?;
+    low_ports_and_ping_need_no_privileges(&node)?;
     failed_containers_are_restarted(&node)?;
     a_running_pod_is_resized_and_has_an_image_volume(&node)?;
     image_pulls::images_are_pulled(&node)?;
@@ -400,6 +401,25 @@ fn kernel_settings_are_read_only(node: &KubeletFixture) -> Result<()> {
     })?;
     node.delete_pod_with_grace_seconds("writer", 1)?;
     node.wait_for_pod_removal("writer")
+}
+
+fn low_ports_and_ping_need_no_privileges(node: &KubeletFixture) -> Result<()> {
+    // httpd binds its port before it goes to the background.
+    let script =
+        "httpd -p 80 && set -- $(cat /proc/sys/net/ipv4/ping_group_range) && test $2 -gt 1000";
+    let context = json!({"runAsUser": 1000, "capabilities": {"drop": ["ALL"]}});
+    let container =
+        json!({"name": "c", "command": ["sh", "-c", script], "securityContext": context});
+    node.put_pod(
+        "unprivileged",
+        &json!({"restartPolicy": "Never", "containers": [container]}),
+    );
+    let pod = node.wait_for_pod("unprivileged", "has ended", |p| {
+        p["status"]["phase"] == "Succeeded" || p["status"]["phase"] == "Failed"
+    })?;
+    ensure!(pod["status"]["phase"] == "Succeeded", "{pod:#}");
+    node.delete_pod_with_grace_seconds("unprivileged", 1)?;
+    node.wait_for_pod_removal("unprivileged")
 }
 
 fn failed_containers_are_restarted(node: &KubeletFixture) -> Result<()> {

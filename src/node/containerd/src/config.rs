@@ -242,6 +242,9 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     line("disable_hugetlb_controller = false".into());
     // CDI provides the devices of DRA drivers. containerd 1.6 has no CDI and ignores the setting.
     line("enable_cdi = true".into());
+    // The defaults of containerd 2, on which workloads rely: in a pod's own network namespace, any
+    // user can bind ports below 1024, and ping.
+    line("enable_unprivileged_ports = true\nenable_unprivileged_icmp = true".into());
     if !config.uses_host_netns_dir {
         // There `teardown::remove_all` finds and unmounts them.
         line("netns_mounts_under_state_dir = true".into());
