@@ -99,8 +99,10 @@ pub struct StoreConfig {
     /// whose directory is lost is repaired like a damaged one.
     pub peers_copy: Option<PathBuf>,
     /// The size of all keys and values above which [`Store::growth_refusal`](crate::Store) has a
-    /// reason. A small disk lowers it.
+    /// reason. A small disk lowers it, and so does little memory.
     pub quota_bytes: u64,
+    /// The memory of the machine, in which the store's user keeps a copy of all values.
+    pub memory_bytes: u64,
     /// The shortest time between two scrubs, each of which reads the whole database.
     pub scrub_interval: Duration,
     /// Whether a write is synced to disk before it is acknowledged. Only tests turn this off: a
@@ -126,6 +128,7 @@ impl StoreConfig {
             peer_hints: Vec::new(),
             peers_copy: None,
             quota_bytes: QUOTA_BYTES,
+            memory_bytes: u64::MAX,
             scrub_interval: SCRUB_INTERVAL,
             fsync: true,
             compaction_interval: COMPACTION_INTERVAL,

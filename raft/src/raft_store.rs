@@ -479,16 +479,9 @@ impl Store for RaftStore {
     }
 
     fn growth_refusal(&self) -> Option<String> {
-        let (bytes, quota) = (
-            self.core.hashes.summary().bytes,
-            self.core.effective_quota_bytes(),
-        );
+        let bytes = self.core.hashes.summary().bytes;
+        let (quota, remedy) = self.core.effective_quota();
         if bytes >= quota {
-            let remedy = if quota < self.core.quota_bytes {
-                "enlarge the disks of the masters, which limit the quota"
-            } else {
-                "raise store.quota in the ClusterConfig"
-            };
             let [bytes, quota] = [bytes, quota].map(|bytes| bytes.div_ceil(1 << 20));
             return Some(format!(
                 "the store has {bytes} MiB, and its quota is {quota} MiB: delete objects, or {remedy}"
@@ -496,6 +489,11 @@ impl Store for RaftStore {
         }
         let remedy = "the disks of the masters are full: free space on them, or delete objects";
         self.core.are_disks_full().then(|| remedy.to_owned())
+    }
+
+    async fn member_names(&self) -> Vec<String> {
+        let names = self.on_raft_thread(|node| async move { admin::member_names(&node) });
+        names.await.unwrap_or_default()
     }
 
     fn calling_cluster(&self) -> Option<String> {
@@ -515,7 +513,7 @@ impl Store for RaftStore {
             overloaded_total: counters.overloaded.load(Ordering::Relaxed),
             expired_total: counters.expired.load(Ordering::Relaxed),
             state_bytes: self.core.hashes.summary().bytes,
-            quota_bytes: self.core.effective_quota_bytes(),
+            quota_bytes: self.core.effective_quota().0,
             disk_free_bytes: self.core.disk.measure().free_bytes,
             leader_changes_total: counters.leader_changes.load(Ordering::Relaxed),
             hash_checks_total: counters.hash_checks.load(Ordering::Relaxed),

@@ -107,6 +107,11 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// The names of the members as this one last knew them, which needs no other member.
+    async fn member_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The store's metrics.
     fn metrics(&self) -> StoreMetrics;
 

@@ -22,6 +22,12 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a member may take to respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The names of the members in this member's log.
+pub(crate) fn member_names(node: &NodeHandle) -> Vec<String> {
+    let reports = member_reports(&node.leader_client.raft, &node.leader_client.core);
+    reports.into_iter().map(|r| r.member.name).collect()
+}
+
 /// The members in this member's log. Those that respond now are healthy.
 pub(crate) async fn probe_members(node: &NodeHandle) -> Vec<MemberStatus> {
     let client = &*node.leader_client;

@@ -39,7 +39,9 @@ pub(crate) struct StoreCore {
     pub(crate) addresses: PeerAddresses,
     pub(crate) data_dir: PathBuf,
     pub(crate) disk: DiskSpace,
-    pub(crate) quota_bytes: u64,
+    quota_bytes: u64,
+    /// The size of the state for which the machine's memory suffices.
+    memory_quota_bytes: u64,
     pub(crate) hashes: StateHashes,
     /// What the leader has last concluded about the members.
     pub(crate) findings: watch::Sender<Findings>,
@@ -75,6 +77,9 @@ impl StoreCore {
         let observers = Arc::new(Observers::default());
         // Sets the published revision, without any changes to deliver.
         observers.publish(&[], applied.progress.revision);
+        // A store that has grown under an earlier release, or on a larger machine, needs room for
+        // replacement pods.
+        let grown_bytes = (hashes.summary().bytes / 4 * 5).min(config.memory_bytes / 2);
         let core = StoreCore {
             health: StoreHealth::new(data_dir.clone(), identity.node_id),
             identity,
@@ -91,6 +96,7 @@ impl StoreCore {
             data_dir,
             disk,
             quota_bytes: config.quota_bytes,
+            memory_quota_bytes: grown_bytes.max(config.memory_bytes / 4),
             hashes,
             findings: watch::Sender::default(),
             timing: Arc::new(Timing::new(config)),
@@ -133,9 +139,22 @@ impl StoreCore {
             .or(is_full.then_some(MemberProblem::DiskFull))
     }
 
-    /// The quota, as far as this member's disk has room for it.
-    pub(crate) fn effective_quota_bytes(&self) -> u64 {
-        self.quota_bytes.min(self.disk.budget().state_bytes())
+    /// The quota, as far as this member's disk and memory have room for it, and how to raise it.
+    pub(crate) fn effective_quota(&self) -> (u64, &'static str) {
+        let disk_bytes = self.disk.budget().state_bytes();
+        let limits = [
+            (
+                disk_bytes,
+                "enlarge the disks of the masters, which limit the quota",
+            ),
+            (
+                self.memory_quota_bytes,
+                "add memory to the masters, which limits the quota",
+            ),
+        ];
+        let configured = (self.quota_bytes, "raise store.quota in the ClusterConfig");
+        let lower = |a, b| std::cmp::min_by_key(a, b, |limit: &(u64, &str)| limit.0);
+        limits.into_iter().fold(configured, lower)
     }
 
     /// Whether the history has to be compacted before its interval has passed.

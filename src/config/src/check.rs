@@ -205,7 +205,8 @@ fn check_kubelet(kubelet: &KubeletSettings, errors: &mut FieldErrors) {
             format!("is higher than {high}"),
         );
     }
-    if kubelet.shutdown_grace_period_critical_pods > kubelet.shutdown_grace_period {
+    let shutdown_period = kubelet.shutdown_grace_period.unwrap_or_default();
+    if kubelet.shutdown_grace_period_critical_pods > shutdown_period {
         errors.add(
             K::shutdown_grace_period_critical_pods,
             format!(

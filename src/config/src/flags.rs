@@ -4,11 +4,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use kontiki_json::Value;
 
-use crate::earlier;
 use crate::field_error::FieldErrors;
 use crate::sections::catalogue;
 use crate::setting::Setting;
-use crate::settings::Settings;
+use crate::settings::{self, Settings};
 use crate::value::text_of;
 
 /// The heading in `--help` of the settings without a section.
@@ -103,7 +102,7 @@ pub fn show(is_used: fn(&Setting) -> bool) -> impl Fn(Arg) -> Arg {
 pub fn suggest(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidArg)
         && error.kind() == ErrorKind::UnknownArgument
-        && let Some(name) = earlier::setting_of(unknown).and_then(Setting::flag_name)
+        && let Some(name) = settings::with_flat_name(unknown).and_then(Setting::flag_name)
         && unknown.trim_start_matches('-') != name
     {
         error.remove(ContextKind::Suggested);

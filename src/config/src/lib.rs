@@ -19,13 +19,12 @@
 //!
 //! Invariants: a setting has one path, such as `kubelet.maxPods`, in all documents, and its flag is
 //! that path with hyphens. A document is accepted as a whole, or refused with all of its errors.
-//! Messages never contain secrets. Only the parsing of flags reads files.
+//! Messages never contain secrets. Only the parsing of flags and of `config.yaml` reads files.
 
 mod check;
 mod declare;
 mod decode;
 mod defaults;
-mod earlier;
 mod field_error;
 pub mod flags;
 pub mod forms;

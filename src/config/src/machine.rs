@@ -9,13 +9,14 @@ mod validation;
 pub mod versions;
 
 use kontiki_json::{Map, Value, json};
+use kontiki_migrations::settings::FLAT_FIELDS;
 use kontiki_schema::yaml;
 
 use crate::field_error::{FieldErrors, field_path};
 use crate::sections::{ApiSettings, InitSettings, catalogue};
 use crate::setting::Setting;
 use crate::settings::{self, Settings};
-use crate::{decode, earlier, forms, json_schema, schema};
+use crate::{decode, forms, json_schema, schema};
 
 pub use document::*;
 pub use validation::KERNEL_ARGUMENT_PREFIX;
@@ -71,19 +72,12 @@ fn take_settings(path: &str, section: &mut Value, own: &Value, errors: &mut Fiel
     };
     fields.retain(|name, value| {
         let (inner, is_own) = (field_path(path, name), own_names.contains(&name.as_str()));
-        if inner == "node.address" {
-            errors.add(&inner, "unknown field; it is now `node.ip`");
-        } else if inner == "api" && value.get("certificate").is_some() {
-            errors.add(
-                &inner,
-                "the machine API's certificates are now in `machineAPI`",
-            );
-        } else if is_own && catalogue().has_section(&inner) {
+        if is_own && catalogue().has_section(&inner) {
             let below = take_settings(&inner, value, json_schema::child(own, Some(name)), errors);
             taken.insert(name.clone(), below.into());
         } else if !is_own && setting_names.contains(name) {
             taken.insert(name.clone(), value.clone());
-        } else if !is_own && earlier::FLAT_FIELDS.contains(&name.as_str()) {
+        } else if !is_own && FLAT_FIELDS.contains(&name.as_str()) {
             for flat in value.as_object().into_iter().flat_map(Map::keys) {
                 errors.collect::<()>(Err(settings::unknown("", flat, &[]).below(&inner)));
             }

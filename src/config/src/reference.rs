@@ -159,6 +159,25 @@ fn the_reference_of_the_machine_config_is_up_to_date() {
 }
 
 #[test]
+fn the_reference_of_renamed_flags_is_up_to_date() {
+    let mut rows = Vec::new();
+    for (flat, path) in kontiki_migrations::settings::flat_names() {
+        let old = String::from_iter(flat.chars().map(|c| match c.is_uppercase() {
+            true => format!("-{}", c.to_lowercase()),
+            false => c.to_string(),
+        }));
+        let flag = catalogue().find(path).and_then(Setting::flag_name);
+        let new = flag.filter(|new| *new != old);
+        let new = new.map_or("the same".to_owned(), |new| format!("`--{new}`"));
+        rows.push(format!("| `--{old}` | {new} | `{flat}` | `{path}` |\n"));
+    }
+    rows.sort();
+    let head = "\n| Flag of 0.1 | Now | Field of 0.1 | Now |\n|---|---|---|---|\n";
+    let text = head.to_owned() + &rows.concat();
+    assert_is_current("../operate/upgrade-from-0.1.md", &text);
+}
+
+#[test]
 fn the_examples_of_the_pages_are_valid() {
     let examples = |name: &str| {
         let text = std::fs::read_to_string(path_of(name)).expect("the page");

@@ -1,11 +1,12 @@
 //! The schemas of the documents that have settings.
 
 use kontiki_json::{Map, Value, json};
+use kontiki_migrations::settings::FLAT_FIELDS;
 
 use crate::field_error::FieldErrors;
 use crate::sections::catalogue;
 use crate::setting::{Scope, Setting};
-use crate::{earlier, json_schema};
+use crate::{json_schema, settings};
 
 const DIALECT: &str = "http://json-schema.org/draft-07/schema#";
 
@@ -43,12 +44,12 @@ fn spec(scopes: [Scope; 2], flat_field: &str) -> Value {
 /// The `properties` of the settings in the spec of a ClusterConfig. They have no defaults, as a
 /// value in the API would override the flags of machines.
 pub fn cluster_spec() -> Value {
-    spec([Scope::Cluster, Scope::Machine], earlier::FLAT_FIELDS[0])
+    spec([Scope::Cluster, Scope::Machine], FLAT_FIELDS[0])
 }
 
 /// The `properties` of the spec of a Machine.
 pub fn machine_spec() -> Value {
-    spec([Scope::Machine, Scope::OneMachine], earlier::FLAT_FIELDS[1])
+    spec([Scope::Machine, Scope::OneMachine], FLAT_FIELDS[1])
 }
 
 /// Refuses a spec that adds or changes a setting in the earlier form.
@@ -57,11 +58,11 @@ pub fn machine_spec() -> Value {
 /// Each such setting, with its place.
 pub fn check_form(old_spec: &Value, new_spec: &Value) -> Result<(), FieldErrors> {
     let mut errors = FieldErrors::default();
-    for field in earlier::FLAT_FIELDS {
+    for field in FLAT_FIELDS {
         let fields = new_spec.get(field).and_then(Value::as_object);
         for (name, value) in fields.into_iter().flatten() {
             if old_spec.get(field).and_then(|old| old.get(name)) != Some(value) {
-                let setting = earlier::setting_of(name).filter(|s| s.scope != Scope::Local);
+                let setting = settings::with_flat_name(name).filter(|s| s.scope != Scope::Local);
                 let place = setting.map(|s| format!("use spec.{s} instead"));
                 let message = place.unwrap_or_else(|| "unknown field".to_owned());
                 errors.add(format!("{field}.{name}"), message);

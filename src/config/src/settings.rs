@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use kontiki_json::{Map, Value};
+use kontiki_migrations::settings as migrations;
 use serde::{Deserialize, Serialize};
 
+use crate::decode;
 use crate::field_error::{FieldErrors, field_path, unknown_field};
 use crate::sections::{
     ApiSettings, AuthenticationSettings, BackupSettings, Config, NetworkMode, NetworkSettings,
@@ -12,7 +14,7 @@ use crate::sections::{
 };
 use crate::setting::{Audience, Effect, Key, Scope, Setting};
 use crate::value::SettingValue;
-use crate::{decode, earlier};
+use crate::value::documents::Document;
 
 /// The values of one source, such as the flags or the spec of a ClusterConfig, in nested sections.
 ///
@@ -25,7 +27,12 @@ pub struct Settings(Map);
 impl<'de> Deserialize<'de> for Settings {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Settings, D::Error> {
         let mut document = Map::deserialize(from)?;
-        earlier::upgrade(&mut document);
+        let migrated = migrations::migrate_object(&mut document);
+        for setting in migrated.iter().filter_map(|path| catalogue().find(path)) {
+            if let Some(Ok(value)) = setting.find(&document).map(|value| setting.check(value)) {
+                setting.store(&mut document, Some(value));
+            }
+        }
         document.retain(|_, value| value.as_object().is_none_or(|fields| !fields.is_empty()));
         Ok(Settings(document))
     }
@@ -40,6 +47,11 @@ impl std::fmt::Debug for Settings {
     }
 }
 
+/// The setting that upstream's components, and earlier releases, have under a name or a flag.
+pub(crate) fn with_flat_name(name: &str) -> Option<&'static Setting> {
+    catalogue().find(migrations::path_of(name)?)
+}
+
 /// The error for a field that is neither a setting nor one of `others`.
 pub(crate) fn unknown(section: &str, name: &str, others: &[&str]) -> FieldErrors {
     let all = catalogue();
@@ -50,7 +62,7 @@ pub(crate) fn unknown(section: &str, name: &str, others: &[&str]) -> FieldErrors
             .map(String::as_str)
             .chain(others.iter().copied()),
     );
-    let elsewhere = earlier::setting_of(name).or_else(|| all.find(name));
+    let elsewhere = with_flat_name(name).or_else(|| all.find(name));
     let message = match elsewhere {
         Some(setting) => {
             let nest = |inner, section| format!("{section}: {{{inner}}}");
@@ -64,7 +76,22 @@ pub(crate) fn unknown(section: &str, name: &str, others: &[&str]) -> FieldErrors
 }
 
 impl Settings {
-    /// Parses `config.yaml`. An empty file sets nothing.
+    /// Parses a `config.yaml` of this or an earlier release. An empty file sets nothing.
+    ///
+    /// # Errors
+    /// All errors of the file.
+    pub fn parse_file(text: &str) -> Result<Settings, FieldErrors> {
+        let mut document = decode::parse_yaml(text)?;
+        let read = |path: &str| Document::from_flag(path).map_err(|e| e.to_string());
+        let mut errors = FieldErrors::default();
+        for error in migrations::migrate_file(&mut document, &read) {
+            errors.add(&error.field, &error);
+        }
+        let settings = Settings::checked(&document, &mut errors);
+        errors.or(settings)
+    }
+
+    /// Parses settings in their sections.
     ///
     /// # Errors
     /// All errors of the file.

@@ -169,10 +169,12 @@ impl MasterCertificates {
         self.all_masters_client.replace_identity(ca_pem, &node)?;
         self.kubelet_metrics.client.set_current(&node);
 
+        let cluster = config.cluster.name.clone();
+        let cluster = cluster.unwrap_or_else(|| kubeconfig::default_cluster_name(ca_pem));
         let write_for = |(name, user, group), file: &str, url: &str| {
             let identity =
                 pki.load_or_issue_identity(name, &CertificateProfile::client(user, group))?;
-            let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &identity);
+            let text = kubeconfig::with_identity(&cluster, url, ca_pem, user, &identity);
             let path = config.config_dir.join(file);
             files::write(&path, &text, ReadableBy::Owner)
                 .with_context(|| format!("cannot write {file}"))

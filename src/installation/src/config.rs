@@ -20,7 +20,7 @@ use kontiki_snapshot::SnapshotConfig;
 use kontiki_updater::{Applied, UpdaterDirs};
 
 /// The configuration file in the configuration directory. It is optional.
-const DEFAULT_FILE: &str = "config.yaml";
+pub(crate) const DEFAULT_FILE: &str = "config.yaml";
 
 /// The configuration file. `file` is the value of `--config`.
 pub fn config_file_path(flags: &Settings, file: Option<&Path>) -> PathBuf {
@@ -41,7 +41,7 @@ pub fn local_layers(flags: &Settings, file: Option<&Path>) -> Result<Layers> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && file.is_none() => return Ok(flags),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };
-    let settings = Settings::parse(&text);
+    let settings = Settings::parse_file(&text);
     let settings = settings.with_context(|| format!("{} is not valid", path.display()))?;
     Ok(flags.with_defaults(Origin::File(path), settings))
 }

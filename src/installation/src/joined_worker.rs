@@ -24,7 +24,7 @@ pub struct JoinedWorker {
     /// The cluster's CA.
     pub ca_pem: String,
     /// The client certificate; `None` if it is missing, or was issued for another name.
-    identity: Option<Identity>,
+    pub identity: Option<Identity>,
 }
 
 /// The file with the cluster's CA.

@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn volumes_are_mounted_once_and_removed_without_the_administrators_disk() {
         with_mount(|mount| {
-            let disk = mount.source.join("local-volumes");
+            let disk = mount.source.join("disk");
             tmpfs(&disk);
             mount.ensure(false).expect("mounted");
             tmpfs(&mount.target.join("pods/u/volume"));

@@ -20,12 +20,14 @@ mod host_record;
 pub mod joined_worker;
 pub mod kubelet_dir;
 pub mod machine_stop;
+pub mod memory_protection;
 pub mod network_probes;
+pub mod own_files;
 mod run_dir_lock;
 pub mod runtime;
 pub mod service;
 pub mod version;
-pub mod wireguard_key;
+pub mod volumes_dir;
 
 pub use config::KontikiConfig;
 pub use host_record::HostRecord;

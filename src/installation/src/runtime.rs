@@ -4,7 +4,6 @@ use kontiki_containerd::{ContainerdConfig, handlers};
 use kontiki_network::{NetworkConfig, NodeIpAndCidrs};
 
 use crate::config::KontikiConfig;
-use crate::wireguard_key;
 
 /// Where add-ons expect the configuration of the pod network, and put theirs.
 const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
@@ -53,10 +52,14 @@ pub fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
         },
         cni_bin_dir: config.runtime.cni_bin_dir.clone(),
         ipam_dir: config.data_dir.join("cni/networks"),
-        wireguard_key_file: wireguard_key::path(&config.dirs()),
+        wireguard_key_file: kontiki_migrations::directories::wireguard_key(
+            &config.data_dir,
+            &config.config_dir,
+        ),
         bridge: config.network.bridge.clone(),
         external_address: config.location().external_address,
         site: config.node.site.clone(),
+        allows_unencrypted_sites: config.network.unencrypted_sites,
         mode: config.network.mode,
         mtu_bytes: config.network.mtu,
         ..defaults

@@ -75,18 +75,35 @@ pub fn unit_text(
     config_file: Option<&Path>,
     data_dir: &Path,
 ) -> String {
+    let (program, config) = (quote(program), config_argument(config_file));
+    let command = format!("{program} {} --foreground{config}", subcommand(role));
+    unit_text_for(&command, &quote(data_dir))
+}
+
+/// An installed unit file as this release writes it.
+fn updated_unit_text(installed: &str) -> Option<String> {
+    let value = |key| installed.lines().find_map(|line| line.strip_prefix(key));
+    Some(unit_text_for(
+        value("ExecStart=")?,
+        value("RequiresMountsFor=")?,
+    ))
+}
+
+fn unit_text_for(command: &str, data_dir: &str) -> String {
     format!(
         "{HEADER}\
 [Unit]
 Description=Kontiki
 Wants=network-online.target
 After=network-online.target
+# At a shutdown, pods stop before their disks and an external runtime do.
+After=iscsid.service open-iscsi.service containerd.service
 RequiresMountsFor={data_dir}
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
-ExecStart={program} {subcommand} --foreground{config}
+ExecStart={command}
 # Without it there is no HOME, and so no ~/.aws.
 User=root
 EnvironmentFile=-{ENVIRONMENT_FILE}
@@ -100,15 +117,16 @@ KillMode=process
 OOMPolicy=continue
 Delegate=yes
 TasksMax=infinity
+# The processes have keys and Secrets.
+MemorySwapMax=0
+# All the protection of the slice, which gets the node's reserved memory at each start.
+MemoryMin=infinity
+CPUWeight=1000
 LimitNOFILE=1048576
 
 [Install]
 WantedBy=multi-user.target
-",
-        data_dir = quote(data_dir),
-        program = quote(program),
-        subcommand = subcommand(role),
-        config = config_argument(config_file),
+"
     )
 }
 
@@ -214,6 +232,37 @@ pub async fn write_unit(text: &str) -> Result<()> {
     systemctl(&["daemon-reload"]).await.map(drop)
 }
 
+/// Brings a unit file that Kontiki has written up to date. An upgrade replaces only the binary.
+///
+/// # Errors
+/// The file cannot be written, or systemd does not answer.
+pub async fn update_unit() -> Result<()> {
+    let installed = installed_unit().unwrap_or_default();
+    match installed.as_deref().and_then(updated_unit_text) {
+        Some(text) => write_unit(&text).await,
+        None => Ok(()),
+    }
+}
+
+/// Raises the protected memory of the system's services until the next boot. A service has no more
+/// protection than its slice.
+///
+/// # Errors
+/// systemd does not answer.
+pub async fn protect_memory_of_services(bytes: u64) -> Result<()> {
+    const SLICE: &str = "system.slice";
+    let current = systemctl(&["show", "--value", "--property=MemoryMin", SLICE]).await?;
+    if current
+        .trim()
+        .parse()
+        .is_ok_and(|current: u64| current < bytes)
+    {
+        let property = format!("MemoryMin={bytes}");
+        systemctl(&["set-property", "--runtime", SLICE, &property]).await?;
+    }
+    Ok(())
+}
+
 /// Starts the service, now and at every boot. It does not wait.
 ///
 /// # Errors
@@ -306,6 +355,16 @@ async fn run(program: &str, arguments: &[&str]) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_unit_of_an_earlier_release_gets_the_protections_and_keeps_its_paths() {
+        let (program, config) = (Path::new("/opt/kontiki"), Path::new("/a/100%.yaml"));
+        let text = unit_text(program, MachineRole::Master, Some(config), Path::new("/d"));
+        let earlier = text.lines().filter(|line| !line.starts_with("Memory"));
+        let updated = updated_unit_text(&Vec::from_iter(earlier).join("\n"));
+        assert_eq!(updated.as_ref(), Some(&text));
+        assert!(text.contains("\nMemorySwapMax=0\n"), "{text}");
+    }
 
     #[test]
     fn paths_are_quoted_and_another_node_is_recognized() {

@@ -307,3 +307,20 @@ async fn growth_is_refused_from_the_quota_on_until_keys_are_deleted() {
         .unwrap();
     assert_eq!(store.growth_refusal(), None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_memory_limits_the_quota_and_leaves_a_grown_store_some_room() {
+    let mut cluster = TestCluster::new();
+    cluster
+        .start_member_with(Bootstrap::NewCluster, |config| config.memory_bytes = 4000)
+        .await;
+    cluster.put(0, "large", &"x".repeat(1000)).await;
+    let refusal = cluster.store(0).growth_refusal();
+    assert!(refusal.unwrap().contains("add memory"));
+    for (memory_bytes, is_refused) in [(4000, false), (2000, true)] {
+        cluster.stop(0).await;
+        cluster.config_mut(0).memory_bytes = memory_bytes;
+        cluster.restart(0).await;
+        assert_eq!(cluster.store(0).growth_refusal().is_some(), is_refused);
+    }
+}

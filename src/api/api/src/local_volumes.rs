@@ -4,11 +4,15 @@
 //! A kubelet publishes its volume directory in an annotation of its Node, and creates the directory
 //! of a volume when a pod mounts it. Controllers request the removal and copying of directories in
 //! further annotations, and the kubelet reports the results in others. Every request is idempotent.
+//!
+//! A kubelet also lists the directories that it has. From that list a controller records the
+//! [`VolumeState`] of each volume, and reports a loss in the condition [`DATA_LOST`] of its claim.
 
 use std::collections::BTreeMap;
 
-use crate::view;
 use crate::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
+use crate::{ObjectMeta, view};
+use jiff::{SignedDuration, Timestamp};
 use kontiki_json::{Value, json};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,11 +20,35 @@ use serde::{Deserialize, Serialize};
 /// The provisioner of StorageClasses whose volumes are directories on the disk of a node, and the
 /// driver of their VolumeSnapshotClasses.
 pub const PROVISIONER: &str = "kontiki.dev/local";
+/// The reason of the Event of a claim whose pods a node has stopped, because it was filling the
+/// disk. It is repeated every ten minutes.
+pub const VOLUME_STOPPED_REASON: &str = "VolumeFillsDisk";
+/// The reason of the Event that ends such a stop.
+pub const VOLUME_RESUMED_REASON: &str = "VolumeResumed";
 /// The name of the built-in StorageClass and VolumeSnapshotClass. Each is the default only while
 /// there is no other default.
 pub const BUILT_IN_CLASS_NAME: &str = "local";
 /// The annotation of a Node with the directory of its volumes. The kubelet writes it.
 pub const VOLUMES_ROOT_ANNOTATION: &str = "kontiki.dev/local-volumes";
+/// The annotation of a Node with the names of the volumes whose directories it has, separated by
+/// commas. The kubelet writes it.
+pub const DIRECTORIES_ANNOTATION: &str = "kontiki.dev/local-volume-directories";
+/// The last entry of a [`DIRECTORIES_ANNOTATION`] that has only the newest names.
+pub const FURTHER_DIRECTORIES: &str = "...";
+/// The annotation of a provisioned PersistentVolume with the name of its node, which can differ
+/// from the node's hostname label.
+pub const NODE_ANNOTATION: &str = "kontiki.dev/local-volume-node";
+/// The annotation of a provisioned PersistentVolume with its [`VolumeState`].
+pub const STATE_ANNOTATION: &str = "kontiki.dev/local-volume-state";
+/// The condition of a claim whose volume has lost its directory or its node.
+pub const DATA_LOST: &str = "DataLost";
+/// The reason for [`DATA_LOST`] if the node lacks the directory.
+pub const DIRECTORY_MISSING: &str = "DirectoryMissing";
+/// The reason for [`DATA_LOST`] if the Node does not exist.
+pub const NODE_GONE: &str = "NodeGone";
+/// The annotation of a claim that accepts an empty volume. Its value is the `lastTransitionTime` of
+/// [`DATA_LOST`], so that a manifest which keeps the annotation accepts no later loss.
+pub const CONFIRM_LOSS_ANNOTATION: &str = "kontiki.dev/confirm-loss";
 /// The annotation of a Node with the names of deleted volumes and snapshots, separated by commas.
 /// The controllers write it.
 pub const DISCARD_REQUESTS: &str = "kontiki.dev/discard-local-volumes";
@@ -47,6 +75,64 @@ pub const VOLUME_NAME_PREFIX: &str = "pvc-";
 pub const SNAPSHOT_DIRECTORY_PREFIX: &str = "snapshot-";
 /// The API group of VolumeSnapshots.
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
+
+/// For this long, a provisioned volume without a [`STATE_ANNOTATION`] counts as unused.
+pub const UNRECORDED_TIME: SignedDuration = SignedDuration::from_mins(10);
+
+/// Whether a provisioned volume may hold data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumeState {
+    /// It has had no directory yet, and its first pod creates one.
+    Unused,
+    /// It has had a directory. An empty one never takes its place.
+    Used,
+    /// Its directory is lost, and its next pod may create an empty one.
+    LossConfirmed,
+}
+
+impl VolumeState {
+    /// The value of [`STATE_ANNOTATION`].
+    pub fn as_str(self) -> &'static str {
+        match self {
+            VolumeState::Unused => "Unused",
+            VolumeState::Used => "Used",
+            VolumeState::LossConfirmed => "LossConfirmed",
+        }
+    }
+
+    /// The state that the annotation of a volume has.
+    pub fn recorded(volume: &ObjectMeta) -> Option<VolumeState> {
+        let text = volume.annotations.get(STATE_ANNOTATION)?;
+        let all = [Self::Unused, Self::Used, Self::LossConfirmed];
+        all.into_iter().find(|state| state.as_str() == text)
+    }
+
+    /// The state of a volume that is bound to the claim with this uid. Without a record it is
+    /// `Used`, unless the leader of release 0.2 has just provisioned it during an upgrade.
+    pub fn of(volume: &ObjectMeta, claim_uid: &str, now: Timestamp) -> VolumeState {
+        VolumeState::recorded(volume).unwrap_or_else(|| {
+            let created = volume.creation_timestamp.as_ref();
+            let age = created.and_then(|time| Some(now.duration_since(time.parse().ok()?)));
+            let is_provisioned = volume.name.strip_prefix(VOLUME_NAME_PREFIX) == Some(claim_uid);
+            match is_provisioned && age.is_some_and(|age| age < UNRECORDED_TIME) {
+                true => VolumeState::Unused,
+                false => VolumeState::Used,
+            }
+        })
+    }
+}
+
+/// Whether a Node has the directory of a volume; `None` if it does not say.
+pub fn has_directory(node: &ObjectMeta, volume: &str) -> Option<bool> {
+    let list = node.annotations.get(DIRECTORIES_ANNOTATION)?;
+    let is_listed = parse_directory_names(Some(list)).any(|name| name == volume);
+    (is_listed || !list.ends_with(FURTHER_DIRECTORIES)).then_some(is_listed)
+}
+
+/// The command that accepts the loss of a claim's data.
+pub fn confirm_loss_command(namespace: &str, claim: &str) -> String {
+    format!("kontiki volume confirm-loss {claim} -n {namespace}")
+}
 
 /// The default StorageClass, until the administrator chooses another: volumes on the disk of the
 /// pod's node.
@@ -82,7 +168,7 @@ pub enum CopyResult {
     Failed(String),
 }
 
-/// The names in [`DISCARD_REQUESTS`] or [`DISCARD_RESULTS`].
+/// The names in [`DISCARD_REQUESTS`], [`DISCARD_RESULTS`] or [`DIRECTORIES_ANNOTATION`].
 pub fn parse_directory_names(annotation: Option<&String>) -> impl Iterator<Item = &str> {
     let names = annotation.into_iter().flat_map(|list| list.split(','));
     names.filter(|name| !name.is_empty())

@@ -254,6 +254,9 @@ impl fmt::Display for ApiError {
 
 impl std::error::Error for ApiError {}
 
+/// The cause in [`ApiError::node_deleted`].
+const NODE_DELETED: &str = "NodeDeleted";
+
 impl ApiError {
     /// An error of this reason with its usual code and no details.
     pub fn new(reason: Reason, message: impl Into<String>) -> ApiError {
@@ -271,6 +274,25 @@ impl ApiError {
             writes_empty_details: false,
             continue_token: String::new(),
         }))
+    }
+
+    /// 401: the client's certificate has ended with its Node.
+    pub fn node_deleted(node: &str) -> ApiError {
+        let message = format!(
+            "the Node {node} was deleted, which has ended its certificate. To bring this machine back with its data, run on it the command that `kontiki token create --print-join-command` prints on a master"
+        );
+        let mut error = ApiError::new(Reason::Unauthorized, message);
+        error.0.causes.push(Cause {
+            reason: NODE_DELETED.into(),
+            message: String::new(),
+            field: String::new(),
+        });
+        error
+    }
+
+    /// Whether it is [`ApiError::node_deleted`].
+    pub fn is_node_deleted(&self) -> bool {
+        self.0.causes.iter().any(|c| c.reason == NODE_DELETED)
     }
 
     fn with_object_details(mut self, resource: &Resource, name: &str) -> ApiError {

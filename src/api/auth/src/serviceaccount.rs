@@ -149,11 +149,6 @@ impl ServiceAccountTokens {
         Ok(key.algorithm())
     }
 
-    /// Whether a key of the cluster, also one that has expired, signs with this algorithm.
-    pub fn has_key_with_algorithm(&self, algorithm: SignatureAlgorithm) -> bool {
-        self.keys.read().has_key_with_algorithm(algorithm)
-    }
-
     /// The issuer.
     pub fn issuer(&self) -> &TokenIssuer {
         &self.issuer

@@ -167,6 +167,11 @@ impl CallError {
         self.api_error()
             .is_some_and(|e| e.reason() == kontiki_api::Reason::AlreadyExists)
     }
+
+    /// Whether the client's certificate has ended with its Node.
+    pub fn is_node_deleted(&self) -> bool {
+        self.api_error().is_some_and(ApiError::is_node_deleted)
+    }
 }
 
 /// The result of a call, or `None` if the object or resource does not exist.

@@ -18,6 +18,8 @@ pub const EXTERNAL_ADDRESS_ANNOTATION: &str = "kontiki.dev/external-address";
 /// The annotation of the EndpointSlice `default/kubernetes` with a JSON list of the [`Location`]s
 /// of those masters that have a site or an external address.
 pub const LOCATIONS_ANNOTATION: &str = "kontiki.dev/locations";
+/// The condition of a Node that still uses VXLAN between sites, although no setting allows that.
+pub const UNENCRYPTED_CONDITION: &str = "PodNetworkUnencrypted";
 
 /// Where a machine is, in the primary address family.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_api::core_v1::{
-    ClaimResourceStatus, PersistentVolumeAccessMode, PersistentVolumeClaimPhase,
-    PersistentVolumeMode, PersistentVolumePhase, PersistentVolumeReclaimPolicy,
+    ClaimResourceStatus, NodeSelectorOperator, PersistentVolumeAccessMode,
+    PersistentVolumeClaimPhase, PersistentVolumeMode, PersistentVolumePhase,
+    PersistentVolumeReclaimPolicy,
 };
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::local_volumes::SNAPSHOT_GROUP;
+use kontiki_api::local_volumes::{NODE_ANNOTATION, SNAPSHOT_GROUP};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::storage_v1::VolumeBindingMode;
+use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ObjectMeta, OpenEnum, Quantity, view};
 use kontiki_json::Value;
@@ -208,6 +210,40 @@ impl PersistentVolume {
         required.is_none_or(|r| r.matches(node))
     }
 
+    /// The node whose disk has the only copy of the volume: that of a provisioned local volume, or
+    /// the one that every term of the node affinity names.
+    pub fn only_node(&self, is_node: impl Fn(&str) -> bool) -> Option<&str> {
+        if let Some(node) = self.metadata.annotations.get(NODE_ANNOTATION) {
+            return Some(node);
+        }
+        self.only_value(|_, name| is_node(name))
+    }
+
+    /// The name or the host name that every term of the node affinity requires of a node.
+    pub fn only_host(&self) -> Option<&str> {
+        self.only_value(|key, _| key == HOSTNAME_LABEL || key == "metadata.name")
+    }
+
+    fn only_value(&self, is_node: impl Fn(&str, &str) -> bool) -> Option<&str> {
+        let terms = &self
+            .spec
+            .node_affinity
+            .required
+            .as_ref()?
+            .node_selector_terms;
+        let mut nodes = terms.iter().map(|term| {
+            let mut all = term.match_expressions.iter().chain(&term.match_fields);
+            all.find_map(|r| match &r.values[..] {
+                [name] if r.operator == NodeSelectorOperator::In && is_node(&r.key, name) => {
+                    Some(&**name)
+                }
+                _ => None,
+            })
+        });
+        let first = nodes.next()??;
+        nodes.all(|node| node == Some(first)).then_some(first)
+    }
+
     /// Whether the volume is bound to this claim, or was reserved for it.
     pub fn is_reserved_for(&self, claim: &PersistentVolumeClaim) -> bool {
         let m = &claim.metadata;
@@ -260,6 +296,12 @@ pub fn find_matching_volumes<'a>(
 }
 
 impl PersistentVolumeClaim {
+    /// Whether its data is meant to stay: it is neither deleted nor an ephemeral volume of a pod.
+    pub fn is_lasting(&self) -> bool {
+        let owner = self.metadata.controller();
+        !self.metadata.is_deleting() && owner.is_none_or(|owner| owner.kind != "Pod")
+    }
+
     /// The requested size.
     pub fn requested_size(&self) -> Option<Quantity> {
         storage(&self.spec.resources.requests)

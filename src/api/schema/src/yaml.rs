@@ -5,8 +5,10 @@
 //! YAML 1.2 ([`parse_1_2`]). Aliases are expanded to copies, each of which is charged to the memory
 //! budget.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
+use encoding_rs::{Encoding, UTF_8};
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use kontiki_json::{Map, Number, Value};
 use serde::Serialize;
@@ -27,6 +29,9 @@ pub enum YamlError {
     /// The body is not UTF-8.
     #[error("control characters are not allowed")]
     Encoding,
+    /// A file is not text.
+    #[error("it is neither UTF-8, nor UTF-16 with a byte order mark; save it as UTF-8")]
+    FileEncoding,
     /// The body is not YAML.
     #[error("line {line}: {reason}")]
     Syntax {
@@ -61,6 +66,17 @@ impl From<ScanError> for YamlError {
             reason: e.info(),
         }
     }
+}
+
+/// The text of a file in one of YAML's encodings. A byte order mark stays in it, and the parser
+/// skips it.
+///
+/// # Errors
+/// [`YamlError::FileEncoding`].
+pub fn file_text(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
+    let encoding = Encoding::for_bom(bytes).map_or(UTF_8, |(encoding, _)| encoding);
+    let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
+    text.ok_or(YamlError::FileEncoding)
 }
 
 /// Parses a whole body. JSON, which is valid YAML and most common, is parsed as JSON.
@@ -99,6 +115,19 @@ pub fn parse_documents(text: &str) -> impl Iterator<Item = Result<Value, YamlErr
         let next = loader.as_mut()?.next_document().transpose();
         loader.take_if(|_| !matches!(next, Some(Ok(_))));
         next
+    })
+}
+
+/// As [`parse_documents`], but a repeated key is an error.
+pub fn parse_documents_strict(text: &str) -> impl Iterator<Item = Result<Value, YamlError>> {
+    let mut loader = Some(Loader::new(text, YamlSource::UpstreamFile));
+    std::iter::from_fn(move || {
+        let reading = loader.as_mut()?;
+        let next = reading.next_document().transpose()?;
+        let duplicates = std::mem::take(&mut reading.duplicate_key_messages);
+        let next = next.and_then(|document| refuse_duplicates(document, duplicates));
+        loader.take_if(|_| next.is_err());
+        Some(next)
     })
 }
 

@@ -178,10 +178,11 @@ pub struct InitConfig {
     /// The cluster's certificate authority.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ca: Option<KeyPair>,
-    /// A token with which further masters can join during the first day of the cluster.
+    /// A token with which further masters can join during the first hour of the cluster. It ends a
+    /// minute after there are three, or when there are five.
     #[serde(default, skip_serializing_if = "is_default")]
     pub master_token: Option<SecretString>,
-    /// A token with which workers can join during the first day of the cluster.
+    /// A token with which workers can join during the first two hours of the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_token: Option<SecretString>,
 }

@@ -1,31 +1,23 @@
 //! Versions of the machine config. Old versions stay supported: an upgraded machine still has the
 //! document that it was installed with.
 //!
-//! To add a version, add it to [`VERSIONS`], put the migration into the entry before it, and keep a
-//! golden file in `tests/golden`.
+//! To add a version, add it to [`VERSIONS`], its migration to `kontiki_migrations`, and a document
+//! of the one before to `tests/fixtures`.
 
 use kontiki_json::Value;
+use kontiki_schema::yaml;
 
 use crate::field_error::{FieldErrors, closest_name};
 
 /// The `kind` of the document.
 pub const KIND: &str = "MachineConfig";
 
-/// A version, and the migration of its documents to the next one.
-struct MachineConfigVersion {
-    name: &'static str,
-    upgrade: fn(&mut Value),
-}
-
 /// All versions, the newest last.
-const VERSIONS: [MachineConfigVersion; 1] = [MachineConfigVersion {
-    name: "kontiki.dev/v1",
-    upgrade: |_| {},
-}];
+const VERSIONS: [&str; 1] = ["kontiki.dev/v1"];
 
 /// The newest version, in which configs are written.
 pub fn newest_api_version() -> &'static str {
-    VERSIONS[VERSIONS.len() - 1].name
+    VERSIONS[VERSIONS.len() - 1]
 }
 
 /// Removes `kind` and `apiVersion`, and migrates the document to the newest version.
@@ -50,20 +42,21 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
     }
     let version = fields.remove("apiVersion");
     let name = version.as_ref().and_then(Value::as_str).unwrap_or_default();
-    let Some(index) = VERSIONS.iter().position(|v| v.name == name) else {
-        let known = || VERSIONS.iter().map(|v| v.name);
-        let message = match closest_name(name, known()) {
+    if !VERSIONS.contains(&name) {
+        let message = match closest_name(name, VERSIONS) {
             _ if name.is_empty() => format!("required; {hint}"),
             Some(_) => format!(
                 "unknown version {name:?}; this binary supports {}, a newer one may support the document",
-                known().collect::<Vec<_>>().join(", ")
+                VERSIONS.join(", ")
             ),
             None => format!("{name:?} is not a machine config version; {hint}"),
         };
         return Err(FieldErrors::at("apiVersion", message));
-    };
-    for version in &VERSIONS[index..] {
-        (version.upgrade)(&mut document);
     }
-    Ok(document)
+    let parse = |text: &str| yaml::decode(text).map_err(|e| format!("its file is not valid: {e}"));
+    let mut errors = FieldErrors::default();
+    for error in kontiki_migrations::machine_config::migrate(fields, &parse) {
+        errors.add(&error.field, &error);
+    }
+    errors.or(document)
 }

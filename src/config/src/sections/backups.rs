@@ -23,7 +23,8 @@ crate::settings! {
         /// Interval between snapshots of the state; 0s to disable them
         #[setting(Cluster, Restart)]
         pub interval: Duration = "12h",
-        /// Number of snapshots to keep
+        /// Number of the newest scheduled snapshots to keep, beside one for each of the last 6
+        /// hours and 7 days
         #[setting(Cluster, Restart, range(1, 4_294_967_295))]
         pub retention: u32 = "5",
         /// Destination of snapshots: a directory, or s3://BUCKET/PREFIX

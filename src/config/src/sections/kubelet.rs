@@ -127,7 +127,8 @@ crate::settings! {
         #[setting(Machine, Restart, form(forms::sysctl_pattern))]
         pub allowed_unsafe_sysctls: Vec<String>,
         /// Resources reserved for Kubernetes' own processes: cpu, memory, ephemeral-storage and pid
-        #[setting(Machine, Restart)]
+        #[setting(Machine, Restart,
+            computed("cpu, memory and pid by the machine's size, unless systemReserved has them"))]
         pub kube_reserved: Reserved,
         /// Resources reserved for the other processes of the system, in the same form
         #[setting(Machine, Restart)]
@@ -136,7 +137,7 @@ crate::settings! {
         #[setting(Machine, Restart, used_by(All))]
         pub eviction_hard: BTreeMap<Signal, ThresholdValue> =
             "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
-             imagefs.available<15%,imagefs.inodesFree<5%",
+             imagefs.available<15%,imagefs.inodesFree<5%,pid.available<5%",
         /// Soft eviction thresholds, below which pods are evicted after a grace period
         #[setting(Machine, Restart)]
         pub eviction_soft: BTreeMap<Signal, ThresholdValue>,
@@ -187,10 +188,11 @@ crate::settings! {
         /// Unit whose resources are aligned on NUMA nodes
         #[setting(Machine, Restart)]
         pub topology_manager_scope: TopologyScope = "container",
-        /// Time that pods have to terminate before the machine stops; 0 to let them restart with
-        /// the machine
-        #[setting(Machine, Restart)]
-        pub shutdown_grace_period: Duration = "0",
+        /// Time that pods have to terminate before the machine stops, after which they are replaced
+        /// elsewhere; 0 to kill them with the machine
+        #[setting(Machine, Restart,
+            computed("each pod's own grace period, up to 2m; pods restart with the machine"))]
+        pub shutdown_grace_period: Option<Duration>,
         /// Final part of the shutdown grace period that is reserved for critical pods
         #[setting(Machine, Restart)]
         pub shutdown_grace_period_critical_pods: Duration = "0",
@@ -208,15 +210,9 @@ impl Default for KubeletSettings {
 }
 
 impl KubeletSettings {
-    /// The resources that are not allocatable to pods: the sum of both reservations.
+    /// The sum of both reservations. The kubelet adds a default for the resources that it lacks.
     pub fn reserved(&self) -> Reserved {
-        let (kube, system) = (self.kube_reserved, self.system_reserved);
-        Reserved {
-            cpu_millis: kube.cpu_millis.saturating_add(system.cpu_millis),
-            memory_bytes: kube.memory_bytes.saturating_add(system.memory_bytes),
-            storage_bytes: kube.storage_bytes.saturating_add(system.storage_bytes),
-            pids: kube.pids.saturating_add(system.pids),
-        }
+        self.kube_reserved + self.system_reserved
     }
 
     /// The amount of a resource below which pods are evicted immediately. It is not allocatable.

@@ -98,6 +98,9 @@ crate::settings! {
         /// link only) or vxlan-cross-subnet (direct routes where nodes share a link)
         #[setting(Cluster, Restart)]
         pub mode: NetworkMode = "vxlan",
+        /// Whether VXLAN may connect nodes of different sites, neither encrypted nor authenticated
+        #[setting(Cluster, Restart)]
+        pub unencrypted_sites: bool = "false",
         /// MTU of pods
         #[setting(Machine, Restart, used_by(Workers), range(576, 65_535), shown_as("BYTES"),
             computed("the largest that fits the link between the nodes"))]

@@ -64,9 +64,14 @@ crate::settings! {
 }
 
 crate::settings! {
-    /// How machines enter the cluster.
+    /// The name of the cluster, and how machines enter it.
     #[section("cluster", Masters)]
-    pub struct JoinSettings {}
+    pub struct JoinSettings {
+        /// Name of the cluster in kubeconfigs
+        #[setting(Cluster, Restart, computed("kontiki- and a hash of the CA"),
+            form(forms::object_name), shown_as("NAME"))]
+        pub name: Option<String>,
+    }
     sections {
         pub init: InitSettings,
     }
@@ -76,10 +81,11 @@ crate::settings! {
     /// The first secrets of a new cluster.
     #[section("cluster.init", Masters)]
     pub struct InitSettings {
-        /// Token with which masters can join during the cluster's first day
+        /// Token with which masters can join during the cluster's first hour. It ends a minute
+        /// after there are three, or when there are five
         #[setting(Local, FirstStart, form(forms::token), shown_as("TOKEN"))]
         pub master_token: Option<SecretString>,
-        /// Token with which workers can join during the cluster's first day
+        /// Token with which workers can join during the cluster's first two hours
         #[setting(Local, FirstStart, form(forms::token), shown_as("TOKEN"))]
         pub worker_token: Option<SecretString>,
     }

@@ -44,7 +44,7 @@ fn a_flag_of_upstream_gets_ours_as_a_suggestion() {
         error.to_string().contains("'--network-pod-cidr'"),
         "{error}"
     );
-    for (flat, path) in earlier::flat_names() {
+    for (flat, path) in kontiki_migrations::settings::flat_names() {
         assert!(catalogue().find(path).is_some(), "{flat}");
     }
 }

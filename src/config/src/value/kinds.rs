@@ -165,6 +165,35 @@ pub struct Reserved {
     pub storage_bytes: i64,
     /// Processes and threads.
     pub pids: i64,
+    /// Whether the setting names each resource, in the order of [`ReservedResource`].
+    is_named: [bool; 4],
+}
+
+impl Reserved {
+    /// Whether the resource has an amount, which can be an explicit 0.
+    pub fn has(&self, resource: ReservedResource) -> bool {
+        let amounts = [
+            self.cpu_millis,
+            self.memory_bytes,
+            self.storage_bytes,
+            self.pids,
+        ];
+        self.is_named[resource as usize] || amounts[resource as usize] != 0
+    }
+}
+
+impl std::ops::Add for Reserved {
+    type Output = Reserved;
+
+    fn add(self, other: Reserved) -> Reserved {
+        Reserved {
+            cpu_millis: self.cpu_millis.saturating_add(other.cpu_millis),
+            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
+            storage_bytes: self.storage_bytes.saturating_add(other.storage_bytes),
+            pids: self.pids.saturating_add(other.pids),
+            is_named: std::array::from_fn(|i| self.is_named[i] || other.is_named[i]),
+        }
+    }
 }
 
 type Amounts = BTreeMap<ReservedResource, Quantity>;
@@ -180,6 +209,7 @@ impl SettingValue for Reserved {
             memory_bytes: whole(ReservedResource::Memory),
             storage_bytes: whole(ReservedResource::Storage),
             pids: whole(ReservedResource::Pids),
+            is_named: std::array::from_fn(|i| all.contains_key(&ReservedResource::ALL[i])),
         })
     }
 
@@ -199,7 +229,7 @@ impl SettingValue for Reserved {
             ),
             (ReservedResource::Pids, Quantity::from_units(self.pids)),
         ]);
-        all.retain(|_, amount| !amount.is_zero());
+        all.retain(|resource, _| self.has(*resource));
         all.write()
     }
 

@@ -13,7 +13,7 @@ use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 
 use crate::transport::BucketConnector;
-use crate::{Error, SnapshotEntry, SnapshotName, credentials};
+use crate::{Error, credentials};
 
 /// The size of a part of an upload. An upload has at most 10,000 parts: 160 GB.
 const PART_BYTES: usize = 16 * 1024 * 1024;
@@ -126,20 +126,16 @@ impl Bucket {
         }
     }
 
-    pub(crate) async fn list(&self) -> Result<Vec<SnapshotEntry>, Error> {
+    /// The names and sizes of the objects.
+    pub(crate) async fn list(&self) -> Result<Vec<(String, u64)>, Error> {
         let prefix = (!self.prefix.is_empty()).then(|| Path::from(self.prefix.as_str()));
         let found = self
             .store
             .list_with_delimiter(prefix.as_ref())
             .await
             .map_err(self.error("list the snapshots"))?;
-        let entries = found.objects.into_iter().filter_map(|object| {
-            let name: SnapshotName = object.location.filename()?.parse().ok()?;
-            Some(SnapshotEntry {
-                name,
-                bytes: object.size,
-            })
-        });
+        let objects = found.objects.into_iter();
+        let entries = objects.filter_map(|o| Some((o.location.filename()?.to_owned(), o.size)));
         Ok(entries.collect())
     }
 
@@ -165,8 +161,10 @@ impl Bucket {
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
-        let deleted = self.store.delete(&self.path(name)).await;
-        deleted.map_err(self.error("delete a snapshot"))
+        match self.store.delete(&self.path(name)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            deleted => deleted.map_err(self.error("delete a snapshot")),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! [`BackupDestination`]: the common interface for storing snapshots in a local directory or an S3
 //! bucket.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -82,10 +83,18 @@ impl BackupDestination {
     /// # Errors
     /// The destination cannot be read.
     pub async fn list(&self) -> Result<Vec<SnapshotEntry>, Error> {
-        let mut entries = match &self.kind {
+        let files = BTreeMap::from_iter(match &self.kind {
             DestinationKind::Directory(path) => directory::list(path).await?,
             DestinationKind::Bucket(bucket) => bucket.list().await?,
-        };
+        });
+        let mut entries = Vec::from_iter(files.iter().filter_map(|(file, bytes)| {
+            let name: SnapshotName = file.parse().ok()?;
+            Some(SnapshotEntry {
+                is_scheduled: files.contains_key(&name.mark()),
+                name,
+                bytes: *bytes,
+            })
+        }));
         entries.sort_by(|a, b| (a.name.time, &a.name).cmp(&(b.name.time, &b.name)));
         Ok(entries)
     }
@@ -95,14 +104,32 @@ impl BackupDestination {
     /// # Errors
     /// The destination cannot be written.
     pub async fn begin_upload(&self, name: &SnapshotName) -> Result<Upload, Error> {
+        self.begin_file(&name.to_string()).await
+    }
+
+    async fn begin_file(&self, file: &str) -> Result<Upload, Error> {
         Ok(Upload(match &self.kind {
             DestinationKind::Directory(path) => {
-                UploadTarget::File(FileUpload::in_directory(path, &name.to_string()).await?)
+                UploadTarget::File(FileUpload::in_directory(path, file).await?)
             }
-            DestinationKind::Bucket(bucket) => {
-                UploadTarget::Bucket(bucket.upload(&name.to_string()))
-            }
+            DestinationKind::Bucket(bucket) => UploadTarget::Bucket(bucket.upload(file)),
         }))
+    }
+
+    /// Says whether the snapshot of this name is a scheduled one, which the retention may delete.
+    /// The mark is a file of its own, so that release 0.2 still knows the snapshot's name.
+    ///
+    /// # Errors
+    /// The destination cannot be written.
+    pub async fn set_scheduled(
+        &self,
+        name: &SnapshotName,
+        is_scheduled: bool,
+    ) -> Result<(), Error> {
+        match is_scheduled {
+            true => self.begin_file(&name.mark()).await?.finish().await,
+            false => self.delete_file(&name.mark()).await,
+        }
     }
 
     /// Reads a snapshot in chunks.
@@ -120,20 +147,37 @@ impl BackupDestination {
         })
     }
 
-    /// Deletes a snapshot.
+    /// Deletes a snapshot, if it exists.
     ///
     /// # Errors
     /// The snapshot cannot be deleted.
     pub async fn delete(&self, name: &SnapshotName) -> Result<(), Error> {
+        self.delete_file(&name.to_string()).await?;
+        self.set_scheduled(name, false).await
+    }
+
+    async fn delete_file(&self, file: &str) -> Result<(), Error> {
         match &self.kind {
             DestinationKind::Directory(path) => {
-                let path = path.join(name.to_string());
-                tokio::fs::remove_file(&path)
-                    .await
-                    .map_err(file_error("remove", &path))
+                let path = path.join(file);
+                let removed = tokio::fs::remove_file(&path).await;
+                kontiki_base::files::ignore_not_found(removed).map_err(file_error("remove", &path))
             }
-            DestinationKind::Bucket(bucket) => bucket.delete(&name.to_string()).await,
+            DestinationKind::Bucket(bucket) => bucket.delete(file).await,
         }
+    }
+
+    /// Whether its snapshots outlive this machine: it is a bucket, or on a network file system.
+    pub fn is_remote(&self) -> bool {
+        /// NFS, CIFS, SMB2 and Ceph, as `statfs` names them.
+        const NETWORK_FILE_SYSTEMS: [u32; 4] = [0x6969, 0xFF53_4D42, 0xFE53_4D42, 0x00C3_6400];
+        let DestinationKind::Directory(path) = &self.kind else {
+            return true;
+        };
+        let found = path
+            .ancestors()
+            .find_map(|dir| rustix::fs::statfs(dir).ok());
+        found.is_some_and(|found| NETWORK_FILE_SYSTEMS.contains(&(found.f_type as u32)))
     }
 }
 

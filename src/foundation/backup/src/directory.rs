@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
 
-use crate::{Error, SnapshotEntry, SnapshotName};
+use crate::{Error, SnapshotName};
 
 /// The suffix of incomplete files. Their names also begin with a dot.
 const PARTIAL_SUFFIX: &str = ".partial";
@@ -142,8 +142,8 @@ async fn remove_stale_partial_files(directory: &Path) {
     }
 }
 
-/// The snapshots in a directory; none if it does not exist.
-pub(crate) async fn list(directory: &Path) -> Result<Vec<SnapshotEntry>, Error> {
+/// The names and sizes of the snapshots and their marks; none if the directory does not exist.
+pub(crate) async fn list(directory: &Path) -> Result<Vec<(String, u64)>, Error> {
     let mut entries = match tokio::fs::read_dir(directory).await {
         Ok(entries) => entries,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -155,23 +155,18 @@ pub(crate) async fn list(directory: &Path) -> Result<Vec<SnapshotEntry>, Error> 
         .await
         .map_err(file_error("list", directory))?
     {
-        let Some(name) = entry
-            .file_name()
-            .to_str()
-            .and_then(|n| n.parse::<SnapshotName>().ok())
-        else {
+        let name = entry.file_name().into_string().unwrap_or_default();
+        if !SnapshotName::is_own_file(&name) {
             continue;
-        };
-        let metadata = entry
-            .metadata()
-            .await
-            .map_err(file_error("read", &entry.path()))?;
-        if metadata.is_file() {
-            found.push(SnapshotEntry {
-                name,
-                bytes: metadata.len(),
-            });
         }
+        // Another process may have renamed or removed it.
+        let metadata = kontiki_base::files::if_exists(entry.metadata().await);
+        let metadata = metadata.map_err(file_error("read", &entry.path()))?;
+        found.extend(
+            metadata
+                .filter(std::fs::Metadata::is_file)
+                .map(|m| (name, m.len())),
+        );
     }
     Ok(found)
 }

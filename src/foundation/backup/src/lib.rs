@@ -8,7 +8,7 @@
 //!
 //! **Invariants.** A file or object with a [`SnapshotName`] is complete: files are written under
 //! another name, synced and renamed, and objects appear when their last part is confirmed. Only
-//! snapshots with such a name, of the right cluster, are ever deleted. Files are readable only by
+//! scheduled snapshots, of the right cluster, are ever deleted. Files are readable only by
 //! their owner: a snapshot contains the cluster's keys.
 //!
 //! **Out of scope.** This crate treats snapshots as opaque bytes, and never parses them.

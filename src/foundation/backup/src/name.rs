@@ -9,6 +9,8 @@ use jiff::tz::TimeZone;
 /// The first and last part of every name.
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".snapshot";
+/// The end of the name of the empty file that marks a snapshot as scheduled.
+const MARK_SUFFIX: &str = ".scheduled";
 /// The format of the time, in UTC.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
@@ -31,6 +33,21 @@ impl SnapshotName {
             time: Timestamp::from_second(time.as_second()).unwrap_or(time),
             revision,
         }
+    }
+
+    /// The name of the hidden file that marks this snapshot as scheduled.
+    pub(crate) fn mark(&self) -> String {
+        format!(".{self}{MARK_SUFFIX}")
+    }
+
+    /// Whether a file is a snapshot, its mark, or a part of one that was not finished.
+    pub fn is_own_file(file: &str) -> bool {
+        let end = file.find(SUFFIX).map(|at| at + SUFFIX.len());
+        let name = match file.strip_prefix('.') {
+            Some(_) => end.map_or("", |end| file[..end].trim_start_matches('.')),
+            None => file,
+        };
+        name.parse::<SnapshotName>().is_ok()
     }
 }
 
@@ -81,6 +98,8 @@ pub struct SnapshotEntry {
     pub name: SnapshotName,
     /// The size of the snapshot.
     pub bytes: u64,
+    /// Whether the schedule has taken it. No other snapshot is ever deleted.
+    pub is_scheduled: bool,
 }
 
 #[cfg(test)]

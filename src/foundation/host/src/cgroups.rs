@@ -11,11 +11,14 @@ use kontiki_base::files::ignore_not_found;
 use parking_lot::Mutex;
 
 mod freezer;
+mod own;
 mod pressure;
+mod swap_guard;
 mod usage;
 
 pub use freezer::Freezer;
 pub use pressure::{Pressure, ResourcePressure, StallTime};
+pub use swap_guard::SwapGuard;
 pub use usage::{CgroupUsage, IoUsage};
 
 /// The mount point of cgroup hierarchies.
@@ -52,6 +55,9 @@ pub struct CgroupLimits {
     pub cpu_period_us: u64,
     /// The memory limit.
     pub memory_max_bytes: Option<u64>,
+    /// Whether the group and its children may use swap space. With cgroup v1, `false` applies to
+    /// new children, and yields when the whole machine runs out of memory.
+    pub may_swap: Option<bool>,
     /// The limit of processes and threads.
     pub pids_max: Option<u64>,
     /// The limits of huge pages in bytes, by the bytes of a page.
@@ -238,6 +244,9 @@ fn files_v1(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> 
     if let Some(bytes) = limits.memory_max_bytes {
         out.push(("memory", "memory.limit_in_bytes", bytes.to_string()));
     }
+    if limits.may_swap == Some(false) {
+        out.push(("memory", "memory.swappiness", "0".to_owned()));
+    }
     if let Some(pids) = limits.pids_max {
         out.push(("pids", "pids.max", pids.to_string()));
     }
@@ -254,6 +263,10 @@ fn files_v2(limits: &CgroupLimits) -> Vec<(&'static str, String)> {
     }
     if let Some(bytes) = limits.memory_max_bytes {
         out.push(("memory.max", bytes.to_string()));
+    }
+    if let Some(may_swap) = limits.may_swap {
+        let limit = if may_swap { "max" } else { "0" };
+        out.push(("memory.swap.max", limit.to_owned()));
     }
     if let Some(pids) = limits.pids_max {
         out.push(("pids.max", pids.to_string()));

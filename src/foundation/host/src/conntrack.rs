@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use crate::command::{CommandError, HostProgram};
 
 mod challenge;
+pub mod sockets;
 
 const CONNTRACK: HostProgram = HostProgram {
     name: "conntrack",

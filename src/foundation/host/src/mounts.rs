@@ -10,10 +10,12 @@ use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 mod bind_options;
+mod in_container;
 pub(crate) mod remove_tree;
 mod table;
 
 pub use bind_options::BindOptions;
+pub use in_container::ContainerMount;
 pub use table::MountEntry;
 
 /// Whether the kernel has refused the tmpfs option `noswap`. It logs each refusal.
@@ -46,6 +48,15 @@ pub trait Mounts: Send + Sync + 'static {
         size_bytes: Option<u64>,
         group: Option<u32>,
     ) -> Result<(), MountError>;
+
+    /// Mounts a file system in memory that is never swapped out: a tmpfs, or a ramfs where that
+    /// lacks the option `noswap`. A ramfs has no size limit, no SELinux labels and no ID mappings.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    fn unswappable_files(&self, target: &Path) -> Result<(), MountError> {
+        self.tmpfs(target, None, None)
+    }
 
     /// Mounts a world-writable file system of huge pages of this size on an existing directory. The
     /// group is as for a tmpfs.
@@ -150,6 +161,16 @@ impl Mounts for KernelMounts {
         };
         let mounted = mount_without_swap(&IS_NOSWAP_REFUSED, mount);
         mounted.map_err(|e| mount_error("mount a tmpfs on", target, e.into()))
+    }
+
+    fn unswappable_files(&self, target: &Path) -> Result<(), MountError> {
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        let mount = |swap: &str| match swap {
+            "" => rustix::mount::mount("ramfs", target, "ramfs", flags, c"mode=1777"),
+            _ => rustix::mount::mount("tmpfs", target, "tmpfs", flags, c"mode=1777,noswap"),
+        };
+        let mounted = mount_without_swap(&IS_NOSWAP_REFUSED, mount);
+        mounted.map_err(|e| mount_error("mount a file system in memory on", target, e.into()))
     }
 
     fn hugetlbfs(

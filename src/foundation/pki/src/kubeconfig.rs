@@ -26,7 +26,25 @@ pub fn without_user(server: &str, ca_pem: &str) -> String {
     format!("{config:#}\n")
 }
 
-/// A kubeconfig for this server and identity, as JSON, which is valid YAML.
+/// The name of a cluster that was given none. It ends with a part of the hash of its CA.
+pub fn default_cluster_name(ca_pem: &str) -> String {
+    let pins = crate::ca::public_key_pins(ca_pem);
+    let hash = pins.first().and_then(|pin| pin.rsplit(':').next());
+    format!("kontiki-{:.8}", hash.unwrap_or_default())
+}
+
+/// The name of the cluster in the name of an entry that [`with_identity`] has written.
+pub fn cluster_name_of_entry(entry: &str) -> Option<&str> {
+    let (name, _server) = entry.split_once('/')?;
+    let is_name = |c: char| c.is_ascii_alphanumeric() || "-.".contains(c);
+    name.chars().all(is_name).then_some(name)
+}
+
+/// A kubeconfig for this server and identity, as JSON, which is valid YAML. Its context is
+/// `USER@CLUSTER`.
+///
+/// Of entries with one name in several files, kubectl takes the first. So those of the cluster and
+/// the user also have the server's address, in which a restored copy differs from its original.
 pub fn with_identity(
     cluster: &str,
     server: &str,
@@ -35,6 +53,8 @@ pub fn with_identity(
     identity: &Identity,
 ) -> String {
     let context = format!("{user}@{cluster}");
+    let cluster = &format!("{cluster}/{}", server.trim_start_matches("https://"));
+    let user = &format!("{user}@{cluster}");
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",

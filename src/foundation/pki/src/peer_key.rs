@@ -9,7 +9,6 @@ use crate::files::ReadableBy;
 use crate::{ClusterKeys, EncryptionKey, Error, WrappingKey, files};
 
 const PURPOSE: &str = "peer key";
-/// Earlier versions take such a file for damaged, and use the other copy.
 const ENCRYPTED_PREFIX: &str = "kontiki-encrypted-v1 ";
 
 /// The copies of a [`PeerKey`].

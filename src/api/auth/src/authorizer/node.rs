@@ -178,7 +178,7 @@ fn is_own_or_absent_local_volume(node: &str, name: &str, objects: &dyn ObjectRea
             .is_none_or(|volume| {
                 kontiki_model::metadata(&volume)
                     .annotations()
-                    .entry("kontiki.dev/local-volume-node")
+                    .entry(kontiki_api::local_volumes::NODE_ANNOTATION)
                     .opt()
                     == Some(node)
             })

@@ -120,11 +120,6 @@ impl KeyRing {
         self.0.iter().any(|k| k.key.id() == key.id())
     }
 
-    /// Whether one of the keys, valid or not, signs with this algorithm.
-    pub(super) fn has_key_with_algorithm(&self, algorithm: SignatureAlgorithm) -> bool {
-        self.0.iter().any(|k| k.key.algorithm() == algorithm)
-    }
-
     /// When the tokens of the key at this index become invalid.
     fn valid_until(&self, index: usize) -> Option<Timestamp> {
         let next = self.0.get(index + 1)?;

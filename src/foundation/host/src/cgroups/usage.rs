@@ -45,6 +45,9 @@ pub struct CgroupUsage {
     pub active_file_bytes: u64,
     /// Page cache that the kernel reclaims first.
     pub inactive_file_bytes: u64,
+    /// The kernel's caches of inodes and directory entries. cgroup v1 counts them with all other
+    /// memory of the kernel.
+    pub kernel_cache_bytes: u64,
     /// Swap space.
     pub swap_bytes: u64,
     /// Page faults.
@@ -88,6 +91,12 @@ impl CgroupUsage {
     /// The memory that cannot be reclaimed at once, as Kubernetes defines the working set.
     pub fn working_set_bytes(&self) -> u64 {
         self.memory_bytes.saturating_sub(self.inactive_file_bytes)
+    }
+
+    /// The memory without caches, which fill any limit and which the kernel reclaims at that limit.
+    pub fn unreclaimable_bytes(&self) -> u64 {
+        let caches = self.active_file_bytes + self.kernel_cache_bytes;
+        self.working_set_bytes().saturating_sub(caches)
     }
 }
 
@@ -164,6 +173,7 @@ fn usage_v2(dir: &Path) -> CgroupUsage {
         mapped_file_bytes: memory.get("file_mapped"),
         active_file_bytes: memory.get("active_file"),
         inactive_file_bytes: memory.get("inactive_file"),
+        kernel_cache_bytes: memory.get("slab_reclaimable"),
         swap_bytes: read_number(&dir.join("memory.swap.current")),
         page_faults: memory.get("pgfault"),
         major_page_faults: memory.get("pgmajfault"),
@@ -224,6 +234,7 @@ fn usage_v1(dir: &dyn Fn(&str) -> PathBuf) -> CgroupUsage {
         mapped_file_bytes: memory.get("total_mapped_file"),
         active_file_bytes: memory.get("total_active_file"),
         inactive_file_bytes: memory.get("total_inactive_file"),
+        kernel_cache_bytes: read_number(&memory_dir.join("memory.kmem.usage_in_bytes")),
         swap_bytes: memory.get("total_swap"),
         page_faults: memory.get("total_pgfault"),
         major_page_faults: memory.get("total_pgmajfault"),

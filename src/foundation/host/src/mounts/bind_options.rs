@@ -60,6 +60,18 @@ impl BindOptions {
         self.0.is_empty()
     }
 
+    /// Whether the options forbid writing.
+    pub fn is_read_only(self) -> bool {
+        self.0.contains(MountFlags::RDONLY)
+    }
+
+    /// Only the options `nosuid`, `nodev`, `noexec` and `nosymfollow`.
+    #[must_use]
+    pub fn restrictions(self) -> BindOptions {
+        let others = MountFlags::RDONLY | MountFlags::NODIRATIME | ATIME;
+        BindOptions(self.0.difference(others))
+    }
+
     /// The flags for the remount of a mount that has the flags `current`.
     pub(super) fn remount_flags(self, current: StatVfsMountFlags) -> MountFlags {
         let kept = RESTRICTIONS.iter().filter(|(f, _)| current.contains(*f));
