@@ -340,6 +340,9 @@ impl AdmissionChain {
                 },
             ),
             Box::new(plugins::taint_nodes_by_condition::TaintNodesByCondition),
+            Box::new(plugins::namespace_confinement::NamespaceConfinement(
+                configuration.pod_security.clone(),
+            )),
             Box::new(plugins::pod_security::PodSecurity {
                 configuration: configuration.pod_security,
                 metrics: metrics.pod_security.clone(),
@@ -474,6 +477,7 @@ mod tests {
                 "NodeRestriction",
                 "NodeAddressRestriction",
                 "TaintNodesByCondition",
+                "NamespaceConfinement",
                 "PodSecurity",
                 "Priority",
                 "DefaultTolerationSeconds",

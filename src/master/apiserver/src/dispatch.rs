@@ -183,7 +183,7 @@ pub(crate) fn resource_not_found() -> ApiError {
 }
 
 impl ApiRequestBody<'_> {
-    async fn read(self) -> Result<Bytes, ApiError> {
+    pub(crate) async fn read(self) -> Result<Bytes, ApiError> {
         let (incoming, flow_request) = match self {
             ApiRequestBody::Full(bytes) => return Ok(bytes),
             ApiRequestBody::Incoming(incoming, flow_request) => (incoming, flow_request),

@@ -43,6 +43,7 @@ use crate::server::listener;
 use crate::server::openapi::OpenApi;
 use crate::server::router::Router;
 use crate::server::sessions::Sessions;
+use crate::storage::deleted_nodes::DeletedNodes;
 use crate::storage::keys;
 use crate::tls;
 
@@ -309,6 +310,7 @@ impl ApiServer {
         let router = Arc::new(Router {
             authenticator,
             revocations: config.revocations.clone(),
+            deleted_nodes: Arc::new(DeletedNodes::follow(store.clone())?),
             recent_clients: config.recent_clients.clone(),
             dispatcher: dispatcher.clone(),
             build: config.build,

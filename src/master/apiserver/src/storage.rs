@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod cache_feed;
+pub(crate) mod deleted_nodes;
 pub mod direct;
 pub mod encryption;
 pub(crate) mod keys;

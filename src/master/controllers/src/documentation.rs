@@ -77,7 +77,10 @@ const WRITES: [(&str, &str); 53] = [
     ),
     ("left-node-controller", "nodes"),
     ("legacy-serviceaccount-token-cleaner-controller", "secrets"),
-    ("local-volume-controller", "persistentvolumes, nodes"),
+    (
+        "local-volume-controller",
+        "persistentvolumes, persistentvolumeclaims, nodes",
+    ),
     (
         "local-volume-snapshot-controller",
         "volumesnapshots and volumesnapshotcontents of local volumes, which it watches too, their definitions and default class, persistentvolumeclaims, nodes",

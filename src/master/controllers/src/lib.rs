@@ -127,6 +127,7 @@ pub mod storage {
     pub mod attach_detach;
     pub mod ephemeral_volume;
     pub mod local_volume;
+    pub(crate) mod local_volume_loss;
     pub(crate) mod local_volume_requests;
     pub mod local_volume_snapshot;
     pub mod persistentvolume_binder;

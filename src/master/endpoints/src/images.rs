@@ -223,6 +223,7 @@ impl PushedImages {
         let answer = match (call.method.as_str(), parts.as_slice()) {
             ("GET", []) => json!(self.list(membership).await?),
             ("POST", []) => self.add(parse(&call.body)?, &call.user).await?,
+            ("GET", ["names"]) => json!(Vec::from_iter(self.images()?.into_iter().map(|i| i.name))),
             ("GET", ["name"]) => json!(self.find(&parameter::<String>(call, "name")?).await?),
             ("DELETE", ["name"]) => {
                 self.remove(&parameter::<String>(call, "name")?, &call.user)

@@ -7,6 +7,7 @@
 
 mod images;
 mod secrets;
+mod server_tokens;
 mod service_accounts;
 
 use std::sync::Arc;
@@ -21,9 +22,7 @@ use kontiki_apiserver::server::custom_endpoints::{
 use kontiki_apiserver::storage::encryption::EncryptedStore;
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_json::{Value, json};
-use kontiki_membership::join_request::{
-    self, Feature, JoinRequest, JoinResponse, format_member_id,
-};
+use kontiki_membership::join_request::{self, JoinRequest, JoinResponse, format_member_id};
 use kontiki_membership::{ClusterSettings, cluster_version};
 use kontiki_monitoring::{member_problem, quorum_problem};
 use kontiki_pki::ClusterKeys;
@@ -32,6 +31,7 @@ use kontiki_snapshot::SnapshotError;
 use kontiki_snapshot::source::SnapshotSource;
 
 pub use images::PushedImages;
+pub use server_tokens::ServerTokens;
 
 /// The path from which a snapshot is downloaded.
 pub const SNAPSHOT_PATH: &str = "/kontiki/v1/snapshot";
@@ -99,6 +99,8 @@ pub struct KontikiHttpEndpoints {
     pub version: &'static str,
     /// The members of the cluster.
     pub membership: Arc<dyn Membership>,
+    /// The tokens with which masters join.
+    pub tokens: Arc<ServerTokens>,
     /// The keys that are sent to joining masters.
     pub keys: ClusterKeys,
     /// The settings that are sent to joining masters.
@@ -232,26 +234,6 @@ impl KontikiHttpEndpoints {
         Ok((listed.map_err(|e| api_error(&e))?, None))
     }
 
-    /// The features that a master must support to serve the cluster's current state.
-    async fn required_features(&self) -> Result<Vec<Feature>, ApiError> {
-        let mut features = Vec::new();
-        if let Some(encryption) = &self.encryption
-            && encryption.newest_key().is_some()
-        {
-            features.push(Feature::EncryptedSecrets);
-        }
-        if let Some(keys) = &self.service_account_keys {
-            let statuses = keys.key_statuses().await?;
-            if statuses.iter().any(|key| key.signs_from.is_some()) {
-                features.push(Feature::ServiceAccountKeys);
-            }
-            if keys.has_rsa_key() {
-                features.push(Feature::RsaServiceAccountKeys);
-            }
-        }
-        Ok(features)
-    }
-
     async fn join(&self, call: &EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let request: JoinRequest = serde_json::from_slice(&call.body).map_err(|e| {
             ApiError::bad_request(format!("the body is not a valid join request: {e}"))
@@ -270,7 +252,7 @@ impl KontikiHttpEndpoints {
         )?;
         cluster_version::check(self.membership.cluster_version().as_ref(), &request.version)
             .map_err(|e| ApiError::bad_request(e.to_string()))?;
-        join_request::check_features(&request, &self.required_features().await?)?;
+        self.tokens.admit(&call.user, &request, &members).await?;
         let invited = self.membership.invite(&request.peer_key_pin).await;
         invited.map_err(|e| api_error(&e))?;
         tracing::info!(
@@ -433,6 +415,7 @@ mod tests {
         let membership = Arc::new(FakeMembership::default());
         let endpoints = KontikiHttpEndpoints {
             membership: membership.clone(),
+            tokens: Arc::default(),
             keys: ClusterKeys::create().expect("keys"),
             settings: ClusterSettings::fake(),
             version: VERSION,

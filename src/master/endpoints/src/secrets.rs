@@ -60,6 +60,7 @@ pub(crate) async fn answer(
             }
             let content = encryption.recovery_file().await;
             let content = content.map_err(|e| response_error(call, e))?;
+            encryption.record_recovery_file_saved().await;
             tracing::info!(is_new, by = call.user, "sending the recovery file");
             Ok(EndpointResponse::json(&json!({"content": content})))
         }

@@ -47,7 +47,7 @@ impl NodeDirs {
 
     /// The recovery file, with the keys of snapshots.
     pub fn recovery_file(&self) -> PathBuf {
-        self.pki().join(kontiki_pki::encryption::RECOVERY_FILE)
+        kontiki_migrations::directories::recovery_file(&self.pki())
     }
 }
 

@@ -35,53 +35,17 @@ pub struct JoinRequest {
     /// The cluster settings that the machine's options set explicitly.
     #[serde(default)]
     pub settings: Settings,
-    /// The features that the machine supports, as [`Feature::name`].
+    /// Always [`FEATURES`].
+    #[serde(default)]
     pub features: Vec<String>,
 }
 
-/// A feature that every master must support once the cluster's state uses it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Feature {
-    /// Secrets that are encrypted in the store.
-    EncryptedSecrets,
-    /// Service account tokens that are signed with a key other than the cluster's first.
-    ServiceAccountKeys,
-    /// Tokens of service accounts that an RSA key has signed.
-    RsaServiceAccountKeys,
-}
-
-impl Feature {
-    /// The names of all features of this program.
-    pub fn all() -> Vec<String> {
-        let all = [
-            Feature::EncryptedSecrets,
-            Feature::ServiceAccountKeys,
-            Feature::RsaServiceAccountKeys,
-        ];
-        all.map(|f| f.name().to_owned()).into()
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Feature::EncryptedSecrets => "encryptedSecrets",
-            Feature::ServiceAccountKeys => "serviceAccountKeys",
-            Feature::RsaServiceAccountKeys => "rsaServiceAccountKeys",
-        }
-    }
-
-    /// The ability that a master without this feature lacks, for error messages.
-    fn capability_text(self) -> &'static str {
-        match self {
-            Feature::EncryptedSecrets => "read the encrypted Secrets of this cluster",
-            Feature::RsaServiceAccountKeys => {
-                "read the RSA key that signs the tokens of service accounts"
-            }
-            Feature::ServiceAccountKeys => {
-                "verify the tokens of service accounts, whose key has been replaced"
-            }
-        }
-    }
-}
+/// Masters of 0.2 refuse a request without these. Later ones go by the cluster version alone.
+pub const FEATURES: [&str; 3] = [
+    "encryptedSecrets",
+    "serviceAccountKeys",
+    "rsaServiceAccountKeys",
+];
 
 /// The response to an accepted join request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -101,23 +65,6 @@ pub struct JoinResponse {
 /// The id of a member as operators see it: 16 hexadecimal digits.
 pub fn format_member_id(id: u64) -> String {
     format!("{id:016x}")
-}
-
-/// Checks that the machine supports the features that the cluster uses.
-///
-/// # Errors
-/// The machine runs an earlier version, which could not serve the cluster's state.
-pub fn check_features(request: &JoinRequest, required: &[Feature]) -> Result<(), ApiError> {
-    let is_missing = |f: &&Feature| request.features.iter().all(|name| name != f.name());
-    let Some(missing) = required.iter().find(is_missing) else {
-        return Ok(());
-    };
-    Err(ApiError::bad_request(format!(
-        "{} cannot join: its version {} cannot {}; install the version of the masters on it",
-        request.name,
-        request.version,
-        missing.capability_text()
-    )))
 }
 
 /// Checks a request, and returns the peer addresses of the masters that the machine can contact.
@@ -278,21 +225,6 @@ mod tests {
         let mut same = request(2);
         same.node_id = Some(format_member_id(2));
         assert!(seeds(&same, &[member(1, true), member(2, true)]).is_ok());
-    }
-
-    #[test]
-    fn masters_that_cannot_read_the_state_are_refused() {
-        let required = [Feature::EncryptedSecrets, Feature::ServiceAccountKeys];
-        assert!(check_features(&request(2), &required).is_ok());
-        let mut earlier = request(2);
-        earlier.features.clear();
-        assert!(check_features(&earlier, &[]).is_ok());
-        let e = check_features(&earlier, &required).expect_err("it is too old");
-        assert!(
-            e.to_string()
-                .contains("cannot read the encrypted Secrets of this cluster"),
-            "{e}"
-        );
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod disk;
 mod error;
 pub mod join_request;
 mod record;
+pub mod server_token;
 mod settings;
 pub mod testing;
 

@@ -80,6 +80,7 @@ impl ClusterSettings {
                 cni: Some(network.cni).filter(|cni| *cni == Cni::None),
                 mode: network.built_in_mode(),
                 proxy: Some(config.proxy.mode).filter(|mode| *mode == ProxyMode::None),
+                only_site: None,
             },
             api_virtual_ip: config.api.virtual_ip,
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_raft::{Member, MemberRole, MemberStatus};
 
-use crate::join_request::{Feature, JoinRequest};
+use crate::join_request::JoinRequest;
 
 /// The version of all masters.
 pub const VERSION: &str = "v1.36.2+kontiki0.1.0";
@@ -32,6 +32,6 @@ pub fn request(n: u8) -> JoinRequest {
         peer_address: format!("192.0.2.{n}:2380"),
         node_id: None,
         settings: Default::default(),
-        features: Feature::all(),
+        features: Vec::new(),
     }
 }

@@ -20,7 +20,7 @@ use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons, some_of};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
-    PatchKind, Reconciler, Selection, WorkQueue, if_exists,
+    PatchKind, Reconciler, WorkQueue, if_exists,
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -117,8 +117,7 @@ impl Kinds {
     }
 }
 
-pub(crate) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
-    let informer = Informer::<Addon>::start(tasks, api, addons(), Selection::default());
+pub(crate) fn start(informer: Informer<Addon>, api: &Arc<dyn Api>, tasks: &Tasks) {
     let queue = WorkQueue::default();
     let (changed, orphaning) = (queue.clone(), Arc::<Mutex<HashSet<String>>>::default());
     let seen = orphaning.clone();
@@ -257,7 +256,8 @@ impl AddonController {
                             manifest.sha256
                         ));
                     }
-                    Arc::from(String::from_utf8_lossy(&content))
+                    let text = kontiki_schema::yaml::file_text(&content);
+                    Arc::from(text.map_err(|e| format!("{}: {e}", shown_url(&manifest.url)))?)
                 }
             };
             objects.extend(
@@ -348,7 +348,17 @@ impl AddonController {
                         inventory.retain(|known| !known.is_same(entry));
                     }
                 }
-                return Ok(Err(format!("{} {}: {error}", entry.kind, entry.name)));
+                let why = match &error {
+                    // The message can quote a value, and more users read a status than a Secret.
+                    CallError::Refused(e)
+                        if entry.kind == "Secret" && matches!(e.code(), 400 | 422 | 500) =>
+                    {
+                        "it is not valid; `kubectl apply --server-side --dry-run=server` says why"
+                            .to_owned()
+                    }
+                    error => error.to_string(),
+                };
+                return Ok(Err(format!("{} {}: {why}", entry.kind, entry.name)));
             }
         }
         if let Some(why) = unknown {

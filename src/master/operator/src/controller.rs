@@ -20,7 +20,7 @@ use kontiki_cluster::{
 };
 use kontiki_config::Settings;
 use kontiki_json::{Value, json};
-use kontiki_machine::release::program_version;
+use kontiki_machine::release::{UPGRADES_FROM, program_version};
 use kontiki_model::core_v1::Secret;
 use kontiki_raft::Store;
 use kontiki_reconcile::SharedInformerFactory;
@@ -31,6 +31,7 @@ use kontiki_reconcile::{
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::backups::BackupFacts;
 use crate::ca_rotation::{self, CaFacts};
 use crate::health_monitor::HealthMonitor;
 use crate::machines::{self, KnownMachine};
@@ -42,6 +43,7 @@ use crate::planner::plan::{Inventory, Next, TaskResults};
 use crate::probe_pod::PodProber;
 use crate::record::{ClusterState, Record, internal};
 use crate::staleness;
+use crate::volumes::VolumeInformers;
 
 /// The time between two passes while nothing changes, and while a machine does.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -65,6 +67,8 @@ pub(crate) struct ClusterController {
     configs: Informer<ClusterConfig>,
     machines: Informer<Machine>,
     nodes: Informer<Node>,
+    volumes: VolumeInformers,
+    pub(crate) addons: Informer<kontiki_cluster::Addon>,
     changed: Arc<Notify>,
     /// The cluster version and the profile for which the definitions and the CAs were published.
     published: Option<(String, String)>,
@@ -138,11 +142,15 @@ impl ClusterController {
             nodes: informers.get(known::nodes(), all(), tasks.token()),
         };
         let targets = PingTargets::new(informers, tasks);
+        let on_loss = changed.clone();
+        let volumes = VolumeInformers::start(informers, tasks, move || on_loss.notify_one()).await;
         let controller = ClusterController {
+            volumes,
             events: EventRecorder::start(tasks, client.clone(), COMPONENT, node, clock),
             configs: Informer::start(tasks, api, cluster_configs(), all()),
             machines: Informer::start(tasks, api, kontiki_cluster::machines(), all()),
             nodes: prober.nodes.clone(),
+            addons: Informer::start(tasks, api, kontiki_cluster::addons(), all()),
             metrics: Arc::new(ClusterMetrics::new(&operator.parts.metrics)),
             health: HealthMonitor::new(prober, targets, changed.clone(), tasks.clone()),
             planner: Planner::default(),
@@ -228,10 +236,15 @@ impl ClusterController {
             machines: &known,
             health: &self.health.nodes,
             ca: &ca,
+            addons: self.addons.has_synced().then(|| self.addons.list()),
             logins: self.logins(&record, &config).await?,
             missing_virtual_ip: missing_virtual_ip(&record),
             store_problem: store_problem(&*self.operator.parts.records.store),
             lost_images: self.lost_images(&record, &known)?,
+            volumes: self
+                .volumes
+                .facts(|name| self.nodes.get("", name).is_some()),
+            backups: BackupFacts::read(&self.operator),
             time: Timestamp::now(),
             now: self.health.now(),
             results: TaskResults::default(),
@@ -324,8 +337,10 @@ impl ClusterController {
         ));
         if self.published != state {
             // The definitions are those of the cluster version, so no object has a field that a
-            // rollback would lose.
-            if record.finalized == program_version() {
+            // rollback would lose. There is no rollback to a release before `UPGRADES_FROM`.
+            if record.finalized == program_version()
+                || is_older(&record.finalized, &UPGRADES_FROM.to_string())
+            {
                 definitions::bundle().apply(self.client.api()).await?;
             }
             let is_needed = |version: &str| !is_older(version, &record.finalized);

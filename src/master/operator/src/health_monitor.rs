@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_base::Tasks;
-use kontiki_cluster::checks::{CHECK_TIME_MAX, HealthReport};
+use kontiki_cluster::checks::HealthReport;
 use kontiki_cluster::gate::Verdict;
 use kontiki_cluster::health::{
     CHECK_INTERVAL, ClusterHealth, HealthState, NodeAnswer, NodeHealth, ProbeResult, peers_of,
@@ -298,9 +298,7 @@ fn network_mode(machine: &KnownMachine) -> Option<&str> {
 }
 
 async fn ask(client: &Client, node: &str, path: &str) -> NodeAnswer {
-    let api = client.api();
-    let started = Instant::now();
-    let why = match api.get_from_kubelet(node, path).await {
+    let why = match client.api().get_from_kubelet(node, path).await {
         Ok(body) => {
             return match serde_json::from_slice(&body) {
                 Ok(report) => NodeAnswer::Report(report),
@@ -310,10 +308,6 @@ async fn ask(client: &Client, node: &str, path: &str) -> NodeAnswer {
         Err(CallError::Unavailable { reason, .. }) => reason,
         Err(error) => error.to_string(),
     };
-    // The kubelet of an earlier release refuses the path at once.
-    if started.elapsed() < CHECK_TIME_MAX && api.get_from_kubelet(node, "/healthz").await.is_ok() {
-        return NodeAnswer::Unsupported;
-    }
     NodeAnswer::Silent(format!(
         "the leader does not reach its kubelet, so `exec` and `logs` fail ({why})"
     ))

@@ -10,7 +10,9 @@
 //! is stored, so any leader can take the next one. The spec of the ClusterConfig is never reverted;
 //! its status says what the cluster runs.
 
+mod addon_status;
 mod addons;
+mod backups;
 mod ca_rotation;
 mod controller;
 mod download;
@@ -29,6 +31,7 @@ mod simulation;
 mod staleness;
 mod status;
 mod upgrade;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -62,7 +65,7 @@ pub fn start(
                     operator, settings, &api, &informers, &group,
                 )
                 .await;
-                addons::start(&api, &group);
+                addons::start(controller.addons.clone(), &api, &group);
                 controller.run().await;
             };
             group.token().run_until_cancelled(Box::pin(run)).await;

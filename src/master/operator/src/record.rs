@@ -115,6 +115,13 @@ pub(crate) struct Failure {
     pub(crate) message: String,
 }
 
+/// A change of the release that was undone. It is not tried again for a change of other fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FailedUpgrade {
+    pub(crate) request: UpgradeRequest,
+    pub(crate) message: String,
+}
+
 /// What is asked of the CAs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -178,6 +185,7 @@ pub(crate) struct Record {
     /// that the damage of one attempt does not excuse the next.
     pub(crate) baseline: Option<Baseline>,
     pub(crate) failure: Option<Failure>,
+    pub(crate) failed_upgrade: Option<FailedUpgrade>,
     pub(crate) rotation: Option<RotationRequest>,
     pub(crate) stolen_keys: Option<StolenKeys>,
     /// Grows when a rollout begins, and when it is undone.
@@ -201,6 +209,7 @@ impl Record {
             rollout: None,
             baseline: None,
             failure: None,
+            failed_upgrade: None,
             rotation: None,
             stolen_keys: None,
             attempt: 0,

@@ -103,6 +103,38 @@ fn seeds_have_no_violation() {
 }
 
 #[test]
+fn a_failed_upgrade_is_repeated_only_when_it_is_asked_for() -> Checked {
+    let mut world = World::new(1, false);
+    world.advance(60)?;
+    // The last digit of a release selects its effect: this one crashes.
+    assert!(world.ask_for(Some("900.0.1".into())));
+    world.advance(1200)?;
+    let state = |world: &World| world.condition(kontiki_cluster::UP_TO_DATE);
+    assert_eq!(state(&world).reason, "RolledBack");
+    let version = world.store.record.current.version.clone();
+
+    world.edit(|c| {
+        c.spec
+            .settings
+            .set_value(&world::SHARED_SETTING, Some(110.into()));
+    });
+    for _ in 0..120 {
+        world.advance(5)?;
+        assert_eq!(world.store.record.target().version, version);
+    }
+    let spec = &world.store.config.spec;
+    assert_eq!(world.store.record.current.settings, spec.settings);
+    assert_eq!(state(&world).reason, "RolledBack");
+    assert!(state(&world).message.contains("tries 900.0.1 again"));
+
+    let attempt = world.store.record.attempt;
+    assert!(world.ask_for(None));
+    world.advance(60)?;
+    assert!(world.store.record.attempt > attempt);
+    Ok(())
+}
+
+#[test]
 fn a_seed_replays_with_other_keys() {
     let history = || {
         Vec::from_iter((1..=5).map(|seed| {

@@ -19,7 +19,7 @@ const NOT_MEASURED: &str = "NotMeasured";
 const NOT_REFRESHED: &str = "NotRefreshed";
 
 /// Conditions are true for exactly one reason.
-fn condition(
+pub(crate) fn condition(
     kind: &str,
     good_reason: &str,
     (reason, message): (&str, String),
@@ -118,10 +118,7 @@ pub(crate) fn health_of(
             )
         }
         _ if machine.problem().is_some() => unknown("NotReady", "is not ready"),
-        Some(HealthState::NotMeasured) => unknown(
-            NOT_MEASURED,
-            "reports no checks; an earlier release has none",
-        ),
+        Some(HealthState::NotMeasured) => unknown(NOT_MEASURED, "reports no checks"),
         Some(HealthState::Stale) => unknown(
             NOT_REFRESHED,
             "has not been checked lately; the log of the leader may say why",
@@ -192,8 +189,8 @@ pub(crate) fn not_refreshed(now: Timestamp) -> [Condition; 2] {
     [HEALTHY, "Redundant"].map(|kind| Condition::new(kind, "Unknown", NOT_REFRESHED, why, now))
 }
 
-/// The conditions of the ClusterConfig, apart from `Healthy` and [`UP_TO_DATE`].
-pub(crate) fn of_cluster(machines: &[KnownMachine], now: Timestamp) -> [Condition; 3] {
+/// The conditions of the ClusterConfig that follow from its machines alone.
+pub(crate) fn of_cluster(machines: &[KnownMachine], now: Timestamp) -> [Condition; 2] {
     let present = machines.iter().filter(|m| m.takes_part());
     let voters = machines.iter().filter(|m| {
         m.member
@@ -226,36 +223,8 @@ pub(crate) fn of_cluster(machines: &[KnownMachine], now: Timestamp) -> [Conditio
     });
     [
         condition("Redundant", "Redundant", redundant, now),
-        condition("BackedUp", "BackedUp", backed_up(machines, now), now),
         options_agree(ignored.collect(), now),
     ]
-}
-
-fn backed_up(machines: &[KnownMachine], now: Timestamp) -> (&'static str, String) {
-    let masters = machines.iter().filter(|m| m.member.is_some());
-    let reports: Vec<_> = masters
-        .filter_map(|m| Some((&m.name, m.observed()?.backup.as_ref()?)))
-        .collect();
-    for (name, backup) in &reports {
-        if let Some(problem) = &backup.problem {
-            return ("Failing", format!("{name}: {problem}"));
-        }
-    }
-    let newest = reports.iter().max_by_key(|(_, backup)| backup.time);
-    match newest.map(|(name, b)| (name, b.interval_seconds, b.snapshot.as_ref().zip(b.time))) {
-        Some((_, 0, _)) => ("Disabled", "spec.backups.interval is 0".into()),
-        Some((name, interval, Some((snapshot, time)))) => {
-            let is_recent = now.duration_since(time).as_secs().unsigned_abs() <= 2 * interval;
-            (
-                if is_recent { "BackedUp" } else { "Outdated" },
-                format!("the newest snapshot is {snapshot}, by {name}"),
-            )
-        }
-        _ => (
-            "NoSnapshotYet",
-            "the first snapshot is taken five minutes after the start of a master".into(),
-        ),
-    }
 }
 
 #[cfg(test)]

@@ -164,7 +164,9 @@ impl Operator {
             return Ok(None);
         }
         let (_, snapshots) = self.started().map_err(|e| e.to_string())?;
-        let snapshot = snapshots.take_now().await;
+        let snapshot = snapshots
+            .take_now(kontiki_snapshot::schedule::Lifetime::Kept)
+            .await;
         let snapshot = snapshot.map_err(|e| {
             format!(
                 "the snapshot before the upgrade has failed: {}",

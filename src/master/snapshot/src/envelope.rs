@@ -23,8 +23,6 @@ use sha2::{Digest, Sha256};
 use crate::error::{Result, SnapshotError};
 
 const MAGIC: &[u8; 8] = b"KONTIKIE";
-/// The start of the content. A file that has it is not authenticated, and is refused.
-const CONTENT_MAGIC: &[u8; 8] = b"KONTIKIS";
 const FORMAT_VERSION: u8 = 1;
 const CHUNK_BYTES: usize = 256 * 1024;
 const PREAMBLE_BYTES_MAX: usize = 4096;
@@ -138,15 +136,18 @@ fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
+/// The bytes by which a file is recognised.
+pub(crate) fn read_magic(input: &mut impl Read) -> Result<Vec<u8>> {
+    let mut magic = Vec::new();
+    let read = input.take(MAGIC.len() as u64).read_to_end(&mut magic);
+    read.map_err(SnapshotError::Interrupted)?;
+    Ok(magic)
+}
+
 /// Reads the first bytes of a snapshot.
 pub(crate) fn open<R: Read>(mut input: R) -> Result<EnvelopeReader<R>> {
-    let mut magic = Vec::new();
-    input
-        .by_ref()
-        .take(MAGIC.len() as u64)
-        .read_to_end(&mut magic)
-        .map_err(SnapshotError::Interrupted)?;
-    if magic == CONTENT_MAGIC {
+    let magic = read_magic(&mut input)?;
+    if kontiki_migrations::snapshot::lacks_envelope(&magic) {
         return Err(SnapshotError::NotEncrypted);
     }
     if magic != MAGIC {

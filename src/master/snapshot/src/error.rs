@@ -22,7 +22,9 @@ pub enum SnapshotError {
     Pki(#[from] kontiki_pki::Error),
     #[error(transparent)]
     Envelope(io::Error),
-    #[error("it is not encrypted, so it may be forged: only encrypted snapshots are read")]
+    #[error(
+        "it is not encrypted, so it may be forged. If only administrators could write to it, name this file and add --trust-unencrypted"
+    )]
     NotEncrypted,
     #[error("the snapshot's keys are not usable")]
     UnusableKeys(#[source] Box<dyn Error + Send + Sync>),
@@ -68,6 +70,14 @@ pub enum SnapshotError {
     NotAFile(PathBuf),
     #[error("{0} has no whole snapshot that the recovery file opens")]
     NoneWhole(String),
+    #[error(
+        "{destination} has snapshots of several clusters. Each restore makes a new one, also a rehearsal. Name the snapshot that you mean; the newest of each are:{}",
+        String::from_iter(newest.iter().map(|name| format!("\n  {destination}/{name}")))
+    )]
+    SeveralClusters {
+        destination: String,
+        newest: Vec<SnapshotName>,
+    },
     #[error(
         "it would take the disk space that the store needs: free space, delete old snapshots, or choose a destination on another disk"
     )]

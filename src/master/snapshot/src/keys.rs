@@ -11,6 +11,7 @@ use crate::error::{Result, SnapshotError};
 pub struct RecoveryKeys {
     keys: Vec<EncryptionKey>,
     file: PathBuf,
+    pub(crate) trusts_unencrypted: bool,
 }
 
 impl RecoveryKeys {
@@ -22,6 +23,7 @@ impl RecoveryKeys {
         Ok(RecoveryKeys {
             keys: encryption::read_file(file)?,
             file: file.to_owned(),
+            trusts_unencrypted: false,
         })
     }
 
@@ -48,6 +50,13 @@ impl RecoveryKeys {
         self
     }
 
+    /// Sets whether an administrator vouches for a snapshot that no key authenticates.
+    #[must_use]
+    pub fn trusting_unencrypted(mut self, is_trusted: bool) -> RecoveryKeys {
+        self.trusts_unencrypted = is_trusted;
+        self
+    }
+
     /// The content of a recovery file with these keys.
     pub fn file_text(&self) -> String {
         encryption::file_text(&self.keys)
@@ -67,6 +76,7 @@ impl From<EncryptionKey> for RecoveryKeys {
         RecoveryKeys {
             keys: vec![key],
             file: encryption::RECOVERY_FILE.into(),
+            trusts_unencrypted: false,
         }
     }
 }

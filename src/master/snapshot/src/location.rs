@@ -1,6 +1,7 @@
 //! [`SnapshotLocation`]: finds a snapshot by its path or URL, or the newest whole one of a
 //! directory or bucket.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -8,7 +9,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use kontiki_backup::{BackupDestination, BucketOptions};
+use kontiki_backup::{BackupDestination, BucketOptions, SnapshotEntry};
 use kontiki_base::error_chain;
 
 use crate::error::{Result, SnapshotError};
@@ -85,36 +86,41 @@ impl SnapshotLocation {
     /// The newest snapshot that is whole and wanted. Newer ones that cannot be read are logged.
     ///
     /// # Errors
-    /// The destination cannot be read.
+    /// The destination cannot be read, or has such snapshots of several clusters.
     pub async fn newest_whole(
         destination: BackupDestination,
         keys: &RecoveryKeys,
         is_wanted: impl Fn(&VerifiedSnapshot) -> bool,
     ) -> Result<Option<(SnapshotLocation, VerifiedSnapshot)>> {
+        // `--trust-unencrypted` counts only for a file that is named.
+        let keys = keys.clone().trusting_unencrypted(false);
         let mut entries = destination.list().await?;
-        // A restore gives a cluster a new id, and revisions compare only within one id.
-        let last_written: BTreeMap<String, _> = entries
-            .iter()
-            .map(|entry| (entry.name.cluster.clone(), entry.name.time))
-            .collect();
-        if last_written.len() > 1 {
-            tracing::warn!(
-                ?last_written,
-                "{destination} has snapshots of several clusters; the one that has written last is preferred"
-            );
-        }
-        // A time can come from a clock that was wrong.
-        entries.sort_by_key(|e| (last_written[&e.name.cluster], e.name.revision, e.name.time));
-        for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
-            match transfer::verify(destination.read(&name).await?, keys.clone()).await {
+        // Revisions compare only within one id. A time can come from a clock that was wrong.
+        entries.sort_by_key(|e| Reverse((e.name.revision, e.name.time)));
+        let mut newest = BTreeMap::new();
+        for SnapshotEntry { name, .. } in entries {
+            if newest.contains_key(&name.cluster) {
+                continue;
+            }
+            match transfer::verify(destination.read(&name.to_string()).await?, keys.clone()).await {
                 Ok(snapshot) if is_wanted(&snapshot) => {
-                    return Ok(Some((SnapshotLocation { destination, name }, snapshot)));
+                    newest.insert(name.cluster.clone(), (name, snapshot));
                 }
                 Ok(_) => {}
                 Err(error) => tracing::warn!("{name} is skipped: {}", error_chain(&error)),
             }
         }
-        Ok(None)
+        // Nothing in a snapshot tells a cluster's successor from a rehearsal of its restore.
+        if newest.len() > 1 {
+            return Err(SnapshotError::SeveralClusters {
+                destination: destination.to_string(),
+                newest: newest.into_values().map(|(name, _)| name).collect(),
+            });
+        }
+        Ok(newest.into_values().next().map(|(name, snapshot)| {
+            let name = name.to_string();
+            (SnapshotLocation { destination, name }, snapshot)
+        }))
     }
 
     /// The data of the snapshot.

@@ -1,7 +1,8 @@
 //! Takes snapshots periodically, writes them to the snapshot destination, and deletes old ones.
 //!
 //! With a local destination every master takes its own snapshots, so that they survive the loss of
-//! a machine. With a bucket only the leader takes them.
+//! a machine. With a bucket only the leader takes them, and writes to its own disk while the bucket
+//! fails.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use kontiki_backup::{BackupDestination, BucketOptions, SnapshotName, retention, schedule};
+use kontiki_backup::{
+    BackupDestination, BucketOptions, SnapshotEntry, SnapshotName, retention, schedule,
+};
 use kontiki_base::{Metrics, Tasks, error_chain};
 use kontiki_config::BackupSettings;
 use kontiki_raft::Leadership;
@@ -43,10 +46,12 @@ const STORE_FREE_BYTES: u64 = 256 << 20;
 pub struct SnapshotConfig {
     /// `None` disables scheduled snapshots.
     pub interval: Option<Duration>,
-    /// How many snapshots of this cluster are kept.
+    /// How many of the newest scheduled snapshots are kept.
     pub retention: usize,
     /// A directory, or `s3://BUCKET/PREFIX`.
     pub destination: String,
+    /// The default destination, which also has the snapshots that another one could not take.
+    pub local_dir: PathBuf,
     /// Endpoint and region of the bucket.
     pub bucket: BucketOptions,
     /// The directory in which each snapshot is restored on trial. It exists only meanwhile.
@@ -60,6 +65,7 @@ impl SnapshotConfig {
             interval: Some(settings.interval).filter(|interval| !interval.is_zero()),
             retention: settings.retention as usize,
             destination: settings.destination.clone(),
+            local_dir: data_dir.join("snapshots"),
             bucket: BucketOptions {
                 endpoint: settings.s3_endpoint.clone(),
                 region: settings.s3_region.clone(),
@@ -75,6 +81,14 @@ impl SnapshotConfig {
     /// The directory or bucket cannot be opened.
     pub fn open_destination(&self) -> Result<BackupDestination> {
         Ok(BackupDestination::open(&self.destination, &self.bucket)?)
+    }
+
+    /// The directory for the snapshots that the destination could not take; `None` if it is the
+    /// destination.
+    pub fn fallback(&self) -> Option<BackupDestination> {
+        let dir = std::path::absolute(&self.local_dir).ok();
+        let dir = dir.filter(|dir| dir != Path::new(&self.destination))?;
+        BackupDestination::open(&dir.to_string_lossy(), &BucketOptions::default()).ok()
     }
 
     /// Checks that scheduled snapshots, if there are any, have a destination.
@@ -146,6 +160,17 @@ pub struct SnapshotStatus {
     pub newest: Option<SnapshotName>,
     /// Why the last attempt failed, or why its snapshot is not proven.
     pub problem: Option<String>,
+    /// Whether the destination outlives this machine, as of the last look.
+    pub is_remote: bool,
+}
+
+/// Whether the retention applies to a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lifetime {
+    /// It is one of the scheduled snapshots.
+    Scheduled,
+    /// It stays until the administrator deletes it.
+    Kept,
 }
 
 /// Takes the snapshots of a master.
@@ -198,8 +223,9 @@ impl SnapshotSchedule {
     ///
     /// # Errors
     /// It cannot be written, or is not whole.
-    pub async fn take_now(&self) -> Result<SnapshotName> {
-        self.take_snapshot(&self.config.open_destination()?).await
+    pub async fn take_now(&self, lifetime: Lifetime) -> Result<SnapshotName> {
+        let destination = self.config.open_destination()?;
+        self.take_into_destination(&destination, lifetime).await
     }
 
     async fn run(self: Arc<Self>, interval: Duration, mut leadership: watch::Receiver<Leadership>) {
@@ -208,18 +234,13 @@ impl SnapshotSchedule {
         let destination = loop {
             match self.config.open_destination() {
                 Ok(destination) => break destination,
-                Err(error) => self.report_failure(&error),
+                Err(error) => self.fall_back(&error, interval).await,
             }
             tokio::time::sleep(RETRY_INTERVAL.min(interval)).await;
         };
         let time_until_due = async || {
-            let (names, now) = (self.names(&destination).await?, jiff::Timestamp::now());
-            Result::Ok(schedule::time_until_due(
-                &names,
-                self.source.cluster_id(),
-                interval,
-                now,
-            ))
+            let entries = self.observe(&destination).await?;
+            Result::Ok(self.time_until_due(&entries, interval))
         };
         loop {
             // The store is closed if the leadership is no longer reported.
@@ -229,7 +250,7 @@ impl SnapshotSchedule {
             let due = match time_until_due().await {
                 Ok(due) => Instant::now() + due,
                 Err(error) => {
-                    self.report_failure(&error);
+                    self.fall_back(&error, interval).await;
                     not_before = Instant::now() + RETRY_INTERVAL.min(interval);
                     not_before
                 }
@@ -240,100 +261,182 @@ impl SnapshotSchedule {
             if !is_responsible || !matches!(time_until_due().await, Ok(Duration::ZERO)) {
                 continue;
             }
-            if let Err(error) = self.take_snapshot(&destination).await {
-                self.report_failure(&error);
+            let taken = self.take_into_destination(&destination, Lifetime::Scheduled);
+            if let Err(error) = taken.await {
+                self.fall_back(&error, interval).await;
                 not_before = Instant::now() + RETRY_INTERVAL.min(interval);
             }
         }
     }
 
-    async fn names(&self, destination: &BackupDestination) -> Result<Vec<String>> {
+    fn time_until_due(&self, entries: &[SnapshotEntry], interval: Duration) -> Duration {
+        let names = Vec::from_iter(entries.iter().map(|entry| entry.name.to_string()));
+        let (cluster, now) = (self.source.cluster_id(), jiff::Timestamp::now());
+        schedule::time_until_due(&names, cluster, interval, now)
+    }
+
+    /// Lists the destination, and records what it has in the status.
+    async fn observe(&self, destination: &BackupDestination) -> Result<Vec<SnapshotEntry>> {
         let entries = destination.list().await?;
         let own = entries
             .iter()
             .filter(|e| e.name.cluster == self.source.cluster_id());
-        self.status.lock().newest = own.map(|e| e.name.clone()).max_by_key(|name| name.revision);
-        Ok(entries.iter().map(|e| e.name.to_string()).collect())
+        let is_remote = destination.is_remote();
+        let mut status = self.status.lock();
+        status.newest = own.map(|e| e.name.clone()).max_by_key(|name| name.revision);
+        status.is_remote = is_remote;
+        Ok(entries)
     }
 
-    /// Takes, verifies and restores a snapshot, and only then removes old ones.
-    async fn take_snapshot(&self, destination: &BackupDestination) -> Result<SnapshotName> {
-        let _turn = self.turn.lock().await;
-        let dir = Path::new(&self.config.destination);
-        if destination.is_local()
-            && takes_room_of_store(dir, &self.config.trial_dir, self.source.state_bytes())
-        {
-            return Err(SnapshotError::NoRoom);
+    /// Reports a failure of the destination, and takes a snapshot on this master's disk if one is
+    /// due there.
+    async fn fall_back(&self, error: &SnapshotError, interval: Duration) {
+        self.report_failure(error);
+        // After a failure of the retention, the snapshot is in the destination.
+        let is_missing = !matches!(error, SnapshotError::Retention(_));
+        let Some(local) = self.config.fallback().filter(|_| is_missing) else {
+            return;
+        };
+        let take = async {
+            if self
+                .time_until_due(&local.list().await?, interval)
+                .is_zero()
+            {
+                self.take_snapshot(&local, Lifetime::Scheduled).await?;
+            }
+            Ok::<_, SnapshotError>(())
+        };
+        let outcome = match take.await {
+            Ok(()) => format!("; snapshots go to {local} meanwhile"),
+            Err(error) => format!("; nor can one be taken in {local}: {}", error_chain(&error)),
+        };
+        if let Some(problem) = &mut self.status.lock().problem {
+            problem.push_str(&outcome);
         }
+    }
+
+    async fn take_into_destination(
+        &self,
+        destination: &BackupDestination,
+        lifetime: Lifetime,
+    ) -> Result<SnapshotName> {
+        let (summary, problem) = self.take_snapshot(destination, lifetime).await?;
+        self.status.lock().problem = problem;
+        self.metrics.last_bytes.set(summary.file_bytes);
+        let created = summary.header.created_ms / 1000;
+        self.metrics.last_success.set(created);
+        self.observe(destination).await?;
+        Ok(snapshot_name(&summary.header))
+    }
+
+    /// Gives up the history, oldest first, while a snapshot would take the room of the store.
+    async fn make_room(&self, destination: &BackupDestination) -> Result<()> {
+        let dir = PathBuf::from(destination.to_string());
+        let is_full =
+            || takes_room_of_store(&dir, &self.config.trial_dir, self.source.state_bytes());
+        if !destination.is_local() || !is_full() {
+            return Ok(());
+        }
+        let (entries, cluster) = (destination.list().await?, self.source.cluster_id());
+        for old in retention::beyond_newest(&entries, cluster, self.config.retention) {
+            destination.delete(&old).await?;
+            tracing::warn!(name = %old, "an old snapshot was removed, as its disk is full");
+            if !is_full() {
+                return Ok(());
+            }
+        }
+        Err(SnapshotError::NoRoom)
+    }
+
+    /// Takes, verifies and restores a snapshot, and only then removes old ones. Returns it, and why
+    /// it is not proven.
+    async fn take_snapshot(
+        &self,
+        destination: &BackupDestination,
+        lifetime: Lifetime,
+    ) -> Result<(BackupSummary, Option<String>)> {
+        let _turn = self.turn.lock().await;
+        self.make_room(destination).await?;
         let stream = self.source.start_snapshot()?;
         let header = stream
             .header
             .await
             .or(Err(SnapshotError::StoreUnreadable))?;
         let name = snapshot_name(&header);
-        let upload = destination.begin_upload(&name).await?;
-        transfer::copy(stream.chunks, upload, drop).await?;
+        // A manual snapshot of the same second and revision has the same name.
+        let exists = destination.list().await?.iter().any(|e| e.name == name);
+        if lifetime == Lifetime::Kept || !exists {
+            let is_scheduled = lifetime == Lifetime::Scheduled;
+            destination.set_scheduled(&name, is_scheduled).await?;
+        }
         let keys = RecoveryKeys::from(stream.key);
-        let verify = async {
-            let written = destination.read(&name.to_string()).await?;
-            transfer::verify(written, keys.clone()).await
+        let write = async {
+            let upload = destination.begin_upload(&name).await?;
+            transfer::copy(stream.chunks, upload, drop).await?;
+            let verify = async {
+                let written = destination.read(&name.to_string()).await?;
+                transfer::verify(written, keys.clone()).await
+            };
+            let verified = verify.await;
+            verified.map_err(|error| SnapshotError::Unverified(name.clone(), Box::new(error)))
         };
-        let summary = match verify.await {
+        let summary = match write.await {
             Ok(verified) => verified.summary,
             Err(error) => {
                 // It would postpone the next attempt, and count as one of those that are kept.
-                if let Err(error) = destination.delete(&name).await {
+                if !exists && let Err(error) = destination.delete(&name).await {
                     tracing::warn!(%name, %error, "a damaged snapshot cannot be removed");
                 }
-                return Err(SnapshotError::Unverified(name, Box::new(error)));
+                return Err(error);
             }
         };
-        self.status.lock().problem = None;
-        let retention = self
+        let (retention, problem) = self
             .restore_on_trial(destination, &name, &summary, keys)
             .await;
         tracing::info!(
             %name, %destination, size = format_size(summary.file_bytes), keys = summary.records,
             "a snapshot was taken"
         );
-        self.metrics.last_bytes.set(summary.file_bytes);
-        self.metrics.last_success.set(header.created_ms / 1000);
-        self.remove_old(destination, &name, retention).await?;
-        Ok(name)
+        for old in retention::names_to_delete(&destination.list().await?, retention, &name) {
+            let deleted = destination.delete(&old).await;
+            deleted.map_err(SnapshotError::Retention)?;
+            tracing::info!(name = %old, "an old snapshot was removed");
+        }
+        Ok((summary, problem))
     }
 
-    /// Reports the result of a trial restore, and returns how many snapshots are kept.
+    /// Reports a trial restore. Returns how many snapshots are kept, and the trial's problem.
     async fn restore_on_trial(
         &self,
         destination: &BackupDestination,
         name: &SnapshotName,
         summary: &BackupSummary,
         keys: RecoveryKeys,
-    ) -> usize {
+    ) -> (usize, Option<String>) {
         let (dir, retention) = (&self.config.trial_dir, self.config.retention);
         let report = |problem: String| {
             let message = format!("the snapshot {name} is whole, but {problem}");
             tracing::warn!("{message}");
-            self.status.lock().problem = Some(message.clone());
-            self.events.warning("SnapshotNotProven", message);
+            self.events.warning("SnapshotNotProven", message.clone());
+            Some(message)
         };
         if !trial::has_room(dir, summary) {
-            report(format!(
+            let problem = format!(
                 "the disk of {} has no room for a trial restore",
                 dir.display()
-            ));
-            return retention;
+            );
+            return (retention, report(problem));
         }
         let restore = async {
             let written = destination.read(&name.to_string()).await?;
             trial::restore(written, keys, dir.clone()).await
         };
-        match restore.await {
+        let problem = match restore.await {
             Ok(trial) if trial.unreadable == 0 => {
                 tracing::info!(%name, objects = trial.objects, "a snapshot was restored on trial");
                 let created = summary.header.created_ms / 1000;
                 self.metrics.last_restore.set(created);
-                return retention;
+                return (retention, None);
             }
             Ok(trial) => report(format!(
                 "{} of its {} objects cannot be read: {}",
@@ -342,28 +445,8 @@ impl SnapshotSchedule {
                 trial.first_unreadable.join(", ")
             )),
             Err(error) => report(format!("its trial restore failed: {}", error_chain(&error))),
-        }
-        retention.saturating_mul(DAMAGE_RETENTION_FACTOR)
-    }
-
-    /// Removes the snapshots beyond the retention count, but never `verified`.
-    async fn remove_old(
-        &self,
-        destination: &BackupDestination,
-        verified: &SnapshotName,
-        retention: usize,
-    ) -> Result<()> {
-        let names = self.names(destination).await?;
-        let cluster = self.source.cluster_id();
-        for old in retention::names_to_delete(&names, cluster, retention, verified) {
-            let old: SnapshotName = old.parse().expect("a name of the list");
-            destination
-                .delete(&old)
-                .await
-                .map_err(SnapshotError::Retention)?;
-            tracing::info!(name = %old, "an old snapshot was removed");
-        }
-        Ok(())
+        };
+        (retention.saturating_mul(DAMAGE_RETENTION_FACTOR), problem)
     }
 
     fn report_failure(&self, error: &SnapshotError) {

@@ -74,14 +74,17 @@ impl KeysAndSettingsSection {
             version: u32,
         }
         let Versioned { version } = serde_json::from_slice(bytes).map_err(unusable)?;
-        if version != VERSION_ENCRYPTED {
+        let content = if version == VERSION_ENCRYPTED {
+            let encrypted: EncryptedSection = serde_json::from_slice(bytes).map_err(unusable)?;
+            encrypted.decrypt(keys)?
+        } else if kontiki_migrations::snapshot::is_section_in_clear(version) {
+            bytes.to_vec()
+        } else {
             return Err(SnapshotError::KeysVersion {
                 version,
                 supported: VERSION_ENCRYPTED,
             });
-        }
-        let encrypted: EncryptedSection = serde_json::from_slice(bytes).map_err(unusable)?;
-        let content = encrypted.decrypt(keys)?;
+        };
         let mut section: KeysAndSettingsSection =
             serde_json::from_slice(&content).map_err(unusable)?;
         section.keys = ClusterKeys::from_json(&section.keys.to_json()).map_err(unusable)?;

@@ -50,22 +50,30 @@ pub struct VerifiedSnapshot {
     pub section: KeysAndSettingsSection,
     /// The oldest release that reads it; `None` if its cluster had no version.
     pub cluster_version: Option<String>,
-    /// The key that has authenticated it.
-    pub authenticated_by: KeyId,
+    /// The key that has authenticated it; `None` if an administrator vouches for it.
+    pub authenticated_by: Option<KeyId>,
 }
 
 /// A snapshot that has been read up to its first record.
 pub(crate) struct OpenedBackup {
     pub(crate) reader: BackupReader<Box<dyn Read>>,
     pub(crate) section: KeysAndSettingsSection,
-    pub(crate) authenticated_by: KeyId,
+    pub(crate) authenticated_by: Option<KeyId>,
 }
 
-pub(crate) fn open_backup(input: Box<dyn Read>, keys: &RecoveryKeys) -> Result<OpenedBackup> {
-    let envelope = envelope::open(input)?;
-    let (authenticated_by, _) = envelope.key_and_header()?;
-    let key = keys.find(&authenticated_by.to_string())?;
-    let content: Box<dyn Read> = Box::new(envelope.decrypt(key));
+pub(crate) fn open_backup(mut input: Box<dyn Read>, keys: &RecoveryKeys) -> Result<OpenedBackup> {
+    let magic = envelope::read_magic(&mut input)?;
+    let is_trusted =
+        keys.trusts_unencrypted && kontiki_migrations::snapshot::lacks_envelope(&magic);
+    let input = io::Cursor::new(magic).chain(input);
+    let (content, authenticated_by): (Box<dyn Read>, _) = if is_trusted {
+        (Box::new(input), None)
+    } else {
+        let envelope = envelope::open(input)?;
+        let (id, _) = envelope.key_and_header()?;
+        let key = keys.find(&id.to_string())?;
+        (Box::new(envelope.decrypt(key)), Some(id))
+    };
     let reader = BackupReader::open(content)?;
     let section = reader.section().ok_or(SnapshotError::NoKeys)?;
     Ok(OpenedBackup {
@@ -125,7 +133,7 @@ pub async fn verify_checksum(
 /// The snapshot is damaged, or the directory is not empty. No store is created then.
 pub async fn restore(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
-    (keys, authenticated_by): (RecoveryKeys, KeyId),
+    (keys, authenticated_by): (RecoveryKeys, Option<KeyId>),
     store: PathBuf,
     member: Member,
     replaced: Revision,

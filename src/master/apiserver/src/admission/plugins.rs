@@ -16,6 +16,7 @@ pub(super) mod default_toleration_seconds;
 pub(super) mod expanded_size;
 pub(super) mod host_claims;
 pub(super) mod limit_ranger;
+pub(super) mod namespace_confinement;
 pub(super) mod namespace_lifecycle;
 pub(super) mod node_declared_feature_validator;
 pub(super) mod node_restriction;

@@ -37,9 +37,10 @@ const DEFAULT: [&str; 25] = [
 const OPTIONAL: &str = "NodeRestriction";
 
 /// The plugins that kube-apiserver does not have.
-const OWN: [&str; 5] = [
+const OWN: [&str; 6] = [
     "ExpandedSize",
     "HostClaims",
+    "NamespaceConfinement",
     "NodeAddressRestriction",
     "OwnKinds",
     "ReservedAddresses",

@@ -3,6 +3,7 @@
 
 use kontiki_api::{ApiError, UserInfo};
 use kontiki_json::{Value, json};
+use kontiki_migrations::objects::front_proxy_cas;
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, split_bundle};
 
@@ -53,7 +54,11 @@ pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<
         (FRONT_PROXY_CA_KEY, &config.front_proxy_ca_pem),
     ] {
         let old = ConfigMap::of(&present).data().entry(key).get();
-        let new = updated_bundle(old, trusted, config.retired_cas_pem.iter());
+        let mut stored = split(old);
+        if key == FRONT_PROXY_CA_KEY {
+            stored = front_proxy_cas(stored, &split(&config.client_ca_pem));
+        }
+        let new = updated_bundle(stored, trusted, config.retired_cas_pem.iter());
         if split_bundle(&new).ok() != split_bundle(old).ok() {
             entries.insert(key.to_owned(), new.into());
         }
@@ -73,14 +78,17 @@ pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<
     patched.map(drop)
 }
 
+fn split(pem: &str) -> Vec<String> {
+    split_bundle(pem).unwrap_or_default()
+}
+
 /// The trusted certificates that a bundle lacks, and its own except for the unwanted ones.
 fn updated_bundle<'a>(
-    bundle: &str,
+    mut kept: Vec<String>,
     trusted: &str,
     unwanted: impl Iterator<Item = &'a String>,
 ) -> String {
-    let split = |pem: &str| split_bundle(pem).unwrap_or_default();
-    let (mut kept, mut missing) = (split(bundle), split(trusted));
+    let mut missing = split(trusted);
     let unwanted: Vec<String> = unwanted.flat_map(|pem| split(pem)).collect();
     kept.retain(|certificate| missing.contains(certificate) || !unwanted.contains(certificate));
     missing.retain(|certificate| !kept.contains(certificate));

@@ -24,6 +24,7 @@ use super::fence::{fence_conflict, fence_unchanged};
 use super::options::WriteVerb;
 use super::{Engine, OBJECT_BYTES_MAX, RequestContext, TargetObject, store_api_error};
 use crate::kinds::kind::Kind;
+use crate::storage::deleted_nodes;
 use crate::storage::encryption;
 use crate::storage::keys;
 use crate::storage::stored;
@@ -206,7 +207,12 @@ impl Engine {
         expected_revision: u64,
         call: &RequestContext<'_>,
     ) -> Result<Option<u64>, ApiError> {
-        let extras = ExtraTxnParts::default();
+        let mut extras = ExtraTxnParts::default();
+        let resource = target.kind.storage_resource;
+        if (resource.group, resource.plural) == ("", "nodes") {
+            let deletion = deleted_nodes::record(target.name, self.clock.now());
+            extras.ops.push(deletion);
+        }
         let written = self
             .write(target, None, expected_revision, extras, call)
             .await?;

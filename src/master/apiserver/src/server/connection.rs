@@ -18,6 +18,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
 use crate::engine::request::ResourcePath;
+use crate::storage::deleted_nodes::NodeCertificate;
 
 /// Further sessions are refused on a connection.
 const SESSIONS_MAX: usize = 8;
@@ -27,6 +28,8 @@ pub(crate) struct ClientConnection {
     pub(crate) certificate: ClientCertificate,
     /// The validity of the certificate, if the cluster's CA has signed it.
     pub(crate) validity: Option<Validity>,
+    /// Set if the CA has signed the certificate, and its user is a node.
+    pub(crate) node_certificate: Option<NodeCertificate>,
     /// The address of the client.
     pub(crate) address: IpAddr,
     /// The certificates that the client has presented.
@@ -124,6 +127,7 @@ mod tests {
         for certificate in [ClientCertificate::Valid, ClientCertificate::OutsideValidity] {
             let connection = ClientConnection {
                 chain: Vec::new(),
+                node_certificate: None,
                 sessions: watch::Sender::default(),
                 certificate: certificate(UserInfo::api_server()),
                 validity: Some(Validity {
@@ -155,6 +159,7 @@ mod tests {
             );
             let connection = ClientConnection {
                 chain: Vec::new(),
+                node_certificate: None,
                 sessions: watch::Sender::default(),
                 certificate: ClientCertificate::OutsideValidity(UserInfo {
                     name: name.into(),

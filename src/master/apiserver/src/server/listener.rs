@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::server::connection::ClientConnection;
 use crate::server::router::{Authenticated, Router};
+use crate::storage::deleted_nodes::NodeCertificate;
 
 /// The API server's listener, with its metrics registered.
 pub(crate) fn new(tls: ServerConfig, metrics: &Metrics) -> HttpListener {
@@ -65,9 +66,13 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
         }
         None => {}
     }
+    let node_certificate = chain.filter(|_| is_revocable);
+    let node_certificate = node_certificate.and_then(|chain| NodeCertificate::of(&chain[0]));
+    let node_deleted = router.deleted_nodes.wait_for_end(node_certificate.clone());
     peer.close_when(async move {
         tokio::select! {
          () = revoked, if is_revocable => {}
+         () = node_deleted => {}
          () = own_router.wait_for_end_of_session(used_sessions) => {}
         }
     });
@@ -76,6 +81,7 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
     let client = ClientConnection {
         certificate,
         validity,
+        node_certificate,
         address: peer.address,
         chain: peer.certificates.clone(),
         sessions,

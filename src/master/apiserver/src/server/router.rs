@@ -35,6 +35,8 @@ use crate::dispatch::{
 };
 use crate::in_process::InProcessApi;
 use crate::server::sessions::Sessions;
+use crate::storage::deleted_nodes::DeletedNodes;
+use crate::storage::store_error::store_api_error;
 
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::metrics::{self, ApiRequestLabels, RequestObservation, ServerMetrics};
@@ -59,6 +61,7 @@ mod audit;
 // `CustomEndpoints`.
 mod custom_endpoints;
 mod dashboard;
+mod dashboard_yaml;
 // Forwards requests for the discovery and OpenAPI documents of aggregated APIs to their extension
 // API servers.
 mod extensions;
@@ -86,6 +89,7 @@ pub(crate) struct Router {
     pub(crate) build: BuildInfo,
     pub(crate) authenticator: Arc<RequestAuthenticator>,
     pub(crate) revocations: RevocationList,
+    pub(crate) deleted_nodes: Arc<DeletedNodes>,
     pub(crate) recent_clients: Arc<RecentClients>,
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) cluster_id: ClusterId,
@@ -214,6 +218,27 @@ impl Router {
         ApiRequestLabels::new(resource, path, (req.method(), query, req.headers()))
     }
 
+    /// The answer to a client whose certificate has ended with its Node.
+    async fn refusal_of_deleted_node(
+        &self,
+        connection: &ClientConnection,
+        path: Option<&ResourcePath>,
+        method: &Method,
+    ) -> Option<ApiError> {
+        let certificate = connection.node_certificate.as_ref()?;
+        let outlasts_deletion =
+            |p: &ResourcePath| matches!(&*p.resource, "nodes" | "certificatesigningrequests");
+        // Another master may have just deleted the Node.
+        if method == Method::POST
+            && path.is_some_and(outlasts_deletion)
+            && let Err(error) = self.dispatcher.engine.store().read_index().await
+        {
+            return Some(store_api_error(&error));
+        }
+        let has_ended = self.deleted_nodes.has_ended(certificate).await;
+        has_ended.then(|| ApiError::node_deleted(&certificate.node))
+    }
+
     async fn authenticate_and_serve(
         &self,
         client: &AuditedClient<'_>,
@@ -229,10 +254,12 @@ impl Router {
         let renewal =
             is_certificate_request(path, req.method()).then_some(&*self.dispatcher.engine as _);
         let certificate = client.connection.certificate_at(self.clock.now(), renewal);
-        let user = match self
-            .authenticate_session(client.connection, req.headers())
-            .await
-        {
+        let refusal = self.refusal_of_deleted_node(client.connection, path, req.method());
+        let decided = match refusal.await {
+            Some(refusal) => Some(Err(refusal)),
+            None => (self.authenticate_session(client.connection, req.headers())).await,
+        };
+        let user = match decided {
             Some(user) => user,
             None => {
                 self.authenticator
@@ -312,6 +339,13 @@ impl Router {
         };
         let mut response = match path {
             Some(path) => self.serve_resource(user, path, query, req, guards).await,
+            None if self.dashboard.is_some() && req.uri().path() == dashboard_yaml::PATH => {
+                with_deadline(
+                    query,
+                    Box::pin(dashboard_yaml::serve(user, req, &flow_request)),
+                )
+                .await
+            }
             None if req.uri().path().starts_with(dashboard::API_PATH) => {
                 match flow_request.wait_for_seats().await {
                     Ok(()) => {

@@ -74,9 +74,16 @@ impl<'a> Secret<'a> {
         Sha256::digest(format!("{purpose}:{}", self.text())).into()
     }
 
+    fn id(self) -> String {
+        format!(
+            "{}/{}",
+            self.user,
+            URL_SAFE_NO_PAD.encode(self.derive("name"))
+        )
+    }
+
     fn store_key(self) -> Bytes {
-        let id = URL_SAFE_NO_PAD.encode(self.derive("name"));
-        format!("{KEY_PREFIX}{}/{id}", self.user).into()
+        store_key(&self.id())
     }
 
     /// The key encrypts one value, so the nonce can be constant.
@@ -101,6 +108,16 @@ impl<'a> Secret<'a> {
         let ((key, nonce), mut value) = (self.cipher(), stored.value.to_vec());
         serde_json::from_slice(key.open_in_place(nonce, Aad::empty(), &mut value).ok()?).ok()
     }
+}
+
+fn store_key(id: &str) -> Bytes {
+    format!("{KEY_PREFIX}{id}").into()
+}
+
+/// The ID of the session with this token. It ends the session, and gives no access, so a browser
+/// can keep it after a logout that no master has confirmed.
+pub(crate) fn session_id(token: &str) -> Option<String> {
+    Secret::parse(TOKEN_PREFIX, token).map(Secret::id)
 }
 
 fn random_text() -> String {
@@ -151,10 +168,9 @@ impl Sessions {
     }
 
     /// Returns whether it was there.
-    fn remove_local(&self, secret: Secret<'_>) -> bool {
-        let key = secret.store_key();
+    fn remove_local(&self, key: &Bytes) -> bool {
         let mut local = self.local.lock();
-        let index = local.iter().position(|l| l.key == key);
+        let index = local.iter().position(|l| l.key == *key);
         index.and_then(|index| local.remove(index)).is_some()
     }
 
@@ -246,7 +262,7 @@ impl Sessions {
                 random: &random_text(),
                 ..link
             };
-            if self.remove_local(link) {
+            if self.remove_local(&link.store_key()) {
                 self.insert_local(session, credential, SESSION_TTL);
                 return Ok(session.text());
             }
@@ -268,25 +284,24 @@ impl Sessions {
         self.read(Secret::parse(TOKEN_PREFIX, token)?).await
     }
 
-    /// Ends a session.
+    /// Ends the session with this [ID](session_id). One that this master does not know costs no
+    /// write, as anyone can ask.
     ///
     /// # Errors
     /// The store is unavailable.
-    pub(crate) async fn close(&self, token: &str) -> Result<(), ApiError> {
-        let Some(session) = Secret::parse(TOKEN_PREFIX, token) else {
-            return Ok(());
-        };
-        if self.remove_local(session) {
+    pub(crate) async fn close(&self, id: &str) -> Result<(), ApiError> {
+        let key = store_key(id);
+        if self.remove_local(&key) {
             return Ok(());
         }
-        self.write(
-            Vec::new(),
-            vec![Op::Delete {
-                key: session.store_key(),
-            }],
-        )
-        .await
-        .map(drop)
+        let is_stored = || self.store.get(&key, None).map_err(|e| store_api_error(&e));
+        if is_stored()?.is_none() {
+            tokio::time::sleep(CATCH_UP_TIME).await;
+        }
+        if is_stored()?.is_some() {
+            self.write(Vec::new(), vec![Op::Delete { key }]).await?;
+        }
+        Ok(())
     }
 }
 
@@ -308,7 +323,12 @@ mod tests {
         tokio::time::sleep(LINK_TTL).await;
         assert!(sessions.open(&late).await.is_err());
         assert_eq!(sessions.credential(&token).await, Some(credential));
-        sessions.close(&token).await.expect("closed");
+        let id = session_id(&token).expect("a session");
+        assert_eq!(
+            sessions.credential(&format!("{TOKEN_PREFIX}{id}")).await,
+            None
+        );
+        sessions.close(&id).await.expect("closed");
         assert_eq!(sessions.credential(&token).await, None);
     }
 
@@ -348,7 +368,12 @@ mod tests {
             assert!(sessions.create_link("b", &credential).await.is_err());
         }
         assert_eq!(all().len(), 1 + PER_USER_MAX);
-        sessions.close(&token).await.expect("closed");
+        let id = session_id(&token).expect("a session");
+        assert_eq!(
+            sessions.credential(&format!("{TOKEN_PREFIX}{id}")).await,
+            None
+        );
+        sessions.close(&id).await.expect("closed");
         assert_eq!(sessions.credential(&token).await, None);
     }
 }

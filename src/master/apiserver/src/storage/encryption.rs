@@ -257,6 +257,10 @@ impl Store for EncryptedStore {
         self.store.read_index().await
     }
 
+    async fn member_names(&self) -> Vec<String> {
+        self.store.member_names().await
+    }
+
     fn calling_cluster(&self) -> Option<String> {
         self.store.calling_cluster()
     }

@@ -138,12 +138,6 @@ impl ServiceAccountKeys {
         Ok(observer.map_or_else(Vec::new, |(tokens, _)| tokens.keys()))
     }
 
-    /// Whether the cluster has an RSA key.
-    pub fn has_rsa_key(&self) -> bool {
-        let observer = self.observer.get();
-        observer.is_some_and(|(tokens, _)| tokens.has_key_with_algorithm(SignatureAlgorithm::Rs256))
-    }
-
     /// Adds the operator's key (PKCS #8 in PEM), or else a generated ECDSA key. The key signs after
     /// [`NEW_KEY_SIGNING_DELAY`]. Tokens of earlier keys stay valid until they expire.
     ///

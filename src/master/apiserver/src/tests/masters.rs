@@ -39,13 +39,14 @@ struct LaggingStoreState {
     state: Mutex<AppliedChanges>,
 }
 
-/// The changes that a master's observer has received, and those that are still delayed.
+/// The changes that a master's observers have received, and those that are still delayed.
 #[derive(Default)]
 struct AppliedChanges {
     applied: Revision,
-    delayed: Vec<Vec<Arc<StoreChange>>>,
-    observer: Option<Arc<dyn Observer>>,
+    delayed: Vec<DelayedChanges>,
 }
+
+type DelayedChanges = (Arc<dyn Observer>, Vec<Arc<StoreChange>>);
 
 /// A failure that a [`LaggingStore`] simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,29 +64,26 @@ enum StoreFault {
 impl LaggingStoreState {
     fn flush(&self) {
         let mut state = self.state.lock();
-        let Some(observer) = state.observer.clone() else {
-            return;
-        };
-        for changes in std::mem::take(&mut state.delayed) {
+        for (observer, changes) in std::mem::take(&mut state.delayed) {
             observer.apply_changes(&changes);
             state.applied = changes.last().map_or(state.applied, |c| c.revision);
         }
     }
 }
 
-/// Passes changes to the master's observer unless they are being delayed.
-struct DelayingObserver(Arc<LaggingStoreState>);
+/// Passes changes to an observer of the master unless they are being delayed.
+struct DelayingObserver(Arc<LaggingStoreState>, Arc<dyn Observer>);
 
 impl Observer for DelayingObserver {
     fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         let mut state = self.0.state.lock();
         state.applied = revision;
-        let observer = state.observer.clone().expect("it is registered");
-        observer.replace_state(parts, revision);
+        self.1.replace_state(parts, revision);
     }
 
     fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
-        self.0.state.lock().delayed.push(changes.to_vec());
+        let delayed = (self.1.clone(), changes.to_vec());
+        self.0.state.lock().delayed.push(delayed);
         if !self.0.is_delaying.load(Ordering::SeqCst) {
             self.0.flush();
         }
@@ -185,9 +183,8 @@ impl Store for LaggingStore {
         range: Range,
         observer: Arc<dyn Observer>,
     ) -> Result<ObserverRegistration, StoreError> {
-        self.shared.state.lock().observer = Some(observer);
-        self.store
-            .observe(range, Arc::new(DelayingObserver(self.shared.clone())))
+        let observer = DelayingObserver(self.shared.clone(), observer);
+        self.store.observe(range, Arc::new(observer))
     }
 
     fn changes(

@@ -193,7 +193,6 @@ async fn an_imported_rsa_key_signs_with_rs256() {
 
     let (b, _) = masters.start().await;
     keys.rotate(Some(RSA_KEY)).await.expect("imported");
-    assert!(keys.has_rsa_key());
     let new = b.robot_token().await;
     assert_eq!(decode_jwt_part(&new, 0)["alg"], "RS256");
     assert_eq!(

@@ -13,15 +13,14 @@ use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler}
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of};
+use crate::storage::local_volume_loss;
 use crate::storage::local_volume_requests::{
-    DirectoryRequests, DirectoryResults, directory_copy_request, local_volume_node,
+    BY_NODE, DirectoryRequests, DirectoryResults, directory_copy_request, local_volume_node,
 };
 use crate::views::{NodeView, PersistentVolume};
 
 const WORKERS: usize = 1;
 const NAME: &str = "local-volume-controller";
-/// The index of volumes by node.
-const BY_NODE: &str = "local-volume-node";
 
 struct LocalVolumeController {
     volumes: CachedClient<PersistentVolume>,
@@ -40,10 +39,13 @@ pub fn start(context: &ControllerContext) {
     let queue = queue_of(&volumes, |v| local_volume_node(v).map(str::to_owned));
     let q = queue.clone();
     nodes.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
+    let claims = context.cached_client(known::persistentvolumeclaims(), NAME);
+    let recorder = context.recorder(NAME);
+    local_volume_loss::start(context, &volumes, claims, &nodes, &recorder);
     let controller = LocalVolumeController {
         volumes,
         nodes,
-        recorder: context.recorder(NAME),
+        recorder,
     };
     context.run(&queue, WORKERS, controller);
 }

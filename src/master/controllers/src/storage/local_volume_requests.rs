@@ -18,9 +18,8 @@ use crate::views::{NodeView, PersistentVolume};
 /// The maximum number of pending copies, and of pending removals, per controller and node. Further
 /// requests wait, because annotations are limited in size.
 const REQUESTS_MAX: usize = 64;
-/// The annotation of a provisioned PersistentVolume with the name of its node, which can differ
-/// from the node's hostname label.
-pub(crate) const VOLUME_NODE_ANNOTATION: &str = "kontiki.dev/local-volume-node";
+/// The index of volumes by [`local_volume_node`].
+pub(crate) const BY_NODE: &str = "local-volume-node";
 
 /// The requests of one controller, by directory name.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -106,13 +105,13 @@ pub(crate) fn directory_copy_request(
 }
 
 /// The name of the node of a volume that Kontiki has provisioned. Without
-/// [`VOLUME_NODE_ANNOTATION`], it is the hostname in the node affinity.
+/// [`local_volumes::NODE_ANNOTATION`], it is the hostname in the node affinity.
 pub(crate) fn local_volume_node(volume: &PersistentVolume) -> Option<&str> {
     let m = &volume.metadata;
     if !m.finalizers.iter().any(|f| f == local_volumes::FINALIZER) {
         return None;
     }
-    if let Some(node) = m.annotations.get(VOLUME_NODE_ANNOTATION) {
+    if let Some(node) = m.annotations.get(local_volumes::NODE_ANNOTATION) {
         return Some(node);
     }
     let required = volume.spec.node_affinity.required.as_ref()?;

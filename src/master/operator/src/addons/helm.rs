@@ -401,7 +401,9 @@ mod tests {
             addons(),
             json!({"metadata": {"name": "web"}, "spec": {"helm": helm, "prune": true}}),
         );
-        super::super::start(&api.api(), &tasks);
+        let all = kontiki_reconcile::Selection::default();
+        let informer = kontiki_reconcile::Informer::start(&tasks, &api.api(), addons(), all);
+        super::super::start(informer, &api.api(), &tasks);
         api.wait_for(known::jobs(), "created", |jobs| jobs.len() == 1)
             .await;
         let policy = |resource| {

@@ -8,6 +8,7 @@ use kontiki_cluster::{CLUSTER_NAME, cluster_configs, machines, revocations};
 use kontiki_join::drain;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef, PatchKind};
+use kontiki_snapshot::schedule::Lifetime;
 
 use super::ClusterController;
 use crate::ca_rotation;
@@ -85,7 +86,13 @@ impl ClusterController {
                 self.notify(ObjectRef::new(cluster_configs(), &config.metadata), notice);
             }
             Action::SaveNewKeys => {
-                if let Err(error) = self.operator.started()?.1.take_now().await {
+                if let Err(error) = self
+                    .operator
+                    .started()?
+                    .1
+                    .take_now(Lifetime::Scheduled)
+                    .await
+                {
                     tracing::warn!(
                         error = error_chain(&error),
                         "there is no snapshot with the new keys yet"

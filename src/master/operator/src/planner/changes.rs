@@ -13,7 +13,10 @@ use super::plan::{Action, Inventory, Next, Notice, Plan, Step, Task, commit, req
 use super::summary::{Obstacle, cluster_status};
 use super::upgrade::Upgrade;
 use crate::machines::KnownMachine;
-use crate::record::{ClusterState, Failure, Record, Rollout, RotationRequest, StolenKeys};
+use crate::record::{
+    ClusterState, FailedUpgrade, Failure, Record, Rollout, RotationRequest, StolenKeys,
+    UpgradeRequest,
+};
 use crate::{ca_rotation, epoch};
 
 /// When the checks of an upgrade run again after they have failed, and when its preparation does.
@@ -72,6 +75,13 @@ impl GoalChooser {
                 return commit(record, []);
             }
         }
+        if let Some(failed) = &record.failed_upgrade
+            && UpgradeRequest::of(inventory.config).as_ref() != Some(&failed.request)
+        {
+            let mut record = record.clone();
+            record.failed_upgrade = None;
+            return commit(record, []);
+        }
         let stolen = replace_stolen_keys(inventory)?;
         if record.rollout.is_none() && self.is_settled {
             finalize_if_asked(inventory)?;
@@ -105,7 +115,7 @@ impl GoalChooser {
         }
         let asked = config.spec.version.as_ref();
         let version = asked
-            .filter(|_| record.held_upgrade().is_none())
+            .filter(|_| record.held_upgrade().is_none() && record.failed_upgrade.is_none())
             .unwrap_or(&current.version);
         let is_desired =
             |s: &ClusterState| (&s.version, &s.settings, &s.logins) == (version, &settings, logins);
@@ -282,6 +292,13 @@ impl GoalChooser {
                 match new.rotation.as_mut().filter(|_| record.is_rotating()) {
                     Some(rotation) => rotation.failure = Some((time, message)),
                     None => {
+                        if target.version != record.current.version {
+                            let request = UpgradeRequest::of(inventory.config);
+                            let request = request.filter(|asked| asked.version == target.version);
+                            let message = message.clone();
+                            new.failed_upgrade =
+                                request.map(|request| FailedUpgrade { request, message });
+                        }
                         let request = request_of(inventory.config, &target.logins);
                         new.failure = Some(Failure { request, message });
                     }

@@ -8,6 +8,7 @@ use kontiki_api::conditions;
 use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::{DrainState, MachinePlan, Progress};
+use kontiki_cluster::volumes::HeldVolumes;
 use kontiki_cluster::{API_VERSION, Machine, MachineStatus, REMOVE_ANNOTATION};
 use kontiki_json::json;
 
@@ -22,6 +23,7 @@ const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Removal {
     NotAllowed,
+    HasVolumes(HeldVolumes),
     Evicting { pods: RemainingPods },
     Leads,
     LeftMasters,
@@ -38,6 +40,7 @@ impl fmt::Display for Removal {
                 f,
                 "only the object is deleted, as it lacks the annotation {REMOVE_ANNOTATION}=true; a machine that runs registers it again"
             ),
+            Self::HasVolumes(held) => held.fmt(f),
             Self::Evicting { pods } => write!(
                 f,
                 "waiting for the eviction of {pods}; a PodDisruptionBudget may block it"
@@ -101,6 +104,11 @@ pub(super) fn removal<'a>(
     // Admission does not check deletions by controllers, such as the garbage collector.
     if !object.allows_removal() {
         return Continue(Some(Removal::NotAllowed));
+    }
+    // A volume can also be bound between the deletion and the cordon.
+    let claims = inventory.volumes.by_node.get(&machine.name).cloned();
+    if let Some(held) = HeldVolumes::of(&object.metadata, claims.unwrap_or_default()) {
+        return Continue(Some(Removal::HasVolumes(held)));
     }
     // The pods of a node that does not run never terminate; they go with the Node.
     if let Some(node) = &machine.node
@@ -172,7 +180,7 @@ pub(super) fn update(
         Some(Removal::Leads) => actions.push(MachineAction::TransferLeadership),
         Some(_) => {}
         None if machine.is_deleting() => return actions,
-        // Without the finalizer it is not revoked, so a node whose Node was deleted can return.
+        // Without the finalizer it is not revoked: a Node that a restore has lost can return.
         None if machine.is_abandoned(now) => {
             return vec![SetFinalizer(false), MachineAction::DeleteMachine];
         }

@@ -14,9 +14,11 @@ use kontiki_json::Value;
 use kontiki_pki::ClusterKeys;
 
 use super::upgrade::UpgradeFacts;
+use crate::backups::BackupFacts;
 use crate::ca_rotation::CaFacts;
 use crate::machines::KnownMachine;
 use crate::record::Record;
+use crate::volumes::VolumeFacts;
 
 /// All that a pass knows.
 pub(crate) struct Inventory<'a> {
@@ -26,11 +28,15 @@ pub(crate) struct Inventory<'a> {
     pub(crate) health: &'a ClusterHealth,
     /// Of the current keys.
     pub(crate) ca: &'a CaFacts,
+    /// `None` until they are listed.
+    pub(crate) addons: Option<Vec<std::sync::Arc<kontiki_cluster::Addon>>>,
     /// Those that the spec names, as far as they exist.
     pub(crate) logins: BTreeMap<String, Login>,
     pub(crate) missing_virtual_ip: Option<MissingVirtualIp>,
     pub(crate) store_problem: Option<String>,
     pub(crate) lost_images: Vec<String>,
+    pub(crate) volumes: VolumeFacts,
+    pub(crate) backups: BackupFacts,
     pub(crate) time: Timestamp,
     /// The time for which this master has led, which is the clock of `health`.
     pub(crate) now: Duration,

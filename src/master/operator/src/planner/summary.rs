@@ -10,7 +10,7 @@ use kontiki_config::FieldErrors;
 
 use super::plan::Inventory;
 use crate::record::Record;
-use crate::{ca_rotation, status};
+use crate::{addon_status, backups, ca_rotation, status};
 
 /// A new leader has this long to take the virtual IP.
 const TAKEOVER_TIME: Duration = Duration::from_secs(5);
@@ -114,6 +114,7 @@ pub(super) fn cluster_status(
     let problem = inventory
         .store_problem
         .clone()
+        .or_else(|| inventory.volumes.loss())
         .or_else(|| missing.map(|address| address.to_string()))
         .or_else(|| ca_rotation::expiry_problem(ca, now));
     let epoch = record.epoch.as_ref();
@@ -127,7 +128,20 @@ pub(super) fn cluster_status(
     for mut condition in [healthy]
         .into_iter()
         .chain(status::of_cluster(known, now))
+        .chain([backups::condition(
+            known,
+            &inventory.backups,
+            &inventory.volumes,
+            now,
+        )])
+        .chain([inventory.volumes.condition(now)])
         .chain(restored)
+        .chain(
+            inventory
+                .addons
+                .iter()
+                .map(|all| addon_status::condition(all, known, now)),
+        )
         .chain([status::up_to_date(state, now)])
     {
         // `kubectl wait` and GitOps tools ignore a condition of an earlier spec.
@@ -157,10 +171,17 @@ pub(super) fn summarize(
         );
         (reason::BLOCKED, some_of([&why].into_iter().chain(&behind), "; "))
     });
+    let failed = record.failed_upgrade.as_ref().filter(|_| is_idle).map(|failed| {
+        let why = format!(
+            "{}. The cluster runs {version} with the other settings of the spec: `kontiki upgrade resume` tries {} again, and `kontiki upgrade rollback` gives it up",
+            failed.message, failed.request.version
+        );
+        (reason::ROLLED_BACK, some_of([&why].into_iter().chain(&behind), "; "))
+    });
     match (
         outcome,
         &record.failure,
-        obstacle.map(Obstacle::state).or(held),
+        obstacle.map(Obstacle::state).or(held).or(failed),
     ) {
         (Outcome::Waiting(step), _, _) if config.spec.rollout.paused => {
             (reason::PAUSED, step.to_string())

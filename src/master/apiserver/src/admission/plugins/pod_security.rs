@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use kontiki_api::{ApiError, field};
+use kontiki_api::{ApiError, Resource, field};
 use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::batch_v1::{CronJob, Job};
@@ -59,7 +59,8 @@ impl AdmissionPlugin for PodSecurity {
         let is_checked = if request.is_for("", "pods") {
             !IGNORED_POD_SUBRESOURCES.contains(&request.subresource)
         } else {
-            let has_template = template(request).is_some();
+            let object = request.object.as_ref();
+            let has_template = object.is_some_and(|o| template(request.resource, o).is_some());
             request.subresource.is_empty() && (has_template || request.is_for("", "namespaces"))
         };
         is_write && is_checked
@@ -88,7 +89,7 @@ impl AdmissionPlugin for PodSecurity {
             annotate(cx, "exempt", exemption);
             return Ok(());
         }
-        match template(request) {
+        match template(request.resource, object) {
             Some(template) => self.check_template(request, template.json(), cx),
             None => self.check_pod(request, object, cx),
         }
@@ -96,9 +97,12 @@ impl AdmissionPlugin for PodSecurity {
 }
 
 /// The pod template of a workload; `None` for other resources.
-fn template<'a>(request: &'a AdmissionRequest<'_>) -> Option<Field<'a, PodTemplateSpec>> {
-    let job = request.objects::<Job>().0;
-    Some(match (request.resource.group, request.resource.plural) {
+pub(super) fn template<'a>(
+    resource: &Resource,
+    object: &'a Value,
+) -> Option<Field<'a, PodTemplateSpec>> {
+    let job = Job::of(object);
+    Some(match (resource.group, resource.plural) {
         ("", "podtemplates") => job.cast::<PodTemplate>().template(),
         ("batch", "cronjobs") => job
             .cast::<CronJob>()

@@ -29,13 +29,15 @@ use crate::server::body::Body;
 use crate::server::connection::ClientConnection;
 use crate::server::negotiate::header_text;
 use crate::server::respond::{self, json_or_error};
-use crate::server::sessions::{Credential, TOKEN_PREFIX};
+use crate::server::sessions::{Credential, TOKEN_PREFIX, session_id};
+use crate::storage::deleted_nodes::NodeCertificate;
 
 const PATH: &str = "/dashboard";
 /// The prefix of the paths that need a credential.
 pub(super) const API_PATH: &str = "/dashboard/api/";
 /// The header with the secret of a link. Addresses are logged, and a body would have to be read.
 const LINK_HEADER: &str = "kontiki-link";
+const SESSION_HEADER: &str = "kontiki-session";
 const PAGE: &str = "index.html";
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Longer than an election, and shorter than the page waits for its master.
@@ -88,6 +90,11 @@ impl Router {
                     .filter_map(|der| STANDARD.decode(der).ok().map(CertificateDer::from))
                     .collect();
                 let leaf = chain.first();
+                if let Some(certificate) = leaf.and_then(NodeCertificate::of)
+                    && self.deleted_nodes.has_ended(&certificate).await
+                {
+                    return Err(unauthorized());
+                }
                 match (self.client_certificates.verify(Some(&chain)), leaf) {
                     (ClientCertificate::Valid(user), Some(leaf))
                         if !self.revocations.refuses(leaf) =>
@@ -137,6 +144,11 @@ impl Router {
                 let link = header_text(req.headers(), LINK_HEADER);
                 let token = self.sessions.open(link.unwrap_or_default()).await;
                 json_or_error(token.map(|token| json!({"token": token})))
+            }
+            (&Method::DELETE, "/sessions") => {
+                let id = header_text(req.headers(), SESSION_HEADER);
+                let closed = self.sessions.close(id.unwrap_or_default()).await;
+                json_or_error(closed.map(|()| json!({})))
             }
             (&Method::GET | &Method::HEAD, "") => {
                 let mut response = respond::text(StatusCode::FOUND, "");
@@ -192,6 +204,7 @@ impl Router {
         audit: Option<&RequestAudit>,
     ) -> Response<Body> {
         let (engine, headers) = (&self.dispatcher.engine, req.headers());
+        let id = session_token(headers).and_then(|token| session_id(&token));
         json_or_error(match (req.method(), &req.uri().path()[API_PATH.len()..]) {
             _ if user.is_in_group(UNAUTHENTICATED) => Err(unauthorized()),
             (&Method::POST, "links") => self.create_link(connection, user, headers).await,
@@ -199,13 +212,12 @@ impl Router {
                 let read = tokio::time::timeout(QUORUM_WAIT_MAX, engine.store().read_index()).await;
                 let has_quorum = matches!(read, Ok(Ok(_)));
                 let masters = self.master_addresses();
-                Ok(json!({"user": user.name, "masters": masters, "hasQuorum": has_quorum}))
+                Ok(
+                    json!({"id": id, "user": user.name, "masters": masters, "hasQuorum": has_quorum}),
+                )
             }
             (&Method::DELETE, "session") => {
-                let closed = self
-                    .sessions
-                    .close(&session_token(headers).unwrap_or_default())
-                    .await;
+                let closed = self.sessions.close(&id.unwrap_or_default()).await;
                 closed.map(|()| json!({}))
             }
             (&Method::GET, "usage") => {

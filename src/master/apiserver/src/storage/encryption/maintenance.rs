@@ -15,7 +15,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_base::{Tasks, error_chain, run_cpu_bound};
 use kontiki_pki::encryption::{self, KeyId};
 use kontiki_pki::{EncryptionKey, Error};
-use kontiki_raft::{KeyValue, Range, Revision, Store, StoreError, TxnOutcome};
+use kontiki_raft::{KeyValue, Op, Range, Revision, Store, StoreError, Txn, TxnOutcome};
 
 use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
@@ -30,6 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REWRITE_OBJECTS_MAX: usize = 64;
 /// The maximum number of keys of a cluster: the newest, and those that the history still needs.
 const KEYS_MAX: usize = 8;
+/// The key of the store with the id of the last key of snapshots that a client has got.
+const SAVED_RECOVERY_KEY: &[u8] = b"/cluster/saved-recovery-key";
 const NO_KEY_YET: &str = "there is no key yet";
 
 /// A failure of key maintenance, which is retried.
@@ -208,6 +210,28 @@ impl EncryptedStore {
         })?;
         let keys = run_cpu_bound(|| encryption::read_file(&self.config.recovery_file));
         Ok(encryption::file_text(&keys.map_err(ApiError::internal)?))
+    }
+
+    /// Records that a client has got the recovery file. A failure is logged, as the client needs
+    /// the file most when the store is in trouble.
+    pub async fn record_recovery_file_saved(&self) {
+        let put = Op::Put {
+            key: Bytes::from_static(SAVED_RECOVERY_KEY),
+            value: self.recovery_key().id().to_string().into(),
+            ttl: None,
+        };
+        let (preconditions, ops) = (Vec::new(), vec![put]);
+        if !self.is_recovery_file_saved()
+            && let Err(error) = self.store.txn(Txn { preconditions, ops }).await
+        {
+            tracing::warn!(%error, "cannot record that the recovery file was saved");
+        }
+    }
+
+    /// Whether a client has got the recovery file with the key of the next snapshot.
+    pub fn is_recovery_file_saved(&self) -> bool {
+        let saved = self.store.get(SAVED_RECOVERY_KEY, None).ok().flatten();
+        saved.is_some_and(|saved| saved.value == self.recovery_key().id().to_string())
     }
 
     /// Replaces the key of snapshots, so that no copy of the recovery file opens later ones.

@@ -2,7 +2,7 @@
 //! [`local_volumes::PROVISIONER`].
 
 use kontiki_api::core_v1::{PersistentVolumeMode, PersistentVolumeReclaimPolicy};
-use kontiki_api::local_volumes;
+use kontiki_api::local_volumes::{self, NODE_ANNOTATION, STATE_ANNOTATION, VolumeState};
 use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_json::json;
 use kontiki_model::core_v1;
@@ -12,7 +12,6 @@ use kontiki_reconcile::volumes::is_for_many_nodes;
 use kontiki_reconcile::{CallError, EventType};
 
 use super::{PROVISIONED_BY, VolumeBinder};
-use crate::storage::local_volume_requests::VOLUME_NODE_ANNOTATION;
 use crate::views::{PersistentVolumeClaim, StorageClass};
 
 /// Why no local volume can satisfy a claim.
@@ -106,7 +105,10 @@ impl VolumeBinder {
             "apiVersion": "v1", "kind": "PersistentVolume",
             "metadata": {
                 "name": name,
-                "annotations": {PROVISIONED_BY: local_volumes::PROVISIONER, VOLUME_NODE_ANNOTATION: node},
+                "annotations": {
+                    PROVISIONED_BY: local_volumes::PROVISIONER, NODE_ANNOTATION: node,
+                    STATE_ANNOTATION: VolumeState::Unused.as_str(),
+                },
                 "finalizers": [local_volumes::FINALIZER],
             },
             "spec": {

@@ -16,6 +16,8 @@ use crate::admission::pod_security_standards::{
 pub(crate) struct PodSecurityConfiguration {
     /// The policy for namespaces without labels.
     pub(crate) defaults: NamespacePolicy,
+    /// Whether the document names `privileged` as the level to enforce by default.
+    pub(in crate::admission) allows_privileged_by_name: bool,
     exemptions: Exemptions,
 }
 
@@ -86,6 +88,7 @@ impl PodSecurityConfiguration {
                     .map_err(|why| refuse(&format!("{key}-version"), version, why))?,
             })
         };
+        let allows_privileged_by_name = defaults.enforce == PodSecurityLevel::Privileged.as_str();
         let defaults = NamespacePolicy {
             enforce: mode("enforce", &defaults.enforce, &defaults.enforce_version)?,
             audit: mode("audit", &defaults.audit, &defaults.audit_version)?,
@@ -108,20 +111,21 @@ impl PodSecurityConfiguration {
         )?;
         Ok(PodSecurityConfiguration {
             defaults,
+            allows_privileged_by_name,
             exemptions,
         })
     }
 
-    pub(super) fn exempts_namespace(&self, name: &str) -> bool {
+    pub(in crate::admission) fn exempts_namespace(&self, name: &str) -> bool {
         self.exemptions.namespaces.iter().any(|n| n == name)
     }
 
-    pub(super) fn exempts_user(&self, name: &str) -> bool {
+    pub(in crate::admission) fn exempts_user(&self, name: &str) -> bool {
         self.exemptions.usernames.iter().any(|n| n == name)
     }
 
     /// Whether the runtime class of a pod or pod template is exempt.
-    pub(super) fn exempts_runtime_class_of(&self, pod: &Value) -> bool {
+    pub(in crate::admission) fn exempts_runtime_class_of(&self, pod: &Value) -> bool {
         let class = Pod::of(pod).spec().runtime_class_name().get();
         self.exemptions.runtime_classes.iter().any(|n| n == class)
     }
