@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::taints::Taint;
-use kontiki_config::KubeletSettings;
+use kontiki_config::{KubeletSettings, Reserved};
+use parking_lot::Mutex;
 
 use crate::pod::network_admission::NetworkAdmission;
 
@@ -15,6 +16,7 @@ mod shutdown;
 pub mod sysctls;
 pub mod threshold;
 
+pub(crate) use shutdown::DEFAULT_GROUPS as DEFAULT_SHUTDOWN_GROUPS;
 pub use shutdown::ShutdownGroup;
 
 /// The settings of one node's kubelet, and what the rest of the node gives it.
@@ -22,6 +24,12 @@ pub use shutdown::ShutdownGroup;
 pub struct KubeletConfig {
     /// Its section of the settings.
     pub settings: KubeletSettings,
+    /// Whether the machine is a master too, for which more is reserved by default.
+    pub is_master: bool,
+    /// The part of the default reservation that is in effect; `None` until the Node has been read.
+    pub reserved_by_default: Arc<Mutex<Option<Reserved>>>,
+    /// The TCP ports on which Kontiki listens by its settings.
+    pub own_tcp_ports: Vec<u16>,
     /// The name of the Node object.
     pub node_name: String,
     /// The node's address in the primary family.
@@ -42,8 +50,9 @@ pub struct KubeletConfig {
     pub has_external_cloud_provider: bool,
     /// The directory of the pods' volumes and other files.
     pub root_dir: PathBuf,
-    /// The directory that is bind-mounted on `root_dir`, if one is, without symlinks.
-    pub root_dir_source: Option<PathBuf>,
+    /// The directory of the PersistentVolumes that Kontiki's provisioner creates on this node;
+    /// `None` for `local-volumes` in `root_dir`.
+    pub local_volumes_dir: Option<PathBuf>,
     /// The socket of the container runtime.
     pub cri_socket: PathBuf,
     /// The directory in which the kernel describes processors (`cpu`) and NUMA nodes (`node`).
@@ -92,6 +101,11 @@ pub struct KubeletConfig {
 }
 
 impl KubeletConfig {
+    /// The resources that pods do not get now.
+    pub(crate) fn reserved(&self) -> Reserved {
+        self.settings.reserved() + self.reserved_by_default.lock().unwrap_or_default()
+    }
+
     /// The node's addresses, beginning with that of the primary family.
     pub fn node_ips(&self) -> Vec<IpAddr> {
         std::iter::once(self.node_ip)
@@ -99,11 +113,10 @@ impl KubeletConfig {
             .collect()
     }
 
-    /// The directory of the PersistentVolumes that Kontiki's provisioner creates on this node. They
-    /// store its path, which therefore must not depend on whether `root_dir` is a bind mount.
+    /// The directory of the PersistentVolumes that Kontiki's provisioner creates on this node.
     pub(crate) fn local_volumes_dir(&self) -> PathBuf {
-        let parent = self.root_dir_source.as_ref().unwrap_or(&self.root_dir);
-        parent.join("local-volumes")
+        let default = || self.root_dir.join("local-volumes");
+        self.local_volumes_dir.clone().unwrap_or_else(default)
     }
 
     /// The defaults for a node of this name and address.
@@ -114,6 +127,9 @@ impl KubeletConfig {
     ) -> KubeletConfig {
         KubeletConfig {
             settings: KubeletSettings::default(),
+            is_master: false,
+            reserved_by_default: Arc::default(),
+            own_tcp_ports: Vec::new(),
             node_name: node_name.into(),
             node_ip,
             secondary_node_ip: None,
@@ -124,7 +140,7 @@ impl KubeletConfig {
             provider_id: String::new(),
             has_external_cloud_provider: false,
             root_dir: PathBuf::from("/var/lib/kontiki/kubelet"),
-            root_dir_source: None,
+            local_volumes_dir: None,
             cri_socket: PathBuf::from("/run/kontiki/containerd.sock"),
             system_devices_dir: PathBuf::from("/sys/devices/system"),
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],

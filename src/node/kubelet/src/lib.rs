@@ -47,11 +47,11 @@ pub mod volumes;
 
 pub use config::KubeletConfig;
 use images::gc::ImageGc;
-pub use images::source::ImageSource;
+pub use images::source::{ImageSource, ImageSourceError};
 pub use node::host::Host;
 pub use pod::network_admission::NetworkAdmission;
 use pod::workers::{PodWorkers, WorkerContext};
-use resources::eviction::EvictionManager;
+use resources::eviction::{EvictionManager, VolumeGuard};
 use server::ServerSources;
 
 /// The kubelet could not be started.
@@ -112,6 +112,7 @@ fn relabel_plugin_dirs(root_dir: &Path) {
 pub struct Kubelet {
     address: SocketAddr,
     workers: PodWorkers,
+    volume_guard: Arc<VolumeGuard>,
 }
 
 impl std::fmt::Debug for Kubelet {
@@ -178,7 +179,7 @@ impl Kubelet {
             metrics,
             tasks,
         ));
-        workers.enforce_node_allocatable();
+        workers.context.enforce_node_allocatable();
         let context = &workers.context;
         if context.config.settings.fail_swap_on && context.machine.swap_bytes > 0 {
             return Err(Error::SwapOn);
@@ -212,12 +213,18 @@ impl Kubelet {
         workers.run(&api);
         let images = Arc::new(ImageGc::new(context.clone(), host.clone()));
         images.start(tasks);
-        EvictionManager::new(workers.clone(), host, images).start(tasks);
+        let eviction = EvictionManager::new(workers.clone(), host, images);
+        let volume_guard = eviction.volume_guard.clone();
+        eviction.start(tasks);
         node::status::start(context, workers.outdated_status(), address.port(), tasks);
         let (config, cgroups) = (&context.config, context.cgroups.clone());
         volumes::local_volumes::start(config, &context.volumes, cgroups, informers, tasks);
         node::lease::start(context, tasks);
-        Ok(Kubelet { address, workers })
+        Ok(Kubelet {
+            address,
+            workers,
+            volume_guard,
+        })
     }
 
     /// Terminates the node's pods for a shutdown of the machine, in the configured order and grace
@@ -226,10 +233,24 @@ impl Kubelet {
         node::shutdown::run(&self.workers, token).await;
     }
 
+    /// Stops the local volumes that fill their disk. It also works after the kubelet's tasks have
+    /// stopped, as they do when a master's store on the same disk fails.
+    pub async fn stop_volumes_that_fill_the_disk(&self) {
+        self.volume_guard.stop_offenders().await;
+    }
+
     /// The longest time that [`Kubelet::shut_down_node`] takes.
     pub fn node_shutdown_period(&self) -> Duration {
         let groups = config::ShutdownGroup::all(&self.workers.context.config.settings).into_iter();
         groups.map(|g| g.grace_period).sum()
+    }
+
+    /// The memory that is to be kept from pods, by the settings or by default.
+    pub fn reserved_memory_bytes(&self) -> u64 {
+        let (config, machine) = (&self.workers.context.config, &self.workers.context.machine);
+        let default = node::reservation::default_for(machine, &config.settings, config.is_master);
+        let reserved = config.settings.reserved() + default;
+        reserved.memory_bytes.unsigned_abs()
     }
 
     /// Whether a pod of this node has the address.

@@ -6,5 +6,6 @@ pub(crate) mod host;
 pub mod host_stats;
 pub(crate) mod lease;
 pub mod machine_info;
+pub(crate) mod reservation;
 pub mod shutdown;
 pub(crate) mod status;

@@ -12,6 +12,7 @@ pub(crate) mod preemption;
 pub mod probe;
 pub mod prober;
 pub(crate) mod restart_rounds;
+pub(crate) mod shutdown_record;
 pub mod state;
 pub(crate) mod static_pods;
 pub mod status;

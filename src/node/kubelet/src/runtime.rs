@@ -8,6 +8,7 @@ pub mod downward_api;
 pub mod env;
 #[cfg(test)]
 pub(crate) mod fake;
+pub(crate) mod graceful_stop;
 pub mod hosts_file;
 pub mod labels;
 pub mod logs;

@@ -33,6 +33,7 @@ use crate::runtime::downward_api::DownwardContext;
 pub mod atomic_writer;
 // Sets up and expands the volumes behind PersistentVolumeClaims.
 mod claim_volumes;
+pub(crate) mod claimed_directories;
 // Reads claims and their bound PersistentVolumes from the API server.
 mod claims;
 mod container_mounts;
@@ -48,17 +49,21 @@ mod host_tools;
 pub(crate) mod local_volumes;
 mod locks;
 mod metrics;
+mod mount_identities;
+mod mount_options;
 mod ownership;
 pub mod plugins;
 mod pod_certificates;
 mod selinux;
 pub(crate) mod size_limits;
+pub mod stored;
 pub mod subpath;
 pub mod token;
 mod usage;
 
 pub(crate) use claim_volumes::uses_claim;
 pub use container_mounts::devices;
+pub use mount_identities::MountIdentities;
 pub use plugins::csi::DriverError;
 
 use expanded_sizes::ExpandedSizes;
@@ -119,6 +124,9 @@ pub enum VolumeError {
     /// The node cannot attach a further volume, so that the pod has to run elsewhere.
     #[error("Node has reached its volume attachment limit, rejecting pod: {0}")]
     AttachLimitExceeded(String),
+    /// The node has stopped a volume that was filling its disk. The text has the remedy.
+    #[error("{0}")]
+    FillsDisk(String),
     /// The pod's spec cannot be fulfilled.
     #[error("{0}")]
     Invalid(String),
@@ -232,6 +240,8 @@ pub trait VolumePlugin: Send + Sync + 'static {
 pub struct Volumes {
     pods_dir: PathBuf,
     local_volumes_dir: PathBuf,
+    /// Notified when a local volume has got its directory, or lacks it.
+    directories_changed: Arc<tokio::sync::Notify>,
     node_name: String,
     mounts: Arc<dyn Mounts>,
     client: Client,
@@ -249,6 +259,8 @@ pub struct Volumes {
     /// Held while a `ReadWriteOncePod` volume is reserved.
     reservations: tokio::sync::Mutex<()>,
     selinux_relabel_rules: selinux::ClaimRelabelling,
+    pub(crate) mount_options: mount_options::MountOptions,
+    pub(crate) claimed: claimed_directories::ClaimedDirectories,
     metrics: VolumeMetrics,
 }
 
@@ -290,6 +302,7 @@ impl Volumes {
         Volumes {
             pods_dir: root.join("pods"),
             local_volumes_dir: config.local_volumes_dir(),
+            directories_changed: Arc::default(),
             node_name,
             empty_dir: EmptyDirPlugin::new(mounts.clone()),
             iscsi: IscsiPlugin::new(root.clone(), mounts.clone(), Arc::new(InstalledTools)),
@@ -310,6 +323,8 @@ impl Volumes {
             expanded_sizes: ExpandedSizes::default(),
             reservations: tokio::sync::Mutex::default(),
             selinux_relabel_rules: selinux::ClaimRelabelling::default(),
+            mount_options: mount_options::MountOptions::default(),
+            claimed: claimed_directories::ClaimedDirectories::open(&config.root_dir),
             metrics: VolumeMetrics::new(metrics),
             mounts,
             client,
@@ -423,7 +438,11 @@ impl Volumes {
         let (pod, name) = (context.pod, &pod_volume.name);
         let projected = match &pod_volume.source {
             VolumeSource::EmptyDir(s) => return self.empty_dir.set_up(context, name, s).await,
-            VolumeSource::HostPath(s) => return self.host_path.set_up(context, name, s).await,
+            VolumeSource::HostPath(s) => {
+                let path = self.host_path.set_up(context, name, s).await?;
+                self.mount_options.insert_host_path(pod, name, &path);
+                return Ok(path);
+            }
             VolumeSource::Image(s) => return self.image.set_up(context, name, s).await,
             VolumeSource::Nfs(s) => {
                 let volume = NfsVolume {
@@ -552,7 +571,9 @@ impl Volumes {
         self.csi.tear_down(uid, &volumes_dir).await?;
         self.iscsi.tear_down(uid, &volumes_dir).await?;
         self.nfs.tear_down(uid, &volumes_dir).await?;
-        self.local.tear_down(uid, &volumes_dir).await?;
+        self.local
+            .record_release(&self.local_volumes_dir, &self.pods_dir, uid)
+            .await;
         self.used_claims.remove(uid);
         self.expanded_sizes.remove_pod(uid);
         let (mounts, pod_dir) = (self.mounts.clone(), self.pod_dir(uid));
@@ -575,6 +596,7 @@ impl Volumes {
     pub fn forget_pod(&self, uid: &str) {
         self.projected.forget_pod(uid);
         self.selinux_relabel_rules.forget_pod(uid);
+        self.mount_options.forget_pod(uid);
     }
 }
 
@@ -600,13 +622,12 @@ fn dir_entry_names(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Creates the directory of a volume and mounts a tmpfs on it, unless one is mounted. After a
+/// Creates the directory of a volume and calls `mount`, unless something is mounted on it. After a
 /// reboot only the directory is left.
-fn ensure_tmpfs(
+fn ensure_mounted(
     mounts: &dyn Mounts,
     dir: &Path,
-    size_bytes: Option<u64>,
-    group: Option<u32>,
+    mount: impl FnOnce() -> Result<(), MountError>,
 ) -> Result<(), VolumeError> {
     fs::create_dir_all(dir).map_err(file_error("create", dir))?;
     // Devices are compared instead of listing mounts, because this runs at each refresh and the
@@ -614,7 +635,7 @@ fn ensure_tmpfs(
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
     let is_other_device = matches!((device(dir), device(&dir.join(".."))), (Ok(device_id), Ok(parent)) if device_id != parent);
     if !is_other_device && !mounts.is_mounted(dir)? {
-        mounts.tmpfs(dir, size_bytes, group)?;
+        mount()?;
     }
     Ok(())
 }

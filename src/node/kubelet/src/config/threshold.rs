@@ -146,6 +146,6 @@ mod tests {
         let last = all.last().map(|t| (t.signal, t.value));
         let value = ThresholdValue::Quantity(100 << 20);
         assert_eq!(last, Some((Signal::AllocatableMemoryAvailable, value)));
-        assert_eq!(all.len(), 6);
+        assert_eq!(all.len(), 7);
     }
 }

@@ -4,6 +4,22 @@ use std::fmt::Debug;
 
 use async_trait::async_trait;
 
+/// A failed pull from an [`ImageSource`]. The texts are the reasons.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageSourceError {
+    /// The source does not say whether it has the image.
+    #[error("{why}")]
+    Unanswered {
+        /// The reason.
+        why: String,
+        /// Whether it had the image when it last answered.
+        had_image: bool,
+    },
+    /// The source has the image, which cannot be loaded.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// A source that the kubelet asks before each pull from a registry. All pods may use its images.
 #[async_trait]
 pub trait ImageSource: Debug + Send + Sync {
@@ -12,6 +28,10 @@ pub trait ImageSource: Debug + Send + Sync {
     /// `present` has these references of the image that the runtime has under the name.
     ///
     /// # Errors
-    /// The pull has failed, and no registry is asked. The text is the reason.
-    async fn pull(&self, name: &str, present: &[String]) -> Result<Option<String>, String>;
+    /// See [`ImageSourceError`].
+    async fn pull(
+        &self,
+        name: &str,
+        present: &[String],
+    ) -> Result<Option<String>, ImageSourceError>;
 }

@@ -19,6 +19,8 @@ const MEMORY_PRESSURE_TAINT: &str = "node.kubernetes.io/memory-pressure";
 pub struct NodeHealth {
     /// Resources that are running out.
     pub pressure: BTreeSet<Pressure>,
+    /// The claims whose pods are stopped because they were filling a disk, as `NAMESPACE/NAME`.
+    pub stopped_claims: Vec<String>,
     /// The machine is being switched off or rebooted.
     pub is_shutting_down: bool,
 }
@@ -75,7 +77,7 @@ mod tests {
         let accepts = |pressure: &[Pressure], spec: &Value| {
             let health = NodeHealth {
                 pressure: pressure.iter().copied().collect(),
-                is_shutting_down: false,
+                ..NodeHealth::default()
             };
             health.rejection(&pod(spec)).is_none()
         };
@@ -93,7 +95,7 @@ mod tests {
         }
         let health = NodeHealth {
             pressure: disk.into(),
-            is_shutting_down: false,
+            ..NodeHealth::default()
         };
         let message = health.rejection(&pod(&simple)).map(|r| r.message);
         let want = "The node had condition: [MemoryPressure DiskPressure]. ";

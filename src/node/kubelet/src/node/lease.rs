@@ -28,6 +28,7 @@ pub(crate) fn start(node: &Arc<WorkerContext>, tasks: &Tasks) {
 async fn renew_periodically(node: &WorkerContext) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let mut failures = 0_u32;
+    let mut is_deleted = false;
     loop {
         match renew(node).await {
             Ok(()) => {
@@ -39,7 +40,13 @@ async fn renew_periodically(node: &WorkerContext) {
             }
             Err(e) => {
                 failures = failures.wrapping_add(1);
-                if failures.is_multiple_of(FAILURES_PER_WARNING) {
+                if e.is_node_deleted() {
+                    if !std::mem::replace(&mut is_deleted, true)
+                        || failures.is_multiple_of(FAILURES_PER_WARNING)
+                    {
+                        tracing::error!("{e}. Its pods keep running unless it is fenced");
+                    }
+                } else if failures.is_multiple_of(FAILURES_PER_WARNING) {
                     tracing::warn!(
                         error = error_chain(&e),
                         "cannot renew the node's lease; its pods keep running unless it is fenced. {}",
@@ -54,7 +61,7 @@ async fn renew_periodically(node: &WorkerContext) {
 
 fn advice(error: &CallError) -> &'static str {
     if error.is_not_found() {
-        "Its Node was deleted, or is not in a restored snapshot; the kubelet registers it again"
+        "Its Node does not exist, as after a restore; the kubelet registers it again"
     } else if error.api_error().is_some_and(|e| e.code() == 401) {
         "The masters refuse its certificate. Unless it was removed on purpose, delete its Node and its files pki/kubelet-*.pem, and join it with a new token"
     } else {

@@ -11,7 +11,7 @@ use crate::config::KubeletConfig;
 use crate::node::host_stats::{HostStats, KernelStats, proc_field};
 use crate::pod::view::resources::milli_cpu_to_shares;
 use crate::resources::huge_pages::HugePagePools;
-use kontiki_config::Signal;
+use kontiki_config::{ReservedResource, Signal, SwapBehavior};
 
 /// Facts about the machine that do not change until a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl MachineInfo {
 
     /// The CPU that pods can request, in thousandths of a core.
     pub fn allocatable_cpu_millis(&self, config: &KubeletConfig) -> i64 {
-        (i64::from(self.cpus) * 1000 - config.settings.reserved().cpu_millis).max(0)
+        (i64::from(self.cpus) * 1000 - config.reserved().cpu_millis).max(0)
     }
 
     /// The allocatable memory: the capacity minus the reservations and the hard eviction threshold.
@@ -128,7 +128,7 @@ impl MachineInfo {
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
         (self.memory_bytes
             - self.huge_pages.total_bytes()
-            - config.settings.reserved().memory_bytes
+            - config.reserved().memory_bytes
             - threshold)
             .max(0)
     }
@@ -138,7 +138,7 @@ impl MachineInfo {
         let threshold = config
             .settings
             .hard_threshold(Signal::NodeFsAvailable, self.disk_bytes);
-        (self.disk_bytes - config.settings.reserved().storage_bytes - threshold).max(0)
+        (self.disk_bytes - config.reserved().storage_bytes - threshold).max(0)
     }
 
     /// The PID limit of one pod, so that a fork bomb cannot starve other pods.
@@ -150,18 +150,21 @@ impl MachineInfo {
         Some(max).filter(|max| *max > 0)
     }
 
-    /// The limits of the parent cgroup of all pods.
+    /// The limits of the parent cgroup of all pods. Those that depend on the default reservation
+    /// stay as they are until it is known.
     pub fn pods_cgroup_limits(&self, config: &KubeletConfig) -> CgroupLimits {
-        let memory = (self.memory_bytes - config.settings.reserved().memory_bytes).max(0);
+        let reserved = config.reserved();
+        let has_default = config.reserved_by_default.lock().is_some();
+        let is_known = |resource| has_default || reserved.has(resource);
+        let memory = u64::try_from(self.memory_bytes - reserved.memory_bytes).unwrap_or(0);
+        let pids = self.pids_max.saturating_sub(reserved.pids.unsigned_abs());
         let shares = milli_cpu_to_shares(self.allocatable_cpu_millis(config));
         CgroupLimits {
             cpu_shares: u64::try_from(shares).ok(),
-            memory_max_bytes: u64::try_from(memory).ok().filter(|m| *m > 0),
-            pids_max: Some(
-                self.pids_max
-                    .saturating_sub(config.settings.reserved().pids.unsigned_abs()),
-            )
-            .filter(|max| config.settings.reserved().pids > 0 && *max > 0),
+            memory_max_bytes: (memory > 0 && is_known(ReservedResource::Memory)).then_some(memory),
+            // The limit of a container does not cover files in memory that outlive it.
+            may_swap: Some(config.settings.swap_behavior != SwapBehavior::NoSwap),
+            pids_max: (pids > 0 && is_known(ReservedResource::Pids)).then_some(pids),
             ..CgroupLimits::default()
         }
     }

@@ -11,6 +11,7 @@ use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Quantity, view};
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_config::SettingValue;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, ConditionStatus, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::ObjectRef;
@@ -24,6 +25,7 @@ use crate::config::threshold::Pressure;
 use crate::node::drift::StatusDrift;
 use crate::node::health::NodeHealth;
 use crate::node::machine_info::MachineInfo;
+use crate::node::reservation::{self, PreviousStatus};
 use crate::pod::view::Condition;
 use crate::pod::workers::WorkerContext;
 use crate::resources::device_manager::{DeviceCount, is_extended_resource};
@@ -65,6 +67,7 @@ struct NodeStatusView {
     capacity: BTreeMap<String, Value>,
     allocatable: BTreeMap<String, Value>,
     addresses: Value,
+    node_info: Value,
 }
 
 /// The state of the container runtime.
@@ -187,6 +190,13 @@ fn conditions(
     let pressure = |p: Pressure| {
         let is_on = health.pressure.contains(&p);
         let (reason, message) = pressure_texts(p)[usize::from(!is_on)];
+        let message = match &health.stopped_claims[..] {
+            claims @ [_, ..] if p == Pressure::Disk => format!(
+                "{message}; these claims were filling the disk, and their pods are stopped: {}",
+                claims.join(", ")
+            ),
+            _ => message.to_owned(),
+        };
         (p.condition(), is_on, reason, message)
     };
     let error = error.or(health.is_shutting_down.then_some("node is shutting down"));
@@ -195,9 +205,9 @@ fn conditions(
             "Ready",
             true,
             "KubeletReady",
-            "kubelet is posting ready status",
+            "kubelet is posting ready status".to_owned(),
         ),
-        Some(error) => ("Ready", false, "KubeletNotReady", error),
+        Some(error) => ("Ready", false, "KubeletNotReady", error.to_owned()),
     };
     let kubelet_conditions = [
         pressure(Pressure::Memory),
@@ -215,7 +225,7 @@ fn conditions(
                 last_heartbeat_time: Some(now.clone()),
                 last_transition_time: Some(now.clone()),
                 reason: Some(reason.to_owned()),
-                message: Some(message.to_owned()),
+                message: Some(message),
                 ..Condition::default()
             };
             keep_transition_time(previous, new)
@@ -301,7 +311,7 @@ fn record_pressure(node: &WorkerContext, previous: &NodeHealth, current: &NodeHe
     }
 }
 
-async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_port: u16) {
+async fn report_periodically(node: &Arc<WorkerContext>, outdated: &Arc<Notify>, kubelet_port: u16) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let mut reported: Option<(RuntimeInfo, Instant)> = None;
     let mut changes = node.node_health.subscribe();
@@ -312,9 +322,10 @@ async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_po
     let device_manager = &node.resource_manager.device_manager;
     let mut device_changes = device_manager.subscribe();
     let mut devices = BTreeMap::new();
-    if crate::resources::swap::can_swap_memory_volumes(&node.machine) {
-        let message = "The tmpfs noswap option is not supported. Memory-backed volumes (e.g. secrets, emptyDirs, etc.) \
-                       might be swapped to disk and should no longer be considered secure.";
+    if let Some(volumes) = node.swap_policy().swappable_volumes() {
+        let message = format!(
+            "The tmpfs noswap option is not supported. {volumes} might be swapped to disk; use Linux 6.4, or turn swap off."
+        );
         let node_ref = ObjectRef::node(&node.config.node_name);
         node.recorder
             .warning(node_ref, "PossibleMemoryBackedVolumesOnDisk", message);
@@ -338,7 +349,7 @@ async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_po
                 .as_ref()
                 .is_none_or(|(last, at)| *last != info || at.elapsed() >= REPORT_INTERVAL);
         if is_due {
-            match report(node, &info, &health, &devices, kubelet_port).await {
+            match report(node, &info, &health, &devices, kubelet_port, outdated).await {
                 Ok(written) => drift.record_report(kontiki_json::from_value(written).ok()),
                 Err(e) => {
                     tracing::debug!(error = error_chain(&e), "cannot write the node's status");
@@ -374,11 +385,12 @@ async fn report_periodically(node: &WorkerContext, outdated: &Notify, kubelet_po
 
 /// Writes the status, and registers the node if it has no Node object. Returns the Node.
 async fn report(
-    context: &WorkerContext,
+    context: &Arc<WorkerContext>,
     runtime: &RuntimeInfo,
     health: &NodeHealth,
     devices: &BTreeMap<String, DeviceCount>,
     kubelet_port: u16,
+    outdated: &Arc<Notify>,
 ) -> Result<Value, CallError> {
     let (config, client, nodes) = (&context.config, &context.client, known::nodes());
     let name = config.node_name.as_str();
@@ -436,6 +448,7 @@ async fn report(
         let version = kontiki_model::metadata(&response).resource_version().get();
         version.clone_into(&mut resource_version);
     }
+    reservation::start(context, &previous_status(&node.status), outdated);
     let mut status = status(config, &context.machine, runtime, kubelet_port);
     allocate_extended_resources(&mut status, &node.status);
     let mut new = NodeStatus::of_mut(&mut status);
@@ -459,6 +472,16 @@ async fn report(
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
     let patched = client.patch(nodes, ("", name), "status", PatchKind::Merge, &patch);
     patched.await
+}
+
+fn previous_status(status: &NodeStatusView) -> PreviousStatus {
+    let allocatable = |name: &str| Quantity::read(status.allocatable.get(name)?).ok();
+    let info = core_v1::NodeSystemInfo::of(&status.node_info);
+    PreviousStatus {
+        allocatable_cpu: allocatable("cpu"),
+        allocatable_memory: allocatable("memory"),
+        boot_id: info.boot_id().get().to_owned(),
+    }
 }
 
 /// Makes the extended resources allocatable that a client has written to the Node's capacity, and

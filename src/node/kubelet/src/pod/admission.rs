@@ -12,6 +12,7 @@ use crate::pod::state::StatusReason;
 use crate::pod::view::{ContainerPort, Pod, resources};
 use crate::resources::huge_pages;
 
+pub(crate) mod host_ports;
 // Checks a new pod against the labels and taints of the Node.
 pub(crate) mod placement;
 

@@ -237,7 +237,10 @@ pub fn plan(input: &PlanInput<'_>) -> PodWorkerPlan {
         ..PodWorkerPlan::default()
     };
     match plan.worker_state {
-        PodWorkerState::Sync => sync::sync_pod(input, &mut plan),
+        PodWorkerState::Sync => match input.state.shutdown {
+            None => sync::sync_pod(input, &mut plan),
+            Some(stop) => terminate::sync_terminating_pod(input, &mut plan, stop.since),
+        },
         PodWorkerState::Terminating { since } => {
             terminate::sync_terminating_pod(input, &mut plan, since);
         }

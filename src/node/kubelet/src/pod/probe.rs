@@ -120,6 +120,32 @@ pub async fn run_action(
     }
 }
 
+/// Runs a hook. The error is the message of its event.
+pub(crate) async fn run_hook(
+    target: &ProbeTarget<'_>,
+    handler: &crate::pod::view::LifecycleHandler,
+    timeout: Duration,
+) -> Result<(), String> {
+    let action = match (
+        &handler.exec,
+        &handler.http_get,
+        &handler.tcp_socket,
+        &handler.sleep,
+    ) {
+        (Some(e), ..) => ProbeAction::Exec(e),
+        // Unlike an HTTP probe, a hook succeeds with any status code.
+        (_, Some(g), ..) => ProbeAction::HttpHook(g),
+        (_, _, Some(s), _) => ProbeAction::TcpSocket(s),
+        (_, _, _, Some(s)) => {
+            tokio::time::sleep(Duration::from_secs(s.seconds).min(timeout)).await;
+            return Ok(());
+        }
+        _ => return Ok(()),
+    };
+    let result = run_action(target, action, timeout).await;
+    result.map(drop).map_err(|e| e.to_string())
+}
+
 async fn exec(
     target: &ProbeTarget<'_>,
     e: &ExecAction,

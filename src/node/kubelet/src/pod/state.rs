@@ -18,7 +18,7 @@ use crate::pod::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::view::Container;
 use crate::pod::view::Pod;
 use crate::runtime::runtime_status::{PodRuntimeStatus, RestartReason, RuntimeStatusCache};
-use crate::volumes::VolumePaths;
+use crate::volumes::{MountIdentities, VolumePaths};
 
 /// The stage of a pod's life on the node, as in upstream's pod workers. No pod returns to `Sync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -159,6 +159,15 @@ pub struct ForcedTermination {
     pub sets_disruption_target: bool,
 }
 
+/// The stop of a pod's containers for a shutdown of the machine, which leaves the pod on its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShutdownStop {
+    /// When it began.
+    pub since: Timestamp,
+    /// The maximum grace period of the containers.
+    pub grace_seconds_max: i64,
+}
+
 /// The state of a pod's cgroup, directories, volumes and logs on the node.
 #[derive(Clone, Debug, Default)]
 pub enum PodSetupState {
@@ -169,6 +178,8 @@ pub enum PodSetupState {
     Ready {
         /// The volumes' paths.
         volume_paths: VolumePaths,
+        /// What these paths have led to.
+        identities: MountIdentities,
         /// When the volumes that project API objects were last updated.
         refreshed_at: Timestamp,
     },
@@ -255,6 +266,8 @@ pub struct PodState {
     pub failure: Option<StatusReason>,
     /// Set if the pod is evicted, or terminated because the node shuts down.
     pub forced_termination: Option<ForcedTermination>,
+    /// Set if no container may run until the next boot.
+    pub shutdown: Option<ShutdownStop>,
     /// The running operations.
     pub running_operations: BTreeSet<PodOperation>,
     /// The last failure of a [`PodOperation::Pod`].

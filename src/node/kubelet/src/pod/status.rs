@@ -17,7 +17,9 @@ use crate::pod::state::PodState;
 use crate::pod::view::volume::VolumeMount;
 use crate::pod::view::{Container, ContainerLifetime, ContainerStatusView, Pod, Qos};
 use crate::runtime::runtime_features::PodRuntimeFeatures;
-use crate::runtime::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus};
+use crate::runtime::runtime_status::{
+    ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason,
+};
 
 mod conditions;
 // The statuses of vanished containers.
@@ -239,6 +241,7 @@ fn running_state(status: &ContainerStatus) -> Value {
 
 fn terminated_state(input: &StatusInput<'_>, status: &ContainerStatus) -> Value {
     let reason = match (status.reason.as_str(), status.exit_code) {
+        _ if status.restart_reason == Some(RestartReason::NodeShutdown) => "NodeShutdown",
         ("", 0) => "Completed",
         ("", _) => "Error",
         (r, _) => r,
@@ -422,7 +425,7 @@ fn container_status(
     let ready = if is_init {
         has_succeeded
     } else {
-        is_running && probes.started && probes.ready
+        is_running && probes.started && probes.ready && input.state.shutdown.is_none()
     };
     let mut out = json!({
         "name": container.name,

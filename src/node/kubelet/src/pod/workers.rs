@@ -28,7 +28,7 @@ use crate::pod::state::{PodOperation, PodState, PodWorkerState, SharedPodState, 
 use crate::pod::static_pods::key_of;
 use crate::pod::status::{self, StatusInput};
 use crate::pod::view::Pod;
-use crate::pod::{events, restart_rounds};
+use crate::pod::{events, restart_rounds, shutdown_record};
 use crate::resources::allocation::ResizeDiff;
 use crate::runtime::pleg::{self, Relist};
 use crate::runtime::{runtime_status, termination_message};
@@ -364,6 +364,10 @@ impl PodWorkers {
     }
 
     async fn sync_pod(&self, state: SharedPodState, pod: Arc<Pod>) -> Action {
+        if !state.lock().is_admission_decided {
+            let pod_dir = self.context.volumes.pod_dir(&pod.metadata.uid);
+            shutdown_record::restore(&pod_dir, &mut state.lock());
+        }
         if !self.observe(&pod, &state).await
             || !self.executor.observe_runtime_features(&pod, &state).await
             || !self

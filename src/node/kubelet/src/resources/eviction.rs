@@ -1,12 +1,14 @@
 //! The eviction manager: protects the node when memory, disk space or PIDs run out.
 //!
 //! Every ten seconds it reads the signals ([`Signal`]), which takes microseconds. It
-//! measures pods only when a threshold is met: it first removes deleted local volumes, dead
-//! containers and unused images, and then evicts one pod at a time ([`rank`]). Pods that exceed a
-//! limit of their own local storage are evicted too ([`local_storage`]).
+//! measures pods only when a threshold is met: it first stops the local volumes that fill the disk
+//! ([`VolumeGuard`]), then removes deleted volumes, dead containers and unused images, and then
+//! evicts one pod at a time ([`rank`]). Pods that exceed a limit of their own local storage are
+//! evicted too ([`local_storage`]).
 //!
-//! Thresholds, order, reasons and messages are upstream's. Invariant: a critical pod is never
-//! evicted.
+//! Thresholds, order, reasons and messages are upstream's. Invariants: a critical pod is evicted
+//! only with a volume that fills the disk. No pod is evicted for a disk if that frees next to
+//! nothing.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -20,29 +22,35 @@ use tokio::time::Instant;
 use crate::blocking;
 use crate::config::threshold::{Pressure, StarvedResource, Threshold};
 use crate::images::gc::ImageGc;
-use crate::metrics::SignalLabel;
 use crate::node::host_stats::HostStats;
-use crate::pod::state::{ForcedTermination, StatusReason};
+use crate::pod::state::ForcedTermination;
 use crate::pod::view::Pod;
 use crate::pod::view::resources::{memory_request_bytes, storage_request_bytes};
 use crate::pod::workers::PodWorkers;
 use crate::pod::workers::forced_termination::ActivePod;
-use crate::volumes::deleted::DeletedVolumes;
+use crate::volumes::deleted::{self, DeletedVolumes};
 use kontiki_config::Signal;
 
+pub mod ballast;
 pub mod local_storage;
 pub mod message;
 mod observe;
+mod offenders;
 pub mod rank;
 pub mod tracker;
 mod usage;
+mod volume_disk;
+mod volume_guard;
 
 use local_storage::StorageLimitViolation;
 use message::ContainerResourceUsage;
 use observe::{NodeSignals, read_signals};
+use offenders::Space;
 use rank::EvictionCandidate;
 use tracker::{ThresholdTracker, thresholds_met, thresholds_not_reclaimed};
 use usage::{PodUsageReader, WritableLayerUsage};
+use volume_guard::Verdict;
+pub(crate) use volume_guard::VolumeGuard;
 
 /// How often the signals are read.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -65,11 +73,28 @@ fn signed(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
+/// The space that a threshold watches, if that is a disk's.
+fn disk_space(threshold: &Threshold, node: &NodeSignals) -> Option<Space> {
+    let observed = node.observations.get(&threshold.signal)?;
+    (Pressure::of(threshold.signal) == Pressure::Disk).then(|| Space {
+        resource: StarvedResource::of(threshold.signal),
+        capacity: observed.capacity,
+        available: observed.available,
+        threshold: threshold.value.amount_for_capacity(observed.capacity),
+    })
+}
+
 pub(crate) struct EvictionManager {
     workers: PodWorkers,
     host: Arc<dyn HostStats>,
     images: Arc<ImageGc>,
     deleted_volumes: Arc<DeletedVolumes>,
+    pub(crate) volume_guard: Arc<VolumeGuard>,
+    /// Whether a pod was evicted for its own files during this `DiskPressure`. Its replacement
+    /// would come straight back without the transition period.
+    has_evicted_for_disk: bool,
+    /// Whether a volume was stopped during this `DiskPressure`.
+    has_stopped_volume: bool,
     tracker: ThresholdTracker,
     started: Instant,
     /// The thresholds that every observation has met.
@@ -89,7 +114,11 @@ impl EvictionManager {
             context.config.local_volumes_dir(),
             context.volumes.size_limits(),
         ));
+        let guard = VolumeGuard::new(workers.clone(), host.clone(), deleted_volumes.clone());
         EvictionManager {
+            volume_guard: Arc::new(guard),
+            has_evicted_for_disk: false,
+            has_stopped_volume: false,
             started: Instant::now(),
             met_from_start: Threshold::all(&context.config.settings),
             workers,
@@ -105,19 +134,25 @@ impl EvictionManager {
     pub(crate) fn start(mut self, tasks: &Tasks) {
         // Removing a large volume takes long, and must not delay an eviction for memory.
         let (deleted, host) = (self.deleted_volumes.clone(), self.host.clone());
-        let client = self.workers.context.client.clone();
+        let (client, guard) = (
+            self.workers.context.client.clone(),
+            self.volume_guard.clone(),
+        );
+        tasks.spawn_until_cancelled("volume-guard", guard.clone().run());
         tasks.spawn_until_cancelled("deleted-volumes", async move {
             let mut next_check = Instant::now();
             loop {
                 let (volumes, stats) = (deleted.clone(), host.clone());
                 let is_full = blocking::run(move || volumes.is_disk_needed(&*stats)).await;
+                let is_full = is_full && !guard.check().await.spares_deleted;
                 if is_full || Instant::now() >= next_check {
                     next_check = Instant::now() + VOLUME_CHECK_INTERVAL;
                     // A full disk does not wait for the API server, which may need the space.
                     if deleted.recover_needed(&client).await || is_full {
                         let (deleted, host) = (deleted.clone(), host.clone());
-                        blocking::run(move || {
-                            deleted.purge_expired(&*host, jiff::Timestamp::now());
+                        blocking::run(move || match is_full {
+                            true => deleted.purge_expired(&*host, jiff::Timestamp::now()),
+                            false => deleted.purge_only_expired(jiff::Timestamp::now()),
                         })
                         .await;
                     }
@@ -134,7 +169,10 @@ impl EvictionManager {
                 // pod must not be evicted immediately.
                 let is_only_disk =
                     self.workers.context.node_health.borrow().pressure == [Pressure::Disk].into();
-                if evicted.is_empty() || is_only_disk {
+                if evicted.is_empty() {
+                    let changed = self.volume_guard.changed.notified();
+                    let _unchanged = tokio::time::timeout(INTERVAL, changed).await;
+                } else if is_only_disk {
                     tokio::time::sleep(INTERVAL).await;
                 }
             }
@@ -147,10 +185,13 @@ impl EvictionManager {
             loop {
                 tokio::time::sleep(ORPHAN_CHECK_INTERVAL).await;
                 for dir in volumes.orphans(&context.client).await {
-                    let remedy = "create it to use the data, or remove the directory";
-                    let message = format!("{} has no PersistentVolume: {remedy}", dir.display());
-                    let node = ObjectRef::node(&context.config.node_name);
-                    context.recorder.warning(node, "OrphanedVolume", message);
+                    deleted::report_orphan(
+                        &dir,
+                        &context.config.node_name,
+                        &context.client,
+                        &context.recorder,
+                    )
+                    .await;
                 }
             }
         });
@@ -179,14 +220,30 @@ impl EvictionManager {
 
     /// Reads the signals after deleted volumes have made room, so that these never cause
     /// `DiskPressure`, which keeps new pods away for minutes.
-    async fn purge_and_observe(&self) -> NodeSignals {
+    async fn purge_and_observe(&self) -> (NodeSignals, Verdict) {
         let (node, needs_room) = self.observe_room(None).await;
-        if !needs_room {
-            return node;
+        let all = Threshold::all(&self.workers.context.config.settings);
+        let met = thresholds_met(&all, &node.observations);
+        let enforced = self.tracker.enforced();
+        self.volume_guard
+            .set_inputs(self.images.directory().await, enforced);
+        if !met.iter().any(|t| Pressure::of(t.signal) == Pressure::Disk) {
+            return (node, Verdict::default());
+        }
+        let verdict = self.volume_guard.check().await;
+        if !needs_room || verdict.spares_deleted {
+            return (self.observe().await, verdict);
         }
         let deleted = self.deleted_volumes.clone();
         deleted.recover_needed(&self.workers.context.client).await;
-        self.observe_room(Some(deleted)).await.0
+        (self.observe_room(Some(deleted)).await.0, verdict)
+    }
+
+    /// Whether `DiskPressure` ends with its thresholds, without the transition period: the cause
+    /// was a volume, or the disks have plenty of room again.
+    fn may_end_disk_pressure(&self, thresholds: &[Threshold], node: &NodeSignals) -> bool {
+        let mut spaces = thresholds.iter().filter_map(|t| disk_space(t, node));
+        !self.has_evicted_for_disk && (self.has_stopped_volume || spaces.all(|s| s.has_room()))
     }
 
     /// Reads the signals, and whether the disk of the volumes needed room, which `deleted` makes.
@@ -227,18 +284,32 @@ impl EvictionManager {
 
     /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
     pub(crate) async fn synchronize(&mut self) -> Vec<String> {
-        let node = self.purge_and_observe().await;
+        let (node, verdict) = self.purge_and_observe().await;
         self.met_from_start = thresholds_met(&self.met_from_start, &node.observations);
         let settings = &self.workers.context.config.settings;
         let thresholds = Threshold::all(settings);
         let period = settings.eviction_pressure_transition_period;
         let now = Instant::now();
+        let stopped = self.workers.context.volumes.claimed.stopped();
+        self.has_stopped_volume |= !stopped.is_empty();
+        if self.may_end_disk_pressure(&thresholds, &node) {
+            self.tracker.skip_transition_period(Pressure::Disk);
+        }
         let assessment = self
             .tracker
             .observe(&thresholds, period, &node.observations, now);
+        if !assessment.pressure.contains(&Pressure::Disk) {
+            (self.has_evicted_for_disk, self.has_stopped_volume) = (false, false);
+        }
+        let stopped = Vec::from_iter(
+            stopped
+                .iter()
+                .map(|d| format!("{}/{}", d.namespace, d.claim)),
+        );
         self.workers.context.node_health.send_if_modified(|h| {
-            let is_changed = h.pressure != assessment.pressure;
+            let is_changed = h.pressure != assessment.pressure || h.stopped_claims != stopped;
             h.pressure.clone_from(&assessment.pressure);
+            h.stopped_claims = stopped;
             is_changed
         });
         let active = self.workers.active_pods();
@@ -248,7 +319,10 @@ impl EvictionManager {
         if !evicted.is_empty() {
             return evicted;
         }
-        let Some(threshold) = assessment.thresholds_to_enforce.first().copied() else {
+        let is_disk = |t: &Threshold| Pressure::of(t.signal) == Pressure::Disk;
+        // A disk can stay short for long, and must not hide a shortage of processes.
+        let enforced = assessment.thresholds_to_enforce.iter().copied();
+        let Some(threshold) = enforced.min_by_key(is_disk) else {
             return Vec::new();
         };
         let resource = StarvedResource::of(threshold.signal);
@@ -259,16 +333,33 @@ impl EvictionManager {
         let context = &self.workers.context;
         let node_ref = ObjectRef::node(&context.config.node_name);
         let message = format!("Attempting to reclaim {resource}");
-        context
-            .recorder
-            .warning(node_ref, "EvictionThresholdMet", message);
+        // The limit of Events about the node would soon drop those that name the volume.
+        if !verdict.is_contained {
+            context
+                .recorder
+                .warning(node_ref, "EvictionThresholdMet", message);
+        }
         if self
             .reclaim(threshold.signal, node.has_dedicated_image_fs)
             .await
         {
             return Vec::new();
         }
-        self.evict_one(active, threshold, &node).await
+        if !is_disk(&threshold) {
+            return self.evict_one(active, threshold, &node).await;
+        }
+        // Each disk and resource that is short may have another pod to evict.
+        for threshold in assessment.thresholds_to_enforce {
+            if verdict.is_contained && self.volume_guard.covers(threshold.signal).await {
+                continue;
+            }
+            let evicted = self.evict_one(active.clone(), threshold, &node).await;
+            if !evicted.is_empty() {
+                self.has_evicted_for_disk = true;
+                return evicted;
+            }
+        }
+        Vec::new()
     }
 
     /// Removes dead containers and unused images, if that can help. Returns whether no threshold is
@@ -306,7 +397,7 @@ impl EvictionManager {
             usage_reader.layers =
                 WritableLayerUsage::measure_now(&self.workers.context.runtime, &active).await;
         }
-        let signal = threshold.signal;
+        let (signal, space) = (threshold.signal, disk_space(&threshold, node));
         let measured = blocking::run(move || {
             let candidate = |p: &ActivePod| EvictionCandidate {
                 pod: p.pod.clone(),
@@ -318,8 +409,14 @@ impl EvictionManager {
                 },
             };
             let mut candidates: Vec<EvictionCandidate> = active.iter().map(candidate).collect();
+            candidates.retain(|c| !c.pod.is_critical());
+            if let Some(space) = space {
+                let usages = Vec::from_iter(candidates.iter().filter_map(|c| c.usage));
+                let matters = space.usage_that_matters(&usages);
+                candidates.retain(|c| c.usage >= Some(matters));
+            }
             rank::rank(resource, &mut candidates);
-            let first = candidates.into_iter().find(|c| !c.pod.is_critical())?;
+            let first = candidates.into_iter().next()?;
             let pod = active
                 .into_iter()
                 .find(|p| Arc::ptr_eq(&p.pod, &first.pod))?;
@@ -421,17 +518,12 @@ impl EvictionManager {
         grace_seconds: i64,
         is_disruption: bool,
     ) {
-        tracing::warn!(pod = pod.key(), eviction_signal, "evicting a pod");
-        let (context, reason) = (&self.workers.context, "Evicted");
-        context.record_warning(pod, reason, message.clone());
-        let label = SignalLabel { eviction_signal };
-        context.metrics.evictions.get_or_create(&label).inc();
-        let status_reason = StatusReason::new(reason, message);
         let termination = ForcedTermination {
             grace_seconds_max: grace_seconds,
             sets_disruption_target: is_disruption,
         };
-        context.terminate(&pod.metadata.uid, status_reason, termination);
+        let context = &self.workers.context;
+        context.evict(pod, eviction_signal, message, termination);
     }
 }
 

@@ -24,6 +24,21 @@ pub(crate) struct SwapPolicy<'a> {
 }
 
 impl SwapPolicy<'_> {
+    /// Names the volumes in memory that can reach swap space on this node.
+    pub(crate) fn swappable_volumes(&self) -> Option<&'static str> {
+        let is_forbidden = self.swap_behavior == SwapBehavior::NoSwap
+            && self.memory_controller.is_cgroup_v2
+            && self.memory_controller.supports_swap_limit;
+        match (self.machine.has_selinux, is_forbidden) {
+            _ if !can_swap_memory_volumes(self.machine) => None,
+            (true, _) if !self.memory_controller.is_cgroup_v2 => {
+                Some("Secrets and emptyDirs in memory")
+            }
+            (_, false) => Some("emptyDirs in memory"),
+            (_, true) => None,
+        }
+    }
+
     /// Returns a container's swap limit: the same fraction of the node's swap as its request is of
     /// the node's memory.
     fn limit_bytes(&self, pod: &Pod, container: &Container) -> i64 {
@@ -96,8 +111,8 @@ impl SwapPolicy<'_> {
     }
 }
 
-/// Whether the kernel can write volumes in memory, such as Secrets, to swap space.
-pub(crate) fn can_swap_memory_volumes(machine: &MachineInfo) -> bool {
+/// Whether the kernel can write a tmpfs to swap space.
+fn can_swap_memory_volumes(machine: &MachineInfo) -> bool {
     let mut numbers = machine
         .kernel
         .split(['.', '-'])

@@ -15,11 +15,11 @@ use crate::runtime::cri::v1 as cri;
 use crate::runtime::env::VariableExpander;
 use crate::runtime::labels::{
     CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, IMAGE_ANNOTATION,
-    RESTART_COUNT_ANNOTATION, TERMINATION_MESSAGE_PATH_ANNOTATION,
+    RESTART_COUNT_ANNOTATION, STOP_ANNOTATION, TERMINATION_MESSAGE_PATH_ANNOTATION,
     TERMINATION_MESSAGE_POLICY_ANNOTATION, pod_identity_labels,
 };
-use crate::runtime::logs;
 use crate::runtime::security::{self, SecurityError};
+use crate::runtime::{graceful_stop, logs};
 
 /// The inputs for creating a container, in addition to the pod's spec.
 #[derive(Debug, Default)]
@@ -78,6 +78,7 @@ pub fn config(
         ),
         (RESTART_COUNT_ANNOTATION, attempt.to_string()),
         (GRACE_PERIOD_ANNOTATION, pod.grace_seconds().to_string()),
+        (STOP_ANNOTATION, graceful_stop::annotation(pod, container)),
     ];
     let mut security_context = security::container_security_context(
         pod,

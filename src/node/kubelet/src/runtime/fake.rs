@@ -57,6 +57,7 @@ struct RuntimeState {
     serial: u32,
     /// The response to `Status`.
     status: v1::StatusResponse,
+    containerd_version: Option<String>,
     /// The runtime handlers (from RuntimeClasses) of all created sandboxes.
     handlers: Vec<String>,
     /// The resources of `UpdateContainerResources` calls.
@@ -151,6 +152,11 @@ impl FakeRuntime {
             .values()
             .map(|c| c.config.clone())
             .collect()
+    }
+
+    /// Reports to be this version of containerd from now on.
+    pub(crate) fn report_containerd_version(&self, version: &str) {
+        self.state.lock().containerd_version = Some(version.to_owned());
     }
 
     /// Reports the features of containerd 2 from now on. By default the runtime reports no
@@ -515,9 +521,10 @@ impl RuntimeService for FakeRuntime {
         &self,
         _: Request<v1::VersionRequest>,
     ) -> Result<Response<v1::VersionResponse>, Status> {
+        let containerd = self.state.lock().containerd_version.clone();
         Ok(Response::new(v1::VersionResponse {
-            runtime_name: "fake".into(),
-            runtime_version: "1.0.0".into(),
+            runtime_name: containerd.as_ref().map_or("fake", |_| "containerd").into(),
+            runtime_version: containerd.unwrap_or_else(|| "1.0.0".into()),
             ..v1::VersionResponse::default()
         }))
     }
@@ -576,7 +583,7 @@ impl ImageService for FakeRuntime {
             ..v1::Image::default()
         };
         Ok(Response::new(v1::ImageStatusResponse {
-            image: Some(image),
+            image: Some(image).filter(|image| !image.id.contains("/absent:")),
             info: [("info".to_owned(), r#"{"chainID": "sha256:0"}"#.to_owned())].into(),
         }))
     }

@@ -31,6 +31,8 @@ pub const RESTART_ROUND_ANNOTATION: &str = "kontiki.dev/restart-round";
 pub const IMAGE_ANNOTATION: &str = "kontiki.dev/image";
 /// The termination grace period of the pod in seconds, for containers whose pod object is gone.
 pub const GRACE_PERIOD_ANNOTATION: &str = "io.kubernetes.pod.terminationGracePeriod";
+/// The preStop hook of a container and its place in the order of stops, for the same purpose.
+pub const STOP_ANNOTATION: &str = "kontiki.dev/stop";
 
 /// The labels that name the pod of a sandbox or container.
 pub fn pod_identity_labels(pod: &Pod) -> HashMap<String, String> {

@@ -32,6 +32,16 @@ pub(crate) fn pod_log_dir_name(namespace: &str, name: &str, uid: &str) -> String
     format!("{namespace}_{name}_{uid}")
 }
 
+/// Whether [`pod_log_dir_name`] can have given this name. The directory of all logs is a setting,
+/// and may have other entries.
+pub fn is_pod_log_dir_name(name: &str) -> bool {
+    // A UUID, or the hash that is the uid of a static pod.
+    let is_uid = |uid: &str| {
+        matches!(uid.len(), 32 | 36) && uid.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-')
+    };
+    matches!(Vec::from_iter(name.split('_'))[..], [_, _, uid] if is_uid(uid))
+}
+
 /// The directory of a pod's logs.
 pub fn pod_log_dir(pod_logs_dir: &Path, pod: &ObjectMeta) -> PathBuf {
     pod_logs_dir.join(pod_log_dir_name(&pod.namespace, &pod.name, &pod.uid))

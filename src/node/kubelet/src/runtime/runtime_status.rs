@@ -63,6 +63,8 @@ pub enum RestartReason {
     /// The exit of another container restarts all containers of the pod. The restart does not count
     /// as a crash.
     AllContainers,
+    /// The machine shuts down. The restart follows the next boot, and does not count as a crash.
+    NodeShutdown,
 }
 
 /// A container.
@@ -121,7 +123,11 @@ impl ContainerStatus {
     pub fn is_subject_to_crash_backoff(&self) -> bool {
         !matches!(
             self.restart_reason,
-            Some(RestartReason::SpecChanged | RestartReason::AllContainers)
+            Some(
+                RestartReason::SpecChanged
+                    | RestartReason::AllContainers
+                    | RestartReason::NodeShutdown
+            )
         )
     }
 

@@ -10,6 +10,7 @@ use kontiki_host::cgroups::{CgroupError, Cgroups};
 
 use crate::pod::view::resources::kubepods_cgroup;
 use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
+use crate::runtime::graceful_stop;
 
 /// The time for killed processes to leave their control group.
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,12 +18,24 @@ const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
 const RUNTIME_START_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// Gives all containers of a runtime their grace period, and then removes them as [`kill_pods`]
+/// does.
+///
+/// # Errors
+/// The sandboxes cannot be listed within 30 s.
+pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
+    let runtime = &Runtime::new(socket);
+    retry_for(RUNTIME_START_TIMEOUT, || runtime.sandboxes()).await?;
+    graceful_stop::stop_containers(runtime).await;
+    kill_pods(socket).await
+}
+
 /// Stops and removes all sandboxes of a runtime with their containers, and releases their networks.
 /// A sandbox that cannot be removed is logged.
 ///
 /// # Errors
 /// The sandboxes cannot be listed within 30 s.
-pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
+pub async fn kill_pods(socket: &Path) -> Result<(), RuntimeError> {
     let runtime = &Runtime::new(socket);
     let sandboxes = retry_for(RUNTIME_START_TIMEOUT, || runtime.sandboxes()).await?;
     join_all(sandboxes.into_iter().map(|s| async move {
@@ -62,12 +75,16 @@ pub fn has_pod_processes(cgroups: &dyn Cgroups, cgroup_root: &str) -> bool {
 /// # Errors
 /// A control group still has processes after the timeout.
 pub async fn remove_cgroups(cgroups: &dyn Cgroups, cgroup_root: &str) -> Result<(), CgroupError> {
-    let group = kubepods_cgroup(cgroup_root);
-    retry_for(CGROUP_TIMEOUT, || async { cgroups.remove(&group) }).await?;
+    kill_cgroup(cgroups, &kubepods_cgroup(cgroup_root)).await?;
     if !cgroup_root.trim_matches('/').is_empty() {
         cgroups.remove_if_empty(cgroup_root);
     }
     Ok(())
+}
+
+/// Kills the processes of a control group and of its children, and removes them all.
+pub(crate) async fn kill_cgroup(cgroups: &dyn Cgroups, group: &str) -> Result<(), CgroupError> {
+    retry_for(CGROUP_TIMEOUT, || async { cgroups.remove(group) }).await
 }
 
 /// Repeats an attempt until it succeeds, or returns its error after the timeout.

@@ -9,6 +9,7 @@ use crate::config::{KubeletConfig, ShutdownGroup};
 /// Returns the response body.
 pub(super) fn configuration(config: &KubeletConfig) -> Value {
     let settings = &config.settings;
+    let by_default = config.reserved_by_default.lock().unwrap_or_default();
     let groups = ShutdownGroup::all(settings).into_iter().map(
         |g| json!({"priority": g.priority, "shutdownGracePeriodSeconds": g.grace_period.as_secs()}),
     );
@@ -36,7 +37,7 @@ pub(super) fn configuration(config: &KubeletConfig) -> Value {
         "imageGCHighThresholdPercent": settings.image_gc_high_threshold_percent,
         "imageGCLowThresholdPercent": settings.image_gc_low_threshold_percent,
         "imageMinimumGCAge": go_duration::format(settings.image_minimum_gc_age),
-        "kubeReserved": settings.kube_reserved.write(),
+        "kubeReserved": (settings.kube_reserved + by_default).write(),
         "systemReserved": settings.system_reserved.write(),
         "maxPods": settings.max_pods,
         "memorySwap": {"swapBehavior": settings.swap_behavior},
@@ -70,7 +71,7 @@ mod tests {
         let config = &configuration(&testing::config())["kubeletconfig"];
         let hard = json!({
             "memory.available": "100Mi", "nodefs.available": "10%", "nodefs.inodesFree": "5%",
-            "imagefs.available": "15%", "imagefs.inodesFree": "5%",
+            "imagefs.available": "15%", "imagefs.inodesFree": "5%", "pid.available": "5%",
         });
         assert_eq!(config["topologyManagerScope"], "container");
         assert_eq!(config["evictionHard"], hard);

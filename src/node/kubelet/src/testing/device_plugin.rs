@@ -34,6 +34,7 @@ pub(crate) struct FakePlugin {
     calls: Arc<Mutex<Vec<String>>>,
     /// Calls that fail with a status, or never return.
     faults: Arc<Mutex<HashMap<&'static str, Option<Status>>>>,
+    has_only_cdi: Arc<Mutex<bool>>,
 }
 
 impl FakePlugin {
@@ -52,6 +53,7 @@ impl FakePlugin {
             devices: watch::Sender::new(Some(nodes.iter().enumerate().map(device).collect())),
             calls: Arc::default(),
             faults: Arc::default(),
+            has_only_cdi: Arc::default(),
         };
         if plugin.socket().exists() {
             std::fs::remove_file(plugin.socket()).expect("removed");
@@ -85,6 +87,10 @@ impl FakePlugin {
         let address = format!("unix:{}", self.dir.join(KUBELET_SOCKET_NAME).display());
         let mut client = RegistrationClient::connect(address).await.expect("served");
         client.register(request).await.map(drop)
+    }
+
+    pub(crate) fn return_only_cdi_devices(&self) {
+        *self.has_only_cdi.lock() = true;
     }
 
     pub(crate) fn set_unhealthy(&self, id: &str) {
@@ -185,7 +191,11 @@ impl DevicePlugin for FakePlugin {
                 host_path: "/var/lib/kubelet/driver".to_owned(),
                 read_only: true,
             }],
-            devices: ids.iter().map(node).collect(),
+            devices: ids
+                .iter()
+                .filter(|_| !*self.has_only_cdi.lock())
+                .map(node)
+                .collect(),
             annotations: [(GPU.to_owned(), ids.join(","))].into(),
             cdi_devices: ids.iter().map(cdi).collect(),
         }];

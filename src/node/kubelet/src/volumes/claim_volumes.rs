@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
-use kontiki_api::local_volumes::is_volume_or_snapshot_name;
+use kontiki_api::local_volumes::{VolumeState, is_volume_or_snapshot_name};
 use kontiki_base::error_chain;
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{
@@ -18,12 +18,12 @@ use kontiki_reconcile::events::ObjectRef;
 use super::claims::{self, BoundClaim, PersistentVolume, storage_quantity};
 use super::size_limits::SizeLimit;
 use super::usage::{ClaimLabels, UsedClaim};
-use super::{VolumeContext, VolumeError, VolumePlugin, Volumes, deleted};
+use super::{VolumeContext, VolumeError, VolumePlugin, Volumes};
 use crate::pod::events;
 use crate::pod::view::Pod;
 use crate::pod::view::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
 use crate::volumes::plugins::iscsi::IscsiVolume;
-use crate::volumes::plugins::local::LocalVolume;
+use crate::volumes::plugins::local::{LocalVolume, Provisioned};
 use crate::volumes::plugins::nfs::NfsVolume;
 
 mod expansion_error;
@@ -94,12 +94,10 @@ impl Volumes {
     ) -> Result<BoundClaim, VolumeError> {
         let mut bound = claims::get_bound_claim(&self.client, pod, name, is_ephemeral).await?;
         let provisioned = bound.volume.provisioned_source();
-        let current = provisioned
-            .and_then(|local| local.path.file_name()?.to_str())
+        let name = provisioned.and_then(|local| local.path.file_name()?.to_str());
+        let current = name
             .filter(|directory| is_volume_or_snapshot_name(directory))
-            .map(|directory| self.local_volumes_dir.join(directory))
-            // An empty directory must not take the place of data that was left behind.
-            .filter(|path| path.is_dir() || deleted::is_retained(path));
+            .map(|directory| self.local_volumes_dir.join(directory));
         if let (Some(local), Some(path)) = (&mut bound.volume.spec.local, current) {
             local.path = path;
         }
@@ -123,6 +121,9 @@ impl Volumes {
         self.metrics
             .resolve_claim(&context.pod.metadata.uid, &pod_volume.name, &volume.spec);
         check_volume_mode(context.pod, pod_volume, volume.is_block())?;
+        if let Some(message) = self.claimed.refusal(context.pod, &volume.metadata.name) {
+            return Err(VolumeError::FillsDisk(message));
+        }
         self.reserve_for_single_pod(&context.pod.metadata.uid, volume)
             .await?;
         let set_up = self
@@ -142,6 +143,11 @@ impl Volumes {
         self.track_usage(context.pod, pod_volume, &bound, &path, source.read_only);
         self.selinux_relabel_rules
             .insert(context.pod, &pod_volume.name, volume);
+        self.mount_options
+            .insert_claim(context.pod, &pod_volume.name, volume, &path);
+        if !source.read_only {
+            self.claimed.insert(&bound);
+        }
         Ok(path)
     }
 
@@ -187,28 +193,35 @@ impl Volumes {
             return self.csi.set_up(context, name, &csi).await;
         }
         if let Some(path) = &spec.host_path {
-            self.report_ignored_options(context.pod, name, &spec.mount_options.join(","));
+            let ignored = super::mount_options::ignored_for_host_path(&spec.mount_options);
+            self.report_ignored_options(context.pod, name, &ignored.join(","));
             return self.host_path.set_up(context, name, path).await;
         }
         if let Some(local) = &spec.local {
-            // The path comes from an annotation of a Node, whose labels may be those of this one.
             let own = &self.local_volumes_dir;
             let provisioned = volume.provisioned_source();
             if provisioned.is_some() && local.path.parent() != Some(own) {
                 return Err(VolumeError::Invalid(format!(
-                    "{} is not in {}, the directory of this node's volumes: if the data directory has moved, move the volume's directory there too, or create it there to start with an empty volume",
+                    "{} is not in {}, the directory of this node's volumes",
                     local.path.display(),
                     own.display()
                 )));
             }
+            let claim = &bound.claim.metadata;
             let source = LocalVolume {
                 source: local.clone(),
                 options: spec.mount_options.clone(),
                 read_only,
                 is_block: volume.is_block(),
-                provisioned_bytes: provisioned.map(|_| volume.size_bytes()),
+                provisioned: provisioned.map(|_| Provisioned {
+                    size_bytes: volume.size_bytes(),
+                    state: VolumeState::of(&volume.metadata, &claim.uid, Timestamp::now()),
+                    claim: claim.clone(),
+                }),
             };
-            let prepared = self.local.set_up(context, name, &source).await?;
+            let prepared = self.local.set_up(context, name, &source).await;
+            self.directories_changed.notify_one();
+            let prepared = prepared?;
             if prepared.size_limit == Some(SizeLimit::Unsupported) {
                 self.report_size_not_enforced(bound, &local.path);
             }
@@ -297,6 +310,8 @@ impl Volumes {
         }
         if let Some(local) = bound.volume.provisioned_source() {
             // The volume's size may have changed.
+            self.claimed
+                .set_size(&bound.volume.metadata.name, bound.volume.size_bytes());
             self.track_usage(context.pod, volume, &bound, &local.path, source.read_only);
         }
         Ok(())

@@ -17,7 +17,8 @@ use kontiki_api::core_v1::{PersistentVolumePhase, PersistentVolumeReclaimPolicy}
 use kontiki_api::local_volumes::{VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
 use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_base::error_chain;
-use kontiki_reconcile::{CallError, Client};
+use kontiki_reconcile::volumes::PersistentVolumeClaim;
+use kontiki_reconcile::{CallError, Client, EventRecorder, ObjectRef};
 use parking_lot::Mutex;
 
 use super::size_limits::SizeLimits;
@@ -67,12 +68,21 @@ impl Volume {
     }
 }
 
+fn parse_with_prefix<'a>(entry: &'a str, prefix: &str) -> Option<(i64, &'a str)> {
+    let (seconds, name) = entry.strip_prefix(prefix)?.split_once('-')?;
+    let seconds = seconds.parse().ok()?;
+    is_volume_or_snapshot_name(name).then_some((seconds, name))
+}
+
+/// The Unix time of the deletion and the former name, if this is the name of a retained directory.
+pub(super) fn parse(entry: &str) -> Option<(i64, &str)> {
+    parse_with_prefix(entry, PREFIX)
+}
+
 /// The time of deletion and the former name of each directory with a prefix, the oldest first.
 fn list(root: &Path, prefix: &str) -> Vec<(i64, String)> {
-    let parse = |entry: String| -> Option<(i64, String)> {
-        let (seconds, name) = entry.strip_prefix(prefix)?.split_once('-')?;
-        let seconds = seconds.parse().ok()?;
-        is_volume_or_snapshot_name(name).then(|| (seconds, name.to_owned()))
+    let parse = |entry: String| {
+        parse_with_prefix(&entry, prefix).map(|(seconds, name)| (seconds, name.to_owned()))
     };
     let mut all = Vec::from_iter(dir_entry_names(root).into_iter().filter_map(parse));
     all.sort();
@@ -92,14 +102,10 @@ pub(super) fn retain(
 ) -> Result<(), VolumeError> {
     let kept = path_of(root, PREFIX, now.as_second(), name);
     limits.rename_durably(&root.join(name), &kept)?;
-    tracing::info!(directory = %kept.display(), "keeping a deleted volume or snapshot for a day");
+    existence_marker::rename(&root.join(name), &kept)?;
+    let claim = existence_marker::claim(&kept);
+    tracing::info!(directory = %kept.display(), claim, "keeping a deleted volume or snapshot for a day");
     Ok(())
-}
-
-/// Whether [`recover`] would find a directory.
-pub(super) fn is_retained(dir: &Path) -> bool {
-    let kept = list(dir.parent().unwrap_or(dir), PREFIX);
-    kept.iter().any(|(_, name)| dir.ends_with(name))
 }
 
 /// Undoes the last [`retain`] of a directory. Returns whether it was still there.
@@ -109,7 +115,9 @@ pub(super) fn recover(limits: &SizeLimits, dir: &Path) -> Result<bool, VolumeErr
     let Some((seconds, name)) = kept.rfind(|(_, name)| dir.ends_with(name)) else {
         return Ok(false);
     };
-    limits.rename_durably(&path_of(root, PREFIX, seconds, &name), dir)?;
+    let kept = path_of(root, PREFIX, seconds, &name);
+    limits.rename_durably(&kept, dir)?;
+    existence_marker::rename(&kept, dir)?;
     tracing::info!(directory = %dir.display(), "recovered a deleted volume");
     Ok(true)
 }
@@ -117,6 +125,35 @@ pub(super) fn recover(limits: &SizeLimits, dir: &Path) -> Result<bool, VolumeErr
 fn is_nearly_full(disk: FileSystemStats) -> bool {
     disk.available_bytes < disk.capacity_bytes / 100 * FREE_PERCENT_MIN
         || disk.inodes_free < disk.inodes / 100 * FREE_PERCENT_MIN
+}
+
+/// Warns of a directory without a PersistentVolume: on the node, and on a claim with the name of
+/// its last one, whose pods run without that data.
+pub(crate) async fn report_orphan(
+    dir: &Path,
+    node: &str,
+    client: &Client,
+    recorder: &EventRecorder,
+) {
+    const REASON: &str = "OrphanedVolume";
+    let key = existence_marker::claim(dir);
+    let message = format!(
+        "{} on {node} has earlier data of {}, but no PersistentVolume: create it to use the data, or remove the directory",
+        dir.display(),
+        key.as_deref().unwrap_or("a claim")
+    );
+    if let Some((namespace, name)) = key.as_deref().and_then(|key| key.split_once('/')) {
+        let claims = known::persistentvolumeclaims();
+        let read = client.get::<PersistentVolumeClaim>(claims, namespace, name);
+        if let Ok(Ok(claim)) = tokio::time::timeout(READ_TIMEOUT, read).await {
+            recorder.warning(
+                ObjectRef::new(claims, &claim.metadata),
+                REASON,
+                message.clone(),
+            );
+        }
+    }
+    recorder.warning(ObjectRef::node(node), REASON, message);
 }
 
 /// Removes the retained directories for good.
@@ -156,7 +193,7 @@ impl DeletedVolumes {
             let (limits, dir) = (self.limits.clone(), self.root.join(&name));
             let recovered = blocking::run(move || {
                 // If the directory is lost after all, no empty one replaces it.
-                existence_marker::write(&dir);
+                existence_marker::write(&dir, None);
                 if dir.is_dir() {
                     Ok(false)
                 } else {
@@ -204,6 +241,20 @@ impl DeletedVolumes {
     /// Removes the oldest directory while `is_due` holds for the Unix time of its deletion. The
     /// next call repeats a removal that has failed.
     pub(crate) fn purge_while(&self, is_due: impl Fn(i64) -> bool) {
+        self.purge_selected(|_| true, is_due);
+    }
+
+    /// Removes only the directories whose day is over.
+    pub(crate) fn purge_only_expired(&self, now: Timestamp) {
+        self.purge_while(|deleted_at| now.as_second() - deleted_at >= RETENTION_SECONDS);
+    }
+
+    /// As [`DeletedVolumes::purge_while`], for the directories with some former names.
+    pub(crate) fn purge_selected(
+        &self,
+        is_selected: impl Fn(&str) -> bool,
+        is_due: impl Fn(i64) -> bool,
+    ) {
         let _purging = self.purging.lock();
         let report = |directory: &str, result: Result<(), VolumeError>| match result {
             Ok(()) => tracing::info!(directory, "removed a deleted volume or snapshot for good"),
@@ -221,6 +272,9 @@ impl DeletedVolumes {
             report(&name, remove_if_present(&purged));
         }
         for (seconds, name) in list(&self.root, PREFIX) {
+            if !is_selected(&name) {
+                continue;
+            }
             if !is_due(seconds) {
                 break;
             }
@@ -228,8 +282,8 @@ impl DeletedVolumes {
                 [PREFIX, PURGING_PREFIX].map(|prefix| path_of(&self.root, prefix, seconds, &name));
             let renamed = self.limits.rename_durably(&kept, &purged);
             // A full disk can refuse even the rename.
-            let dir = if renamed.is_ok() { purged } else { kept };
-            report(&name, remove_if_present(&dir));
+            let removed = remove_if_present(if renamed.is_ok() { &purged } else { &kept });
+            report(&name, existence_marker::remove(&kept).and(removed));
             std::thread::park_timeout(FREE_SPACE_DELAY);
         }
     }

@@ -1,22 +1,22 @@
 //! Copies and removes the directories of local volumes (the PersistentVolumes that Kontiki's
 //! built-in provisioner creates on this node) and their snapshots. The control plane's requests and
 //! the results are annotations of the Node object, following the protocol of
-//! [`kontiki_api::local_volumes`].
+//! [`kontiki_api::local_volumes`]. So is the list of the directories that exist.
 //!
 //! A copy is made file by file. The pods that use its source are frozen meanwhile with the cgroup
 //! freezer, so that the copy is crash-consistent.
 
 mod directories;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
-    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
-    VOLUMES_ROOT_ANNOTATION, encode_by_directory_name, parse_by_directory_name,
+    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DIRECTORIES_ANNOTATION, DISCARD_REQUESTS,
+    DISCARD_RESULTS, VOLUMES_ROOT_ANNOTATION, encode_by_directory_name, parse_by_directory_name,
     parse_directory_names,
 };
 use kontiki_base::{Tasks, error_chain};
@@ -25,22 +25,26 @@ use kontiki_host::reflink::reflink_tree;
 use kontiki_json::json;
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::volumes::PersistentVolume;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, ListParams, PatchKind, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::blocking;
 use crate::config::KubeletConfig;
 use crate::pod::view::{Pod, resources};
-use crate::volumes::Volumes;
+use crate::volumes::{Volumes, existence_marker};
 use directories::{CopyError, Directories};
 
 /// The retry delay after a failed removal, or after a transient failure of a copy.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The delay after other failures of a copy. Each attempt can freeze pods.
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// How often the directories are listed, which finds those that vanish.
+const LIST_INTERVAL: Duration = Duration::from_secs(20);
 
 struct LocalVolumeRequests {
     directories: Arc<Directories>,
@@ -49,6 +53,8 @@ struct LocalVolumeRequests {
     client: Client,
     /// The message of each requested copy that has failed, and the time of its next attempt.
     failures: Mutex<HashMap<String, (String, Instant)>>,
+    /// The volumes for which [`LocalVolumeRequests::record_claim`] is done.
+    recorded: Mutex<HashSet<String>>,
 }
 
 /// Starts watching the node's annotations.
@@ -65,12 +71,14 @@ pub(crate) fn start(
         cgroups,
         copy_tree: Box::new(reflink_tree),
     };
-    watch_requests(config, directories, informers, tasks);
+    let changed = volumes.directories_changed.clone();
+    watch_requests(config, directories, changed, informers, tasks);
 }
 
 fn watch_requests(
     config: &KubeletConfig,
     directories: Directories,
+    changed: Arc<Notify>,
     informers: &SharedInformerFactory,
     tasks: &Tasks,
 ) {
@@ -81,6 +89,13 @@ fn watch_requests(
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     node.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
+    let (q, name) = (queue.clone(), config.node_name.clone());
+    tasks.spawn_until_cancelled("local-volume-changes", async move {
+        loop {
+            changed.notified().await;
+            q.add(name.clone());
+        }
+    });
 
     let requests = LocalVolumeRequests {
         directories: Arc::new(directories),
@@ -88,6 +103,7 @@ fn watch_requests(
         node,
         client,
         failures: Mutex::default(),
+        recorded: Mutex::default(),
     };
     // One worker is enough: the only key is the name of this node.
     run(tasks, &queue, 1, Arc::new(requests));
@@ -116,6 +132,9 @@ impl Reconciler<String> for LocalVolumeRequests {
             copied.insert(target, result);
         }
         let mut is_complete = copied.values().all(|r| *r == CopyResult::Done);
+        let list = || self.run_blocking("", |directories, _| directories.volume_names());
+        let mut names = list().await;
+        self.record_claims(&names).await;
         let mut removed = Vec::new();
         for directory in parse_directory_names(annotations.get(DISCARD_REQUESTS)) {
             match self.run_blocking(directory, Directories::remove).await {
@@ -131,7 +150,11 @@ impl Reconciler<String> for LocalVolumeRequests {
                 }
             }
         }
+        if !removed.is_empty() {
+            names = list().await;
+        }
         let result_annotations = BTreeMap::from([
+            (DIRECTORIES_ANNOTATION, Some(names.join(","))),
             (
                 VOLUMES_ROOT_ANNOTATION,
                 Some(self.directories.root.to_string_lossy().into_owned()),
@@ -154,11 +177,12 @@ impl Reconciler<String> for LocalVolumeRequests {
                 .patch(known::nodes(), node_key, "", PatchKind::Merge, &patch);
             self.node.cache_write_response(&written.await?);
         }
-        Ok(if is_complete {
-            Action::AwaitChange
+        let delay = if is_complete {
+            LIST_INTERVAL
         } else {
-            Action::RequeueAfter(RETRY_DELAY)
-        })
+            RETRY_DELAY
+        };
+        Ok(Action::RequeueAfter(delay))
     }
 }
 
@@ -171,6 +195,34 @@ impl LocalVolumeRequests {
     ) -> T {
         let (directories, name) = (self.directories.clone(), name.to_owned());
         blocking::run(move || work(&directories, &name)).await
+    }
+
+    /// Records the claims of volumes that no pod has mounted since release 0.2 or their copy.
+    async fn record_claims(&self, names: &[String]) {
+        let known = std::mem::take(&mut *self.recorded.lock());
+        for name in names {
+            if known.contains(name) || self.record_claim(name).await.is_ok() {
+                self.recorded.lock().insert(name.clone());
+            }
+        }
+    }
+
+    async fn record_claim(&self, name: &str) -> Result<(), CallError> {
+        let read = |d: &Directories, name: &str| existence_marker::claim(&d.root.join(name));
+        if self.run_blocking(name, read).await.is_some() {
+            return Ok(());
+        }
+        let volume = self
+            .client
+            .get_opt::<PersistentVolume>(known::persistentvolumes(), "", name);
+        if let Some(claim) = volume.await?.and_then(|volume| volume.spec.claim_ref) {
+            let claim = format!("{}/{}", claim.namespace, claim.name);
+            let write = move |d: &Directories, name: &str| {
+                existence_marker::write(&d.root.join(name), Some(&claim));
+            };
+            self.run_blocking(name, write).await;
+        }
+        Ok(())
     }
 
     /// Creates a copy unless it exists, or has failed recently.
@@ -207,7 +259,7 @@ impl LocalVolumeRequests {
     }
 
     async fn copy(&self, node: &str, target: &str, request: CopyRequest) -> Result<(), CopyError> {
-        let claim = request.claim.clone();
+        let (claim, source) = (request.claim.clone(), request.source.clone());
         let users = self.cgroups_using_claim(node, claim.as_ref()).await?;
         let copy = move |d: &Directories, name: &str| d.copy(name, &request, &users);
         let frozen = self.run_blocking(target, copy).await?;
@@ -220,7 +272,8 @@ impl LocalVolumeRequests {
         {
             return Err(CopyError::PodStarted);
         }
-        self.run_blocking(target, Directories::finish_copy).await
+        let finish = move |d: &Directories, name: &str| d.finish_copy(name, &source);
+        self.run_blocking(target, finish).await
     }
 
     /// Returns the cgroups of the node's pods that use a claim. The pods are listed from the API

@@ -209,7 +209,9 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     let claim = api.put(claims, claim);
     let path = dir.path().join("local-volumes/pvc-1");
     let mut volume = json!({
-        "metadata": {"name": "pvc-1", "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.dev/local"}},
+        "metadata": {"name": "pvc-1", "annotations": {
+            "pv.kubernetes.io/provisioned-by": "kontiki.dev/local", "kontiki.dev/local-volume-state": "Unused",
+        }},
         "spec": {"local": {"path": path}, "claimRef": {"uid": "another"}},
     });
     let volumes = known::persistentvolumes();
@@ -220,7 +222,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     );
     volume["spec"]["claimRef"]["uid"] = claim["metadata"]["uid"].clone();
     let mut forged = volume.clone();
-    forged["spec"]["local"]["path"] = json!(dir.path().join("pods/pvc-1"));
+    forged["spec"]["local"]["path"] = json!(dir.path().join("pods/other"));
     api.put(volumes, forged);
     assert!(message(set_up().await).contains("the directory of this node's volumes"));
     api.put(volumes, volume);
@@ -282,9 +284,38 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
         .expect("torn down");
     assert!(path.exists(), "the volume outlives the pod");
 
+    // Only a pod may empty it.
+    fs::remove_file(path.join("file")).expect("removed");
+    assert!(message(set_up().await).contains("has vanished"));
+    fs::write(path.join("restored"), "").expect("written");
+    let paths = set_up().await.expect("the files are back");
+    fs::remove_file(path.join("restored")).expect("removed");
+    set_up().await.expect("its pod has emptied it");
+
+    let identities = MountIdentities::read(&pod, &paths).await;
+    assert_eq!(identities.clone().find_changed().await, None);
+    fs::remove_dir(&in_pod).expect("removed");
+    assert_eq!(identities.find_changed().await.as_deref(), Some("data"));
+
     fs::remove_dir_all(dir.path().join("local-volumes")).expect("removed");
     assert!(message(set_up().await).contains("has vanished"));
     assert!(!path.exists());
+    // The whole disk is new, and only the store knows of the use.
+    fs::remove_dir_all(dir.path().join("local-volumes.used")).expect("removed");
+    let set_state = |state: &str| {
+        let mut volume = api.object(volumes, "", "pvc-1").expect("there");
+        volume["metadata"]["annotations"]["kontiki.dev/local-volume-state"] = state.into();
+        api.put(volumes, volume);
+    };
+    set_state("Used");
+    assert!(message(set_up().await).ends_with("`kontiki volume confirm-loss data -n n`"));
+    assert!(!path.exists());
+    set_state("LossConfirmed");
+    set_up().await.expect("it starts empty");
+    let listed = stored::list(&dir.path().join("local-volumes"));
+    assert_eq!(listed[0].claim.as_deref(), Some("n/data"));
+    set_state("Used");
+    fs::remove_dir(&path).expect("removed");
     fs::create_dir_all(&path).expect("restored");
     set_up().await.expect("the directory is back");
 

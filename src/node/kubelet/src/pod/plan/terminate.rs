@@ -13,7 +13,7 @@ use kontiki_api::pod::InitContainer;
 use super::{PlanInput, PodCommand, PodWorkerPlan};
 use crate::pod::crash_backoff::saturating_add;
 use crate::pod::state::PodSetupState;
-use crate::runtime::runtime_status::ContainerStatus;
+use crate::runtime::runtime_status::{ContainerStatus, RestartReason};
 
 /// The shortest grace period of a sidecar, unless the pod's own is shorter: the other containers
 /// may have used it up.
@@ -123,16 +123,18 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
         .state
         .forced_termination
         .map_or(i64::MAX, |t| t.grace_seconds_max);
+    let shutdown = input.state.shutdown;
+    let grace_max = shutdown.map_or(grace_max, |stop| stop.grace_seconds_max.min(grace_max));
     let grace = grace.min(grace_max);
+    let restart = shutdown.map(|_| RestartReason::NodeShutdown);
     let message = |c: &ContainerStatus| format!("Stopping container {}", c.name);
     let position = |c: &ContainerStatus| sidecars.iter().position(|n| *n == c.name);
     let (running_sidecars, others): (Vec<&ContainerStatus>, Vec<&ContainerStatus>) = input
         .observed()
         .running_containers()
         .partition(|c| position(c).is_some());
-    // `None` is the restart reason: these containers are not restarted.
     for c in &others {
-        plan.push_stop(input, c, grace, message(c), None);
+        plan.push_stop(input, c, grace, message(c), restart);
     }
     if !others.is_empty() {
         return;
@@ -146,6 +148,6 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
             .stopping_grace_seconds(&c.name)
             .is_none_or(|seconds| seconds > grace.max(0))
     {
-        plan.push_stop(input, c, remaining, message(c), None);
+        plan.push_stop(input, c, remaining, message(c), restart);
     }
 }

@@ -52,6 +52,7 @@ impl PlanFixture {
     fn with_pod(pod: Pod) -> PlanFixture {
         let resources = PodSetupState::Ready {
             volume_paths: VolumePaths::new(),
+            identities: crate::volumes::MountIdentities::default(),
             refreshed_at: time_at(100),
         };
         PlanFixture {

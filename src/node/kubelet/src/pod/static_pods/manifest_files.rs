@@ -7,8 +7,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kontiki_base::error_chain;
+use kontiki_schema::yaml;
 
 use super::manifest::{ManifestSource, StaticPod, decode};
 use super::{PodKey, key_of};
@@ -17,14 +18,16 @@ use super::{PodKey, key_of};
 const MANIFEST_BYTES_MAX: u64 = 10 << 20;
 /// The maximum number of manifests. Further files are refused.
 const FILES_MAX: usize = 1000;
+/// An error is reported again before its Event expires.
+const REPORT_INTERVAL: SignedDuration = SignedDuration::from_mins(20);
 
 /// A file, as of the last time that it was read.
 #[derive(Debug, Default)]
 struct ManifestFile {
     /// The file's pod. An invalid file keeps its previous pod.
     pod: Option<Arc<StaticPod>>,
-    /// The error, if the file is invalid.
-    error: Option<String>,
+    /// The error, if the file is invalid, and when it was last reported.
+    error: Option<(String, Timestamp)>,
 }
 
 /// All files of a directory.
@@ -39,18 +42,22 @@ pub(crate) struct InvalidManifest {
 }
 
 impl ManifestFiles {
-    /// Rereads all files. Returns the invalid files, each only once for the same error.
-    ///
-    /// # Errors
-    /// The directory cannot be read; all files count as unchanged. A missing directory has no
-    /// files.
+    /// Rereads all files. Returns the invalid files, each once in [`REPORT_INTERVAL`] for the same
+    /// error. If the directory cannot be read, it is invalid itself, and all files count as
+    /// unchanged. A missing directory has no files.
     pub(crate) fn read(
         &mut self,
         dir: &Path,
         node_name: &str,
         now: Timestamp,
-    ) -> io::Result<Vec<InvalidManifest>> {
-        let paths = paths(dir)?;
+    ) -> Vec<InvalidManifest> {
+        let paths = match paths(dir) {
+            Ok(paths) => paths,
+            Err(error) => {
+                let entry = self.0.entry(dir.to_owned()).or_default();
+                return Vec::from_iter(entry.report(dir, error_chain(&error), now));
+            }
+        };
         self.0.retain(|path, _| paths.contains(path));
         let mut defined_in: BTreeMap<PodKey, PathBuf> = BTreeMap::new();
         let mut invalid = Vec::new();
@@ -78,18 +85,13 @@ impl ManifestFiles {
                     file.error = None;
                     file.replace(pod, &path);
                 }
-                Err(error) if file.error.as_ref() == Some(&error) => {}
-                Err(error) => {
-                    file.error = Some(error.clone());
-                    let path = path.clone();
-                    invalid.push(InvalidManifest { path, error });
-                }
+                Err(error) => invalid.extend(file.report(&path, error, now)),
             }
             if let Some(pod) = &file.pod {
                 defined_in.entry(key_of(&pod.pod.metadata)).or_insert(path);
             }
         }
-        Ok(invalid)
+        invalid
     }
 
     /// Whether a file is invalid.
@@ -109,6 +111,19 @@ impl ManifestFiles {
 }
 
 impl ManifestFile {
+    /// Records an error. Returns it unless it was reported lately.
+    fn report(&mut self, path: &Path, error: String, now: Timestamp) -> Option<InvalidManifest> {
+        let is_known = self.error.as_ref().is_some_and(|(known, reported_at)| {
+            *known == error && now.duration_since(*reported_at) < REPORT_INTERVAL
+        });
+        if is_known {
+            return None;
+        }
+        self.error = Some((error.clone(), now));
+        let path = path.to_owned();
+        Some(InvalidManifest { path, error })
+    }
+
     /// Replaces the pod unless it is unchanged, in which case it keeps the time when it was first
     /// read. The uid is a hash of the manifest.
     fn replace(&mut self, new: StaticPod, path: &Path) {
@@ -157,7 +172,8 @@ fn read_file(source: ManifestSource<'_>) -> Result<StaticPod, String> {
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         return Err(format!("it is longer than {MANIFEST_BYTES_MAX} bytes"));
     }
-    decode(&bytes, source).map_err(|e| e.to_string())
+    let text = yaml::file_text(&bytes).map_err(|e| e.to_string())?;
+    decode(text.as_bytes(), source).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]
@@ -182,7 +198,6 @@ mod tests {
         let mut read = || {
             let invalid = files.read(dir.path(), "n", Timestamp::UNIX_EPOCH);
             let invalid: Vec<String> = invalid
-                .expect("readable")
                 .into_iter()
                 .map(|i| format!("{}", i.path.file_name().expect("a file").display()))
                 .collect();
@@ -215,5 +230,28 @@ mod tests {
         assert!(changed[0] != uids[0] && changed[1] != uids[1]);
         fs::remove_dir_all(dir.path()).expect("removed");
         assert!(read().0.is_empty());
+    }
+
+    #[test]
+    fn files_as_editors_save_them_run_and_the_others_stay_reported() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let marked = |name| format!("\u{feff}{}\r\n", manifest(name, "i"));
+        let utf16 = Vec::from_iter(marked("a").encode_utf16().flat_map(u16::to_le_bytes));
+        fs::write(dir.path().join("A_b.txt"), utf16).expect("written");
+        fs::write(dir.path().join("b.yaml"), marked("b")).expect("written");
+        fs::write(dir.path().join("empty.yaml"), "").expect("written");
+        let two = [manifest("c", "i"), manifest("d", "i")].join("\n---\n");
+        fs::write(dir.path().join("two.yaml"), two).expect("written");
+        fs::create_dir(dir.path().join("below")).expect("created");
+        let unreadable = dir.path().join("loop");
+        std::os::unix::fs::symlink("loop", &unreadable).expect("linked");
+        let mut files = ManifestFiles::default();
+        let mut invalid = |dir: &Path, minutes| {
+            let now = Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes);
+            (files.read(dir, "n", now).len(), files.pods().len())
+        };
+        let counts = [0, 1, 30].map(|minutes| invalid(dir.path(), minutes));
+        assert_eq!(counts, [(4, 2), (0, 2), (4, 2)]);
+        assert_eq!(invalid(&unreadable, 60), (1, 2));
     }
 }

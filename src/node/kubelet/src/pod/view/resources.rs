@@ -300,6 +300,7 @@ pub fn higher_of_each_limit(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits 
         cpu_quota_us: higher(a.cpu_quota_us, b.cpu_quota_us),
         cpu_period_us: a.cpu_period_us,
         memory_max_bytes: higher(a.memory_max_bytes, b.memory_max_bytes),
+        may_swap: a.may_swap,
         pids_max: higher(a.pids_max, b.pids_max),
         huge_pages_max_bytes: a.huge_pages_max_bytes.clone(),
     }

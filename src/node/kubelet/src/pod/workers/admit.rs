@@ -14,7 +14,8 @@ use tokio::sync::Notify;
 
 use super::context::WorkerContext;
 use super::pod_ranges::PodRanges;
-use crate::pod::admission::placement;
+use crate::config::threshold::Pressure;
+use crate::pod::admission::{host_ports, placement};
 use crate::pod::state::{ForcedTermination, PodState, StatusReason};
 use crate::pod::view::Pod;
 use crate::pod::{admission, preemption};
@@ -142,6 +143,7 @@ impl PodAdmission {
             return;
         }
         state.is_admission_decided = true;
+        state.shutdown = context.stop_of_new_pods.get().copied();
         let misplacement = state.placement_rejection.take();
         if is_past_admission(state, pod) {
             // The pod was admitted before the kubelet restarted, and its eviction, preemption or
@@ -162,11 +164,21 @@ impl PodAdmission {
                 &state.runtime.features,
             )
         };
-        let early_rejection = context
-            .node_health
-            .borrow()
+        // A controller would replace a rejected pod without end, so its pods wait for the port.
+        let port_rejection = || {
+            let is_final = pod.metadata.controller().is_none() && !pod.is_static;
+            let conflict = is_final.then(|| host_ports::conflict(pod, &context.config));
+            Some(StatusReason::new("NodePorts", conflict.flatten()?))
+        };
+        let mut health = context.node_health.borrow().clone();
+        // Such a pod cleans the volume up, or waits for it.
+        if context.volumes.claimed.is_any_stopped(pod) {
+            health.pressure.remove(&Pressure::Disk);
+        }
+        let early_rejection = health
             .rejection(pod)
-            .or_else(security_rejection);
+            .or_else(security_rejection)
+            .or_else(port_rejection);
         let mut victims = Vec::new();
         let reject = |others: &[Arc<Pod>]| {
             early_rejection

@@ -1,23 +1,23 @@
 //! [`WorkerContext`]: the state and the clients that admission, execution and status reporting
 //! share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use crate::config::threshold::Threshold;
-use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
+use kontiki_base::{Clock, Metrics, SystemClock, Tasks, error_chain};
 use kontiki_host::cgroups::{CgroupError, CgroupLimits, Cgroups};
 use kontiki_host::mounts::Mounts;
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::events::EventRecorder;
-use kontiki_reconcile::{Client, WorkQueue};
+use kontiki_reconcile::{Client, ObjectRef, WorkQueue};
 
 use crate::config::KubeletConfig;
 use crate::metrics::{KubeletMetrics, SignalLabel};
 use crate::node::health::SharedNodeHealth;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::events;
-use crate::pod::state::{ForcedTermination, PodStates, StatusReason};
+use crate::pod::state::{ForcedTermination, PodStates, ShutdownStop, StatusReason};
 use crate::pod::static_pods::{PodKey, StaticPods};
 use crate::pod::view::resources::kubepods_cgroup;
 use crate::pod::view::{NodePods, Pod};
@@ -41,6 +41,8 @@ pub(crate) struct WorkerContext {
     pub(crate) tasks: Tasks,
     /// Whether the node accepts pods.
     pub(crate) node_health: SharedNodeHealth,
+    /// Set once the machine shuts down, so that new pods wait for the next boot.
+    pub(crate) stop_of_new_pods: OnceLock<ShutdownStop>,
 
     pub(crate) pods: NodePods,
     pub(super) pod_states: PodStates,
@@ -105,6 +107,7 @@ impl WorkerContext {
             static_pods: StaticPods::default(),
             mirror_pod_queue: WorkQueue::default(),
             node_health: SharedNodeHealth::default(),
+            stop_of_new_pods: OnceLock::new(),
             metrics: own_metrics,
             tasks: tasks.clone(),
             config,
@@ -120,6 +123,23 @@ impl WorkerContext {
     /// Records an Event of type `Warning` about a pod.
     pub(crate) fn record_warning(&self, pod: &Pod, reason: &str, message: impl Into<String>) {
         self.recorder.warning(events::pod_ref(pod), reason, message);
+    }
+
+    /// Evicts a pod for a signal.
+    pub(crate) fn evict(
+        &self,
+        pod: &Pod,
+        eviction_signal: &'static str,
+        message: String,
+        termination: ForcedTermination,
+    ) {
+        tracing::warn!(pod = pod.key(), eviction_signal, "evicting a pod");
+        let reason = "Evicted";
+        self.record_warning(pod, reason, message.clone());
+        let label = SignalLabel { eviction_signal };
+        self.metrics.evictions.get_or_create(&label).inc();
+        let status_reason = StatusReason::new(reason, message);
+        self.terminate(&pod.metadata.uid, status_reason, termination);
     }
 
     /// Fails a pod and stops its containers.
@@ -140,6 +160,22 @@ impl WorkerContext {
         self.queue.add(uid.to_owned());
     }
 
+    /// Limits the parent cgroup of all pods to the resources that are not reserved for the system.
+    pub(crate) fn enforce_node_allocatable(&self) {
+        let limits = self.machine.pods_cgroup_limits(&self.config);
+        let group = kubepods_cgroup(self.config.settings.cgroup_prefix());
+        if let Err(e) = self.apply_cgroup("create", &group, &limits) {
+            let error = error_chain(&e);
+            tracing::warn!(
+                error,
+                "cannot set the limits of the parent cgroup of all pods"
+            );
+            let node = ObjectRef::node(&self.config.node_name);
+            self.recorder
+                .warning(node, "FailedNodeAllocatableEnforcement", error);
+        }
+    }
+
     /// Sets the limits of a cgroup, and creates it if necessary. `operation` is `create` or
     /// `update` in the metrics.
     pub(super) fn apply_cgroup(
@@ -156,7 +192,7 @@ impl WorkerContext {
         result
     }
 
-    pub(super) fn swap_policy(&self) -> SwapPolicy<'_> {
+    pub(crate) fn swap_policy(&self) -> SwapPolicy<'_> {
         SwapPolicy {
             swap_behavior: self.config.settings.swap_behavior,
             single_process_oom_kill: self.config.settings.single_process_oom_kill,

@@ -15,11 +15,13 @@ use super::context::WorkerContext;
 use crate::images::pulled_images::PulledImages;
 use crate::pod::config_cache::ConfigCache;
 use crate::pod::plan::PodCommand;
+use crate::pod::shutdown_record;
 use crate::pod::state::{OperationFailure, PodState, RetryDelay, SharedPodState};
 use crate::pod::view::Pod;
 use crate::resources::user_namespaces::UserNamespaces;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
 use crate::runtime::downward_api::DownwardContext;
+use crate::runtime::runtime_status::RestartReason;
 
 use crate::runtime::runtime_class::{self, RuntimeClass};
 
@@ -118,6 +120,10 @@ impl PodExecutor {
                 message,
                 restart,
             } => {
+                if restart == Some(RestartReason::NodeShutdown) {
+                    let pod_dir = self.context.volumes.pod_dir(&pod.metadata.uid);
+                    shutdown_record::write(&pod_dir, &name, &id);
+                }
                 if let Some(reason) = restart {
                     let mut locked_state = state.lock();
                     locked_state

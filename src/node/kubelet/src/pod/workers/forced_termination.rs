@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use kontiki_base::error_chain;
-use kontiki_model::core_v1::{self, PodPhase};
+use kontiki_model::core_v1::{self, PodPhase, RestartPolicy};
 
 use super::PodWorkers;
-use crate::pod::state::PodWorkerState;
+use crate::pod::shutdown_record;
+use crate::pod::state::{ForcedTermination, PodWorkerState, ShutdownStop};
 use crate::pod::view::Pod;
-use crate::pod::view::resources::kubepods_cgroup;
 use crate::runtime::cri::v1 as cri;
 use crate::runtime::runtime_status::{ContainerState, PodRuntimeStatus};
 
@@ -20,19 +20,6 @@ pub(crate) struct ActivePod {
 }
 
 impl PodWorkers {
-    /// Limits the parent cgroup of all pods to the resources that are not reserved for the system.
-    pub(crate) fn enforce_node_allocatable(&self) {
-        let context = &self.context;
-        let limits = context.machine.pods_cgroup_limits(&context.config);
-        let group = kubepods_cgroup(context.config.settings.cgroup_prefix());
-        if let Err(e) = context.apply_cgroup("create", &group, &limits) {
-            tracing::warn!(
-                error = error_chain(&e),
-                "cannot set the limits of the parent cgroup of all pods"
-            );
-        }
-    }
-
     /// Returns the pods that the node runs, including deleted pods whose containers still use their
     /// grace period.
     pub(crate) fn active_pods(&self) -> Vec<ActivePod> {
@@ -53,6 +40,48 @@ impl PodWorkers {
             })
         })
         .collect()
+    }
+
+    /// Stops the containers of a pod until the next boot. One that may not restart them fails.
+    pub(crate) fn stop_until_boot(&self, uid: &str, stop: ShutdownStop) {
+        let Some(state) = self.context.pod_states.get(uid) else {
+            return;
+        };
+        let mut locked_state = state.lock();
+        locked_state.shutdown = Some(stop);
+        locked_state.terminating.cancel();
+        if locked_state.pod.restart_policy() == RestartPolicy::Never
+            && locked_state.runtime.observed.has_running_containers()
+        {
+            locked_state
+                .failure
+                .get_or_insert_with(shutdown_record::failure);
+            locked_state.forced_termination = Some(ForcedTermination {
+                grace_seconds_max: stop.grace_seconds_max,
+                sets_disruption_target: true,
+            });
+        }
+        drop(locked_state);
+        self.context.queue.add(uid.to_owned());
+    }
+
+    /// Whether neither a container nor the sandbox of the pod runs, or is about to.
+    pub(crate) fn is_stopped(&self, uid: &str) -> bool {
+        self.context.pod_states.get(uid).is_none_or(|state| {
+            let locked_state = state.lock();
+            let observed = &locked_state.runtime.observed;
+            locked_state.running_operations.is_empty()
+                && !observed.has_running_containers()
+                && observed.ready_sandbox().is_none()
+        })
+    }
+
+    /// Ends the delay after a failed set-up of the pods that wait for a claim.
+    pub(crate) fn retry_set_up(&self, uid: &str) {
+        if let Some(state) = self.context.pod_states.get(uid) {
+            state.lock().pod_operation_failure = None;
+            self.context.queue.add(uid.to_owned());
+        }
     }
 
     /// Whether no container of the pod runs and its volumes are removed.

@@ -73,23 +73,15 @@ impl PodWorkers {
                 return ManifestFiles::default();
             }
         };
-        let has_error = invalid.is_err() || files.has_errors();
-        context.metrics.config_error.set(has_error.into());
-        match invalid {
-            Ok(invalid) => {
-                for manifest in invalid {
-                    let (path, error) = (manifest.path.display(), manifest.error);
-                    tracing::error!(manifest = %path, error, "a static pod has no valid manifest");
-                    let message = format!("Error validating the pod of {path}, ignoring: {error}");
-                    let node_ref = ObjectRef::node(&context.config.node_name);
-                    context
-                        .recorder
-                        .warning(node_ref, "FailedValidation", message);
-                }
-            }
-            Err(e) => {
-                tracing::error!(dir = %dir.display(), error = error_chain(&e), "cannot read static pods");
-            }
+        context.metrics.config_error.set(files.has_errors().into());
+        for manifest in invalid {
+            let (path, error) = (manifest.path.display(), manifest.error);
+            tracing::error!(manifest = %path, error, "a static pod has no valid manifest");
+            let message = format!("Error validating the pod of {path}, ignoring: {error}");
+            let node_ref = ObjectRef::node(&context.config.node_name);
+            context
+                .recorder
+                .warning(node_ref, "FailedValidation", message);
         }
         self.update_static_pods(&files);
         files

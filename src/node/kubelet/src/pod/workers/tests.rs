@@ -393,6 +393,7 @@ async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
             let mut locked_state = state.lock();
             locked_state.setup = crate::pod::state::PodSetupState::Ready {
                 volume_paths: HashMap::new(),
+                identities: crate::volumes::MountIdentities::default(),
                 refreshed_at,
             };
             let runtime = &mut locked_state.runtime;

@@ -38,12 +38,11 @@ pub(super) fn read_signals(
         let (available, total) = (memory.available_bytes, memory.total_bytes);
         add(Signal::MemoryAvailable, signed(available), signed(total));
     }
-    if let Some(pods) = context
-        .cgroups
-        .usage(&kubepods_cgroup(config.settings.cgroup_prefix()))
-    {
-        let limit = context.machine.memory_bytes - config.settings.reserved().memory_bytes;
-        let available = limit - signed(pods.working_set_bytes());
+    let group = kubepods_cgroup(config.settings.cgroup_prefix());
+    let pods = context.cgroups.usage(&group);
+    if let Some(pods) = &pods {
+        let limit = context.machine.memory_bytes - config.reserved().memory_bytes;
+        let available = limit - signed(pods.unreclaimable_bytes());
         add(Signal::AllocatableMemoryAvailable, available, limit);
     }
     let node_fs = host.file_system(&config.root_dir);
@@ -65,7 +64,8 @@ pub(super) fn read_signals(
     }
     let processes = host.processes();
     if processes.max > 0 {
-        let available = signed(processes.max) - signed(processes.running);
+        let for_pods = config.reserved().pids + pods.map_or(0, |pods| signed(pods.tasks));
+        let available = signed(processes.max) - signed(processes.running).max(for_pods);
         add(Signal::PidAvailable, available, signed(processes.max));
     }
     let device = |fs: Option<crate::node::host_stats::FileSystemStats>| fs.map(|fs| fs.device);

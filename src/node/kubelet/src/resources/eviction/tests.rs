@@ -9,6 +9,8 @@ use super::*;
 use crate::node::host_stats::{FakeStats, FileSystemStats, MemoryStats};
 use crate::testing::kubelet::TestKubelet;
 
+mod volumes;
+
 const GIB: u64 = 1 << 30;
 
 /// Returns a manager for a node without resource pressure.

@@ -76,6 +76,16 @@ fn thresholds_met_with_margin(
 }
 
 impl ThresholdTracker {
+    /// The thresholds that the last observation has enforced.
+    pub fn enforced(&self) -> &[Threshold] {
+        &self.thresholds_to_enforce
+    }
+
+    /// Ends a condition with the next observation, unless that meets one of its thresholds.
+    pub fn skip_transition_period(&mut self, pressure: Pressure) {
+        self.last_seen.remove(&pressure);
+    }
+
     /// Records observations. A condition stays set for `transition_period` after its threshold was
     /// last met.
     pub fn observe(

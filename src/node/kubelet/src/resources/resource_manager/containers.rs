@@ -33,7 +33,30 @@ pub(crate) struct RunContainerOptions {
     cpuset_mems: String,
 }
 
+/// A CDI device that a plugin has returned.
+pub(crate) struct PluginCdiDevice<'a> {
+    pub(crate) name: &'a str,
+    /// Whether the plugin has returned device files too, for runtimes without CDI.
+    pub(crate) has_device_files: bool,
+}
+
 impl RunContainerOptions {
+    /// The CDI devices, also those that plugins request by annotations.
+    pub(crate) fn cdi_devices(&self) -> Vec<PluginCdiDevice<'_>> {
+        let mut out = Vec::new();
+        for response in &self.responses {
+            let annotations = response.annotations.iter();
+            let annotated = annotations.filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
+            let names = response.cdi_devices.iter().map(|device| &device.name);
+            let names = names.chain(annotated.map(|(_, names)| names));
+            out.extend(names.map(|name| PluginCdiDevice {
+                name,
+                has_device_files: !response.devices.is_empty(),
+            }));
+        }
+        out
+    }
+
     /// Adds variables, mounts and device files. Entries from the pod's spec take precedence.
     pub(crate) fn add_to_inputs(&self, inputs: &mut ContainerInputs, root_dir: &Path) {
         let root = KubeletRootDir::new(root_dir);

@@ -41,7 +41,7 @@ fn scan(root: &Path, now: SystemTime) -> io::Result<Vec<PodLogDir>> {
         let (Ok(name), Ok(meta)) = (entry.file_name().into_string(), entry.metadata()) else {
             continue;
         };
-        if !meta.is_dir() {
+        if !meta.is_dir() || !super::is_pod_log_dir_name(&name) {
             continue;
         }
         let age = meta
@@ -267,6 +267,18 @@ mod tests {
     use crate::pod::view::NodePods;
 
     #[test]
+    fn directories_of_other_programs_are_not_taken_for_those_of_pods() -> io::Result<()> {
+        let root = tempfile::tempdir()?;
+        let of_pod = "shop_web_0b1f3c52-7d5e-4f0a-9a51-3f6c1d2e8b47";
+        for name in [of_pod, "audit_archive", "app_logs_2026", "nginx"] {
+            std::fs::create_dir(root.path().join(name))?;
+        }
+        let found = scan(root.path(), SystemTime::now())?;
+        assert_eq!(Vec::from_iter(found.iter().map(|dir| &dir.name)), [of_pod]);
+        Ok(())
+    }
+
+    #[test]
     fn names_of_rotated_files_sort_by_time() {
         let name = rotated_name(
             Path::new("/l/0.log"),
@@ -294,8 +306,11 @@ mod tests {
                 .expect("read")
                 .is_empty()
         );
-        std::fs::create_dir_all(root.path().join("n_p_u/c")).expect("made");
-        std::fs::write(root.path().join("n_p_u/c/0.log"), "12345").expect("written");
+        let name = "n_p_0a1b2c3d-0a1b-4c3d-8e5f-0a1b2c3d4e5f";
+        for dir in [name, "my_app_logs"].map(|dir| root.path().join(dir).join("c")) {
+            std::fs::create_dir_all(&dir).expect("made");
+            std::fs::write(dir.join("0.log"), "12345").expect("written");
+        }
         std::fs::write(root.path().join("stray"), "").expect("written");
         let dirs = scan(root.path(), SystemTime::now() + Duration::from_secs(90)).expect("read");
         assert_eq!(
@@ -304,7 +319,7 @@ mod tests {
                 dirs[0].name.as_str(),
                 dirs[0].containers["c"]["0.log"]
             ),
-            (1, "n_p_u", 5)
+            (1, name, 5)
         );
         assert!(dirs[0].age >= Duration::from_secs(80));
     }

@@ -5,24 +5,31 @@
 //! An *existence marker* is a file that records that a volume's directory has existed, so that a
 //! lost one is not replaced by an empty one.
 
+use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kontiki_api::local_volumes::{CopyRequest, VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
+use kontiki_api::local_volumes::{
+    CopyRequest, FURTHER_DIRECTORIES, VOLUME_NAME_PREFIX, is_volume_or_snapshot_name,
+};
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
 
 use crate::volumes::size_limits::SizeLimits;
-use crate::volumes::{VolumeError, deleted, existence_marker, file_error, remove_if_present};
+use crate::volumes::{
+    VolumeError, deleted, dir_entry_names, existence_marker, file_error, remove_if_present,
+};
 
 /// The maximum time for which pods are frozen. It is shorter than the time in which default probes
 /// fail three times.
 const FREEZE_TIME_MAX: Duration = Duration::from_secs(10);
 const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The annotations of a Node have room for about 6,000 names.
+const LISTED_MAX: usize = 4000;
 /// The file that lists the possibly frozen cgroups, one per line. The kubelet thaws them when it
 /// starts.
 const FROZEN_FILE: &str = "..frozen";
@@ -127,14 +134,32 @@ impl Directories {
     }
 
     /// Syncs a copy to disk, and renames it to its final name.
-    pub(super) fn finish_copy(&self, name: &str) -> Result<(), CopyError> {
+    pub(super) fn finish_copy(&self, name: &str, source: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         self.sync()?;
         self.limits.rename_durably(&unfinished, &dir)?;
-        if name.starts_with(VOLUME_NAME_PREFIX) {
-            existence_marker::write(&dir);
-        }
+        // A snapshot is listed under the claim of its source.
+        let source = (!name.starts_with(VOLUME_NAME_PREFIX)).then(|| self.root.join(source));
+        let claim = source.and_then(|source| existence_marker::claim(&source));
+        existence_marker::write(&dir, claim.as_deref());
         Ok(())
+    }
+
+    /// The names of the volumes that have their data, sorted. Of more than [`LISTED_MAX`], the
+    /// newest are followed by [`FURTHER_DIRECTORIES`].
+    pub(super) fn volume_names(&self) -> Vec<String> {
+        let mut names = dir_entry_names(&self.root);
+        names.retain(|n| n.starts_with(VOLUME_NAME_PREFIX) && is_volume_or_snapshot_name(n));
+        names.retain(|name| !existence_marker::was_emptied(&self.root.join(name)));
+        let is_cut = names.len() > LISTED_MAX;
+        if is_cut {
+            let created = |name: &String| self.root.join(name).metadata().ok()?.created().ok();
+            names.sort_by_cached_key(|name| Reverse(created(name)));
+            names.truncate(LISTED_MAX);
+        }
+        names.sort();
+        names.extend(is_cut.then(|| FURTHER_DIRECTORIES.to_owned()));
+        names
     }
 
     /// Removes the remains of a failed copy.

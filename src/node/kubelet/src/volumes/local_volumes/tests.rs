@@ -73,6 +73,7 @@ impl TestNode {
         watch_requests(
             &self.config,
             directories,
+            Arc::default(),
             &self.api.informers(&self.tasks),
             &self.tasks,
         );

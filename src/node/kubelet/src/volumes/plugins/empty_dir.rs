@@ -14,7 +14,7 @@ use crate::pod::view::resources::pod_limits;
 use crate::pod::view::volume::EmptyDirSource;
 use crate::resources::huge_pages;
 use crate::volumes::ownership::fs_group;
-use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, ensure_tmpfs, file_error};
+use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, ensure_mounted, file_error};
 
 /// The plugin.
 pub struct EmptyDirPlugin {
@@ -47,7 +47,8 @@ impl VolumePlugin for EmptyDirPlugin {
             None if medium.is_empty() && dir.is_dir() => {}
             None if medium.is_empty() => create(&dir, group)?,
             Some(StorageMedium::Memory) => {
-                ensure_tmpfs(&*self.mounts, &dir, tmpfs_bytes(context, source), group)?;
+                let mount = || self.mounts.tmpfs(&dir, tmpfs_bytes(context, source), group);
+                ensure_mounted(&*self.mounts, &dir, mount)?;
             }
             _ => {
                 let page_bytes = huge_pages::volume_page_bytes(context.pod, medium.as_str());

@@ -6,12 +6,13 @@
 //! project quota limits it to the size of the volume, if the file system supports project quotas.
 
 use std::fs;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::local_volumes::PROVISIONER;
+use kontiki_api::ObjectMeta;
+use kontiki_api::local_volumes::{PROVISIONER, VolumeState, confirm_loss_command};
 use kontiki_host::mounts::{BindOptions, Mounts};
 
 use super::empty_dir;
@@ -22,7 +23,8 @@ use crate::volumes::locks::PathLocks;
 use crate::volumes::ownership::{self, fs_group};
 use crate::volumes::size_limits::{SizeLimit, SizeLimits};
 use crate::volumes::{
-    VolumeContext, VolumeError, VolumePlugin, deleted, disk_mount, existence_marker, file_error,
+    VolumeContext, VolumeError, VolumePlugin, deleted, dir_entry_names, disk_mount,
+    existence_marker, file_error,
 };
 
 /// A local PersistentVolume as one pod uses it.
@@ -31,9 +33,52 @@ pub(in crate::volumes) struct LocalVolume {
     pub(in crate::volumes) options: Vec<String>,
     pub(in crate::volumes) read_only: bool,
     pub(in crate::volumes) is_block: bool,
-    /// The size of a volume that Kontiki has provisioned; `None` for one that an administrator has
-    /// prepared.
-    pub(in crate::volumes) provisioned_bytes: Option<u64>,
+    /// `None` for a volume that an administrator has prepared.
+    pub(in crate::volumes) provisioned: Option<Provisioned>,
+}
+
+/// A volume that Kontiki has provisioned.
+#[derive(Clone)]
+pub(in crate::volumes) struct Provisioned {
+    pub(in crate::volumes) size_bytes: u64,
+    pub(in crate::volumes) state: VolumeState,
+    pub(in crate::volumes) claim: ObjectMeta,
+}
+
+impl Provisioned {
+    /// Recovers or creates the directory unless it exists, and records it.
+    fn ensure_dir(
+        &self,
+        limits: &SizeLimits,
+        dir: &Path,
+        group: Option<u32>,
+    ) -> Result<(), VolumeError> {
+        let is_missing = !dir.is_dir() && !deleted::recover(limits, dir)?;
+        if is_missing || existence_marker::was_emptied(dir) {
+            let remedy = match self.state {
+                VolumeState::Used => {
+                    let command = confirm_loss_command(&self.claim.namespace, &self.claim.name);
+                    Some(format!("run `{command}`"))
+                }
+                // A restore has undone the record in the store, so the claim reports no loss.
+                VolumeState::Unused if existence_marker::exists(dir)? => {
+                    Some("delete the claim and this pod".to_owned())
+                }
+                VolumeState::Unused | VolumeState::LossConfirmed => None,
+            };
+            if let Some(remedy) = remedy {
+                return Err(VolumeError::Invalid(format!(
+                    "the data of the volume has vanished from {}: mount its disk or restore it from a backup; to start with an empty volume, {remedy}",
+                    dir.display()
+                )));
+            }
+        }
+        if is_missing {
+            create(limits, dir, group)?;
+        }
+        existence_marker::write(dir, Some(&self.claim.key()));
+        Ok(())
+    }
 }
 
 /// The local volumes of this node.
@@ -102,21 +147,11 @@ impl VolumePlugin for LocalVolumes {
         let path = source.path.clone();
         let _locked = self.locks.lock(&source.path).await;
         let mut limit = None;
-        if let Some(size_bytes) = volume.provisioned_bytes {
-            if !path.is_dir() {
-                let (limits, dir) = (self.size_limits.clone(), path.clone());
-                let group = fs_group(context.pod)?;
-                blocking::run(move || {
-                    if deleted::recover(&limits, &dir)? {
-                        return Ok(());
-                    }
-                    existence_marker::check_never_existed(&dir)?;
-                    create(&limits, &dir, group)
-                })
-                .await?;
-            }
-            let dir = path.clone();
-            blocking::run(move || existence_marker::write(&dir)).await;
+        if let Some(provisioned) = volume.provisioned.clone() {
+            let size_bytes = provisioned.size_bytes;
+            let (limits, dir) = (self.size_limits.clone(), path.clone());
+            let group = fs_group(context.pod)?;
+            blocking::run(move || provisioned.ensure_dir(&limits, &dir, group)).await?;
             limit = Some(self.apply_size_limit(source, size_bytes).await?);
         } else {
             // The path must exist: the runtime would create a missing directory, on a different
@@ -166,8 +201,31 @@ impl LocalVolumes {
         }
     }
 
+    /// Records which volumes in `root` have files when their last pod releases them.
+    pub(in crate::volumes) async fn record_release(&self, root: &Path, pods_dir: &Path, uid: &str) {
+        let mounts_of = |pod: &Path| pod.join("volumes").join(Self::DIR_NAME);
+        for name in dir_entry_names(&mounts_of(&pods_dir.join(uid))) {
+            let dir = root.join(&name);
+            let _locked = self.locks.lock(&dir).await;
+            let (pods_dir, uid) = (pods_dir.to_owned(), uid.to_owned());
+            blocking::run(move || {
+                let mut others = dir_entry_names(&pods_dir)
+                    .into_iter()
+                    .filter(|other| *other != uid);
+                if !others.any(|other| mounts_of(&pods_dir.join(other)).join(&name).exists()) {
+                    existence_marker::record_release(&dir);
+                }
+            })
+            .await;
+        }
+    }
+
     fn bind(&self, source: &Path, dir: &Path, options: BindOptions) -> Result<(), VolumeError> {
         fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+        // The mount of a directory that was deleted does not lead to its successor.
+        if fs::metadata(dir).is_ok_and(|found| found.nlink() == 0) && self.mounts.is_mounted(dir)? {
+            self.mounts.unmount(dir)?;
+        }
         if !self.mounts.is_mounted(dir)? {
             self.mounts.bind(source, dir)?;
         }

@@ -20,7 +20,7 @@ use crate::volumes::locks::PathLocks;
 use crate::volumes::ownership::{common_run_as_user, fs_group};
 use crate::volumes::pod_certificates::PodCertificates;
 use crate::volumes::token::TokenCache;
-use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, ensure_tmpfs};
+use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, ensure_mounted};
 
 const CONFIG_MAP_DIR_NAME: &str = "kubernetes.io~configmap";
 const SECRET_DIR_NAME: &str = "kubernetes.io~secret";
@@ -45,7 +45,7 @@ const TOKEN_EXPIRATION_SECONDS_DEFAULT: i64 = 3600;
 pub struct ProjectedVolume {
     projections: Vec<VolumeProjection>,
     mode: u32,
-    /// Whether the volume is a tmpfs. Secrets are never written to disk.
+    /// Whether the volume is in memory. Secrets are never written to disk.
     in_memory: bool,
     /// One of [`DIR_NAMES`].
     dir_name: &'static str,
@@ -151,8 +151,12 @@ impl VolumePlugin for ProjectedPlugin {
         let dir = context.volumes_dir.join(source.dir_name).join(name);
         let files = self.files(context, source, &dir).await?;
         if source.in_memory {
-            // Neither the size nor the group of the tmpfs is set.
-            ensure_tmpfs(&*self.mounts, &dir, None, None)?;
+            let needs_tmpfs =
+                || context.pod.has_user_namespace() || kontiki_host::selinux::labels_containers();
+            ensure_mounted(&*self.mounts, &dir, || match needs_tmpfs() {
+                true => self.mounts.tmpfs(&dir, None, None),
+                false => self.mounts.unswappable_files(&dir),
+            })?;
         }
         let group = fs_group(context.pod)?;
         let mount_points = nested_mount_points(context.pod, name);

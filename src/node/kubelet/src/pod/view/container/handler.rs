@@ -4,7 +4,7 @@
 
 use kontiki_api::core_v1::URIScheme;
 use kontiki_api::{OpenEnum, ViewOf, view};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::pod::view::Container;
 
@@ -28,7 +28,7 @@ pub struct Lifecycle {
     pub pre_stop: Option<LifecycleHandler>,
 }
 
-#[view(of = core_v1::LifecycleHandler, PartialEq)]
+#[view(of = core_v1::LifecycleHandler, PartialEq, Serialize)]
 pub struct LifecycleHandler {
     pub exec: Option<ExecAction>,
     pub http_get: Option<HttpGetAction>,
@@ -36,17 +36,17 @@ pub struct LifecycleHandler {
     pub sleep: Option<SleepAction>,
 }
 
-#[view(of = core_v1::SleepAction, PartialEq)]
+#[view(of = core_v1::SleepAction, PartialEq, Serialize)]
 pub struct SleepAction {
     pub seconds: u64,
 }
 
-#[view(of = core_v1::ExecAction, PartialEq)]
+#[view(of = core_v1::ExecAction, PartialEq, Serialize)]
 pub struct ExecAction {
     pub command: Vec<String>,
 }
 
-#[view(of = core_v1::HTTPGetAction, PartialEq)]
+#[view(of = core_v1::HTTPGetAction, PartialEq, Serialize)]
 pub struct HttpGetAction {
     pub path: Option<String>,
     pub port: PortRef,
@@ -55,13 +55,13 @@ pub struct HttpGetAction {
     pub http_headers: Vec<HttpHeader>,
 }
 
-#[view(of = core_v1::HTTPHeader, PartialEq)]
+#[view(of = core_v1::HTTPHeader, PartialEq, Serialize)]
 pub struct HttpHeader {
     pub name: String,
     pub value: String,
 }
 
-#[view(of = core_v1::TCPSocketAction, PartialEq)]
+#[view(of = core_v1::TCPSocketAction, PartialEq, Serialize)]
 pub struct TcpSocketAction {
     pub port: PortRef,
     pub host: Option<String>,
@@ -74,7 +74,7 @@ pub struct GrpcAction {
 }
 
 /// A port by its number or its name in the container's spec.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum PortRef {

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 
 use super::PodExecutor;
 use crate::pod::state::{PodState, RetryDelay};
-use crate::pod::view::{Container, Pod};
+use crate::pod::view::{Container, ContainerStatusView, Pod};
+use crate::resources::resource_manager::RunContainerOptions;
 use crate::runtime::cri::v1 as cri;
 
 const PREPARE_RETRY: RetryDelay = RetryDelay {
@@ -58,19 +59,70 @@ impl PodExecutor {
         container: &Container,
     ) -> Result<Vec<cri::CdiDevice>, String> {
         let names = self.context.dra.cdi_devices(pod, container)?;
-        if !names.is_empty() {
-            let request = cri::VersionRequest {
-                version: "v1".into(),
-            };
-            let runtime = self.context.runtime.version(request).await;
-            let runtime = runtime.map_err(|e| error_chain(&e))?;
-            check_cdi(&runtime.runtime_name, &runtime.runtime_version)?;
+        if !names.is_empty()
+            && let Some(lack) = self.lack_of_cdi().await?
+        {
+            return Err(lack);
         }
         Ok(names
             .into_iter()
             .map(|name| cri::CdiDevice { name })
             .collect())
     }
+
+    /// Fails if the runtime would ignore the CDI devices of a device plugin. It only warns if the
+    /// plugin provides device files too, or if the container has run without these devices before.
+    pub(super) async fn check_cdi_of_plugins(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        options: &RunContainerOptions,
+    ) -> Result<(), String> {
+        let devices = options.cdi_devices();
+        if devices.is_empty() {
+            return Ok(());
+        }
+        let Some(lack) = self.lack_of_cdi().await? else {
+            return Ok(());
+        };
+        let names = Vec::from_iter(devices.iter().map(|device| device.name));
+        let message = format!("the container cannot get {}: {lack}", names.join(", "));
+        let status = pod.container_status(&container.name);
+        let has_run = status.is_some_and(ContainerStatusView::was_created);
+        if !has_run && devices.iter().any(|device| !device.has_device_files) {
+            return Err(message);
+        }
+        self.context
+            .record_warning(pod, "CDIDevicesIgnored", message);
+        Ok(())
+    }
+
+    /// Why the runtime ignores CDI devices, if it does.
+    async fn lack_of_cdi(&self) -> Result<Option<String>, String> {
+        let runtime = &self.context.runtime;
+        let request = cri::VersionRequest {
+            version: "v1".into(),
+        };
+        let version = runtime.version(request).await;
+        let version = version.map_err(|e| error_chain(&e))?;
+        if let Err(lack) = check_cdi(&version.runtime_name, &version.runtime_version) {
+            return Ok(Some(lack));
+        }
+        let status = runtime.status(cri::StatusRequest { verbose: true }).await;
+        let status = status.map_err(|e| error_chain(&e))?;
+        let is_off = status.info.get("config").is_some_and(|c| is_cdi_off(c));
+        Ok(is_off.then(|| "containerd ignores CDI devices: it needs enable_cdi = true".to_owned()))
+    }
+}
+
+/// Reads the configuration that containerd reports. CDI is off by default in 1.7.
+fn is_cdi_off(config: &str) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Config {
+        #[serde(rename = "enableCDI")]
+        enable_cdi: bool,
+    }
+    serde_json::from_str(config).is_ok_and(|config: Config| !config.enable_cdi)
 }
 
 fn check_cdi(runtime: &str, version: &str) -> Result<(), String> {
@@ -106,5 +158,7 @@ mod tests {
             );
         }
         assert_eq!(check_cdi("other", "0.1.0"), Ok(()));
+        let configs = [r#"{"enableCDI":false}"#, r#"{"enableCDI":true}"#, "{}"];
+        assert_eq!(configs.map(is_cdi_off), [true, false, false]);
     }
 }

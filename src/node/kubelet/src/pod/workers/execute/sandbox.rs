@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{PodExecutor, RUNTIME_RETRY_DELAY};
 use super::{TERMINATION_RETRY, log_retry};
+use crate::pod::admission::host_ports;
 use crate::pod::state::{PodState, RetryDelay};
 use crate::pod::view::Pod;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
@@ -56,6 +57,11 @@ impl PodExecutor {
         attempt: u32,
     ) -> Result<(), String> {
         let context = &self.context;
+        if attempt == 0
+            && let Some(conflict) = host_ports::conflict(pod, &context.config)
+        {
+            return Err(conflict);
+        }
         let resolv_conf =
             fs::read_to_string(&context.config.settings.resolv_conf).unwrap_or_default();
         let resolver = sandbox_config::node_dns(&context.config, &resolv_conf);

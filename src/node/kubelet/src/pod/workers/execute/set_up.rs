@@ -16,7 +16,7 @@ use crate::pod::view::volume::Volume;
 use crate::pod::view::{Pod, Qos, resources};
 use crate::runtime::logs;
 use crate::runtime::runtime_status::ContainerState;
-use crate::volumes::{VolumeError, VolumeInputs, VolumePaths};
+use crate::volumes::{MountIdentities, VolumeError, VolumeInputs, VolumePaths};
 
 const SET_UP_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(500),
@@ -36,8 +36,10 @@ impl PodExecutor {
         self.update_pod_operation_backoff(state, &result, SET_UP_RETRY);
         match result {
             Ok(volume_paths) => {
+                let identities = MountIdentities::read(pod, &volume_paths).await;
                 state.lock().setup = PodSetupState::Ready {
                     volume_paths,
+                    identities,
                     refreshed_at: self.context.clock.now(),
                 };
             }

@@ -2,6 +2,7 @@
 //! through CRI, and runs its postStart hook.
 
 pub(super) mod images;
+mod mount_options;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,12 +16,11 @@ use kontiki_reconcile::views::ServiceView;
 use parking_lot::Mutex;
 
 use super::PodExecutor;
-use super::hooks::run_hook;
 use crate::images::reference::is_pull_failure;
 use crate::pod::config_cache::{ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::crash_backoff::CrashBackoff;
 use crate::pod::events;
-use crate::pod::probe::ProbeTarget;
+use crate::pod::probe::{ProbeTarget, run_hook};
 use crate::pod::state::{
     OperationFailure, PodSetupState, PodState, RetryDelay, StartFailure, StatusReason,
 };
@@ -200,6 +200,8 @@ impl PodExecutor {
             .options_for_assigned_resources(state, pod, container)
             .await
             .map_err(config_error)?;
+        let checked = self.check_cdi_of_plugins(pod, container, &cpus_memory_and_devices);
+        checked.await.map_err(config_error)?;
         cpus_memory_and_devices.add_to_inputs(&mut inputs, &context.config.root_dir);
         let mut config = container_config::config(pod, container, attempt, inputs, &context.config)
             .map_err(|e| config_error(e.to_string()))?;
@@ -221,6 +223,11 @@ impl PodExecutor {
             self.apply_runtime_features(state, pod, container, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;
         let log_dir = PathBuf::from(&sandbox.log_directory);
+        let restricted =
+            context
+                .volumes
+                .mount_options
+                .restricted_mounts(pod, container, &config.mounts);
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: planned.sandbox_id,
             config: Some(config),
@@ -249,11 +256,8 @@ impl PodExecutor {
             failures.crash_backoff = Some(next);
             failures.crashed_spec = Some(Box::new(container.clone()));
         }
-        let request = cri::StartContainerRequest {
-            container_id: id.clone(),
-        };
-        let started = context.runtime.start_container(request).await;
-        started.map_err(|e| ContainerStartError::new("RunContainerError", e.cause()))?;
+        let started = self.start_with_mount_options(pod, &id, restricted).await;
+        started.map_err(|e| ContainerStartError::new("RunContainerError", e))?;
         logs::links::create(&log_dir, &container.name, attempt, &id);
         let message = format!("Started container {}", container.name);
         context.recorder.normal(object_ref(), "Started", message);
@@ -330,7 +334,7 @@ impl PodExecutor {
             .target_container_name
             .as_deref()
             .filter(|n| !n.is_empty());
-        let (downward, volume_paths, target_id) = {
+        let (downward, (volume_paths, identities), target_id) = {
             let locked_state = state.lock();
             let observed = &locked_state.runtime.observed;
             let target_id = match target.map(|name| (name, observed.latest_container(name))) {
@@ -341,16 +345,22 @@ impl PodExecutor {
                     return Err(config_error(message));
                 }
             };
-            let volume_paths = match &locked_state.setup {
-                PodSetupState::Ready { volume_paths, .. } => volume_paths.clone(),
+            let volumes = match &locked_state.setup {
+                PodSetupState::Ready {
+                    volume_paths,
+                    identities,
+                    ..
+                } => (volume_paths.clone(), identities.clone()),
                 _ => return Err(config_error("the pod's volumes are not set up")),
             };
-            (
-                self.downward_context(observed.ips()),
-                volume_paths,
-                target_id,
-            )
+            (self.downward_context(observed.ips()), volumes, target_id)
         };
+        if let Some(name) = identities.find_changed().await {
+            state.lock().setup = PodSetupState::Unprepared;
+            return Err(config_error(format!(
+                "volume {name:?} is no longer mounted, and is set up again"
+            )));
+        }
         let services = self.service_env(pod)?;
         let env = env::container_variables(
             pod,
@@ -367,7 +377,9 @@ impl PodExecutor {
             .await
             .map_err(|e| config_error(error_chain(&e)))?;
         let devices = volumes::devices(pod, container, &volume_paths);
-        let devices = devices.map_err(|e| config_error(error_chain(&e)))?;
+        let mut devices = devices.map_err(|e| config_error(error_chain(&e)))?;
+        let options = &context.volumes.mount_options;
+        options.forbid_writing(pod, container, &mut mounts, &mut devices);
         if !mounts.iter().any(|m| m.container_path == "/etc/hosts") {
             let path = self.write_hosts_file(pod, &downward.pod_ips)?;
             mounts.push(file_mount("/etc/hosts", &path));

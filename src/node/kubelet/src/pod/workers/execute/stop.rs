@@ -7,9 +7,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::PodExecutor;
-use super::hooks::run_hook;
 use crate::pod::events;
-use crate::pod::probe::ProbeTarget;
+use crate::pod::probe::{ProbeTarget, run_hook};
 use crate::pod::state::PodState;
 use crate::pod::view::Pod;
 

@@ -177,3 +177,22 @@ async fn monitoring_agents_read_the_devices_of_containers() {
     let missing = client.get(named("q")).await.expect_err("missing");
     assert_eq!(missing.message(), "pod q in namespace default not found");
 }
+
+#[tokio::test]
+async fn cdi_devices_that_the_runtime_would_ignore_are_reported() {
+    let kubelet = TestKubelet::start();
+    kubelet.runtime.report_containerd_version("1.6.20");
+    let plugin = FakePlugin::serve_and_register(&root_dir(&kubelet), &[0, 0]).await;
+    kubelet.put_pod("files", json!({}), &container_with_gpus(1));
+    wait_until_running(&kubelet, "files").await;
+    let is_reported = |all: &[Value]| all.iter().any(|e| e["reason"] == "CDIDevicesIgnored");
+    let api = &kubelet.api;
+    api.wait_for(known::events(), "had the warning", is_reported)
+        .await;
+
+    plugin.return_only_cdi_devices();
+    kubelet.put_pod("cdi", json!({}), &container_with_gpus(1));
+    let waits = |s: &Value| s.to_string().contains("does not support CDI devices");
+    kubelet.wait_for_status("cdi", "waited", waits).await;
+    assert_eq!(kubelet.runtime.container_configs().len(), 1);
+}

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::images::pulled_images::{NamedImage, PullCredentials, RecordedPull};
 use crate::images::reference::{ImageReference, pull_failure_reason_and_message, pull_policy};
+use crate::images::source::ImageSourceError;
 use crate::images::{registry_credentials, registry_mirrors};
 use crate::pod::config_cache::{ConfigObjects, ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::events;
@@ -157,7 +158,7 @@ impl PodExecutor {
         }
         let message = format!("Pulling image \"{image}\"");
         recorder.normal(object_ref.clone(), "Pulling", message);
-        self.pull(object_ref, named, &parsed.full_name(), credentials)
+        self.pull(pod, object_ref, named, &parsed.full_name(), credentials)
             .await
             .map_err(|e| {
                 if !missing_secrets.is_empty() {
@@ -178,6 +179,7 @@ impl PodExecutor {
     /// Pulls an image from the image source, or else from its registry.
     async fn pull(
         &self,
+        pod: &Pod,
         object_ref: &ObjectRef,
         image: NamedImage<'_>,
         full_name: &str,
@@ -187,10 +189,26 @@ impl PodExecutor {
         let waiting_since = Instant::now();
         let _permit = self.image_pull_permits.acquire().await;
         let pulling_since = Instant::now();
+        let present = self.find_image(image.reference).await?;
+        let present = present.filter(|p| self.pulled_images.allows(&p.id, image, &credentials));
         let pull = self.pulled_images.begin_pull(image);
-        let pulled = match self.pull_from_source(full_name).await.transpose() {
-            Some(found) => found.map(|found| (found, PullCredentials::None)),
-            None => self.pull_from_registry(image.reference, credentials).await,
+        let pulled = match (self.pull_from_source(full_name).await, present) {
+            (Ok(Some(found)), _) => Ok((found, PullCredentials::None)),
+            (Ok(None), _) => self.pull_from_registry(image.reference, credentials).await,
+            // A static pod may be what leads to the masters.
+            (
+                Err(ImageSourceError::Unanswered {
+                    had_image: false, ..
+                }),
+                _,
+            ) if pod.is_static => self.pull_from_registry(image.reference, credentials).await,
+            (Err(ImageSourceError::Unanswered { why, .. }), Some(present)) => {
+                let message = format!("Using the present image \"{}\": {why}", image.reference);
+                let recorder = &context.recorder;
+                recorder.warning(object_ref.clone(), "PullSkipped", message);
+                return Ok(present);
+            }
+            (Err(e), _) => Err(PullError::from_text(&e.to_string())),
         };
         if pulled.is_err() && matches!(context.runtime.image(image.reference).await, Ok(None)) {
             self.pulled_images.clear_interrupted_pull(image);
@@ -211,27 +229,29 @@ impl PodExecutor {
     }
 
     /// `None` if the image source does not have the image.
-    async fn pull_from_source(&self, name: &str) -> Result<Option<cri::Image>, PullError> {
+    async fn pull_from_source(&self, name: &str) -> Result<Option<cri::Image>, ImageSourceError> {
         let Some(source) = &self.context.config.image_source else {
             return Ok(None);
         };
-        let present = self.find_image(name).await?.unwrap_or_default();
-        let loaded = source.pull(name, &present.repo_digests).await;
-        let Some(by_digest) = loaded.map_err(|e| PullError::from_text(&e))? else {
+        let find = async || {
+            let found = self.find_image(name).await;
+            found.map_err(|e| ImageSourceError::Failed(e.grpc_errors))
+        };
+        let present = find().await?.unwrap_or_default();
+        let Some(by_digest) = source.pull(name, &present.repo_digests).await? else {
             return Ok(None);
         };
         // Until the runtime has noticed the import, the name is missing or has its earlier image.
         let deadline = Instant::now() + LOADED_IMAGE_TIMEOUT;
         while Instant::now() < deadline {
-            let found = self.find_image(name).await?;
+            let found = find().await?;
             if let Some(found) = found.filter(|found| found.repo_digests.contains(&by_digest)) {
                 return Ok(Some(found));
             }
             tokio::time::sleep(LOADED_IMAGE_POLL_INTERVAL).await;
         }
-        Err(PullError::from_text(
-            "the runtime does not list the pushed image; it may be for another platform",
-        ))
+        let why = "the runtime does not list the pushed image; it may be for another platform";
+        Err(ImageSourceError::Failed(why.to_owned()))
     }
 
     /// Pulls with each of the credentials, and returns those that were accepted.
@@ -374,5 +394,48 @@ impl PullError {
             grpc_errors: text.to_owned(),
             runtime_message: String::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kontiki_json::{Value, json};
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::ImageSource;
+    use crate::testing::kubelet::TestKubelet;
+
+    /// Masters that have no image, and answer while the flag is set.
+    #[derive(Debug)]
+    struct Masters(Mutex<bool>);
+
+    #[async_trait::async_trait]
+    impl ImageSource for Masters {
+        async fn pull(&self, _: &str, _: &[String]) -> Result<Option<String>, ImageSourceError> {
+            let silence = ImageSourceError::Unanswered {
+                why: "no master answers".into(),
+                had_image: false,
+            };
+            self.0.lock().then_some(None).ok_or(silence)
+        }
+    }
+
+    #[tokio::test]
+    async fn no_registry_is_asked_while_the_masters_do_not_answer() {
+        let masters = Arc::new(Masters(Mutex::new(true)));
+        let kubelet = TestKubelet::start_with(|c| c.image_source = Some(masters.clone()));
+        let image = |name: &str| json!({"image": name, "imagePullPolicy": "Always"});
+        let is_running = |s: &Value| s["phase"] == "Running";
+        kubelet.put_pod("first", json!({}), &image("example/known:1"));
+        kubelet.wait_for_status("first", "ran", is_running).await;
+        *masters.0.lock() = false;
+        kubelet.put_pod("again", json!({}), &image("example/known:1"));
+        kubelet.wait_for_status("again", "ran", is_running).await;
+        kubelet.put_pod("new", json!({}), &image("example/absent:1"));
+        let waits = |s: &Value| s.to_string().contains("no master answers");
+        kubelet.wait_for_status("new", "waited", waits).await;
     }
 }
