@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use crate::certificates::{CERTIFICATE_BYTES_MAX, certificate_bytes, secret_text};
 use crate::ingress::class::ServedClasses;
+use crate::ingress::restrictions;
 use crate::regular_expression::REGEX_BYTES_MAX;
 use crate::views::gateway_api::{MatchView, MethodView, RouteView};
 use crate::views::{
@@ -109,8 +110,11 @@ pub(crate) fn ingress_size(
             settings_bytes += list_bytes(value);
         }
     }
+    let is_refused = !restrictions::of_ingress(&metadata.annotations).is_empty();
     let route = |path: &str, backend: &IngressBackend| {
-        let is_regex = has_regex_paths && path.contains(crate::regular_expression::is_special);
+        let is_special = path.contains(crate::regular_expression::is_special);
+        // A refused route matches as widely as the other controller may have done.
+        let is_regex = (has_regex_paths && is_special) || (is_refused && path.len() > 1);
         let service = backend.service.as_ref().map_or(0, |s| s.name.len());
         let texts = settings_bytes + path.len() + service + metadata.name.len();
         route_bytes + INGRESS_ROUTE_COPIES * texts + if is_regex { REGEX_BYTES } else { 0 }

@@ -248,6 +248,23 @@ pub struct HttpRoute {
     pub retry_backoff: Option<Duration>,
 }
 
+impl HttpRoute {
+    /// The filter by which the route refuses all requests, if it does.
+    pub fn refusal(&self) -> Option<&Filter> {
+        let first = self.filters.first();
+        first.filter(|filter| matches!(filter, Filter::Refuse(_)))
+    }
+
+    /// Whether this route refuses the requests for a Service to which the other one forwards them.
+    pub fn guards_backend_of(&self, other: &HttpRoute) -> bool {
+        let mut own = self.backends.iter().filter_map(WeightedBackend::service);
+        let others = || other.backends.iter().filter_map(WeightedBackend::service);
+        self.refusal().is_some()
+            && other.refusal().is_none()
+            && own.any(|service| others().any(|other| other == service))
+    }
+}
+
 /// The conditions under which a route matches a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestMatch {
@@ -325,6 +342,8 @@ pub enum Filter {
     Cors(CorsPolicy),
     /// Responds with this status, for example 500 if a route refers to a missing Service.
     Respond(u16),
+    /// Responds with 503 and this reason: a restriction of the route is not enforced.
+    Refuse(String),
 }
 
 /// What pages of other origins may do (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
@@ -394,6 +413,13 @@ pub struct WeightedBackend {
     pub weight: u32,
     /// Filters for requests to this backend alone.
     pub filters: Vec<Filter>,
+}
+
+impl WeightedBackend {
+    /// `NAMESPACE/NAME` of its Service; `None` for a reference that could not be resolved.
+    fn service(&self) -> Option<&str> {
+        Some(self.name.split_once(':')?.0)
+    }
 }
 
 /// The endpoints of a port of a Service.

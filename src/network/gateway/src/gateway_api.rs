@@ -10,6 +10,7 @@ pub mod definitions;
 pub mod gateways;
 pub mod listeners;
 mod references;
+pub mod restrictions;
 pub mod routes;
 pub mod rules;
 // The translated listeners and routes, indexed by hostname.

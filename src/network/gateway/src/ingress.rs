@@ -8,6 +8,8 @@ mod canary;
 pub mod class;
 mod hosts;
 mod paths;
+mod refusal;
+pub mod restrictions;
 pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +20,7 @@ use kontiki_api::host_claims::HostClaims;
 pub use self::canary::Canary;
 use self::class::DEFAULT_CERTIFICATE_ANNOTATION;
 pub use self::hosts::{IngressVirtualHosts, virtual_hosts};
+use self::restrictions::{REFUSED_REASON, Restriction};
 use self::settings::{AuthSettings, HttpsRedirect, Settings};
 use crate::backends::{BackendRef, PortRef};
 use crate::budget::{LENT_ROUTE_BYTES_MAX, text_bytes};
@@ -27,12 +30,16 @@ use crate::config::{
 };
 use crate::precedence::{Precedence, RankedRoute};
 use crate::problem::Problem;
+use crate::regular_expression::literal_prefix;
 use crate::views::{
-    IngressBackend, IngressView, NGINX_PREFIX, ObjectName, ReferencedObjectState, ServiceBackend,
+    IngressBackend, IngressPath, IngressView, NGINX_PREFIX, ObjectName, ReferencedObjectState,
+    ServiceBackend, ServiceLookup,
 };
 
 /// The problems that are reported for one Ingress.
 const PROBLEMS_MAX: usize = 32;
+/// The hostnames that an Ingress over its budget keeps closed, if it restricts access.
+const SKIPPED_HOSTS_MAX: usize = 16;
 
 /// A translated Ingress.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,6 +55,8 @@ pub struct IngressPlan {
     /// Whether the default backend for all hostnames is small enough to be copied to those of other
     /// Ingresses.
     pub lends_default_route: bool,
+    /// Whether the Ingress is over its budget, and has no routes.
+    pub is_skipped: bool,
     /// The settings that are invalid or have no effect.
     pub problems: Vec<Problem>,
 }
@@ -63,6 +72,8 @@ pub struct IngressHost {
     pub has_tls: bool,
     /// The route for requests that no other route matches.
     pub default_route: Option<IngressRoute>,
+    /// Whether the routes of other Ingresses for the hostname are refused too.
+    pub is_restricted: bool,
 }
 
 /// A route of an Ingress.
@@ -78,7 +89,8 @@ pub struct IngressRoute {
 
 impl IngressPlan {
     /// The plan of an Ingress that is over its budget. The Secrets that have been read stay
-    /// tracked: without their size, the Ingress might fit again.
+    /// tracked: without their size, the Ingress might fit again. If it restricts access, no other
+    /// Ingress gets the requests for its hostnames.
     pub fn skipped(
         ingress: &IngressView,
         secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
@@ -90,7 +102,24 @@ impl IngressPlan {
         let names = certificates.chain(auth);
         let names = names.map(|name| ObjectName::new(&ingress.metadata.namespace, name.trim()));
         let is_read = |name: &ObjectName| matches!(secret(name), ReferencedObjectState::Found(_));
+        let (settings, _) = Settings::from_annotations(annotations);
+        let rules = ingress
+            .spec
+            .rules
+            .iter()
+            .filter(|_| settings.restricts_access());
+        let hostnames = BTreeSet::from_iter(rules.map(|rule| &rule.host));
+        let closed = IngressHost {
+            is_restricted: true,
+            ..IngressHost::default()
+        };
+        let hostnames = hostnames.into_iter().take(SKIPPED_HOSTS_MAX);
         IngressPlan {
+            claims: HostClaims::of(&ingress.metadata),
+            hosts: hostnames
+                .map(|name| (name.clone(), closed.clone()))
+                .collect(),
+            is_skipped: true,
             secrets: names.filter(is_read).collect(),
             problems: vec![problem],
             ..IngressPlan::default()
@@ -115,11 +144,43 @@ impl IngressPlan {
     }
 }
 
-/// Translates an Ingress. `secret` looks up the Secrets that it refers to, and `now` is used to
-/// detect expired certificates.
+/// Why requests for an Ingress are refused, as far as its annotations and those of its Services
+/// tell.
+pub fn refusals(ingress: &IngressView, service: ServiceLookup<'_>) -> Vec<Problem> {
+    let (_, mut problems) = Settings::from_annotations(&ingress.metadata.annotations);
+    problems.retain(|problem| problem.reason == REFUSED_REASON);
+    let of_services = service_restrictions(ingress, service).into_values();
+    problems.extend(of_services.flatten().map(|r| r.problem()));
+    problems
+}
+
+/// The restrictions of the Services of an Ingress, by their names.
+fn service_restrictions<'a>(
+    ingress: &'a IngressView,
+    service: ServiceLookup<'_>,
+) -> BTreeMap<&'a str, Vec<Restriction>> {
+    let metadata = &ingress.metadata;
+    let restrictions = |name| {
+        let found = service(&ObjectName::new(&metadata.namespace, name))?;
+        let annotations = &found.metadata.annotations;
+        Some((
+            name,
+            restrictions::of_service(name, annotations, &metadata.annotations),
+        ))
+    };
+    ingress
+        .service_names()
+        .into_iter()
+        .filter_map(restrictions)
+        .collect()
+}
+
+/// Translates an Ingress. `secret` and `service` look up the objects that it refers to, and `now`
+/// is used to detect expired certificates.
 pub fn translate(
     ingress: &IngressView,
     secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
+    service: ServiceLookup<'_>,
     now: Timestamp,
 ) -> IngressPlan {
     let (settings, problems) = Settings::from_annotations(&ingress.metadata.annotations);
@@ -127,6 +188,7 @@ pub fn translate(
         ingress,
         object: ObjectName::of(&ingress.metadata),
         filters: Vec::new(),
+        service_refusals: BTreeMap::new(),
         settings,
         secret,
         now,
@@ -138,6 +200,13 @@ pub fn translate(
         route_count: 0,
     };
     translation.filters = translation.access_filters();
+    for (name, restrictions) in service_restrictions(ingress, service) {
+        for restriction in restrictions {
+            let refusals = &mut translation.service_refusals;
+            refusals.entry(name).or_insert_with(|| restriction.filter());
+            translation.add_problem(REFUSED_REASON, restriction.problem().message);
+        }
+    }
     translation.run();
     translation.plan
 }
@@ -148,6 +217,8 @@ struct IngressTranslation<'a> {
     settings: Settings,
     /// The filters that all routes begin with.
     filters: Vec<Filter>,
+    /// The responses for the Services with a restriction that is not enforced, by their names.
+    service_refusals: BTreeMap<&'a str, Filter>,
     secret: &'a dyn Fn(&ObjectName) -> ReferencedObjectState,
     now: Timestamp,
     plan: IngressPlan,
@@ -164,23 +235,13 @@ impl IngressTranslation<'_> {
                 continue;
             }
             for path in rule.http.iter().flat_map(|h| &h.paths) {
-                let condition =
-                    paths::path_match(&path.path, path.path_type.variant(), &self.settings);
-                let Some(condition) = condition else {
-                    let message = format!(
-                        "path {:?} is not a valid regular expression, or is too large",
-                        path.path
-                    );
-                    self.add_problem("InvalidPath", message);
+                if self.refusal(&path.backend).is_none() || self.settings.canary.is_some() {
+                    host.routes.extend(self.path_route(path));
                     continue;
-                };
-                let hostname = self.settings.backend_hostname.clone();
-                let rewrite = match (hostname, paths::rewrite(&path.path, &self.settings)) {
-                    (None, None) => None,
-                    (hostname, path) => Some(Filter::Rewrite { hostname, path }),
-                };
-                host.routes
-                    .push(self.route(condition, rewrite, &path.backend));
+                }
+                for condition in refusal::path_matches(&path.path, path.path_type.variant()) {
+                    host.routes.push(self.route(condition, None, &path.backend));
+                }
             }
             if let Some(root) = self.settings.app_root.clone() {
                 host.routes.extend(self.app_root_route(root));
@@ -208,6 +269,31 @@ impl IngressTranslation<'_> {
                 self.add_problem("DefaultBackendNotShared", message.into());
             }
         }
+    }
+
+    /// The route for a path of a rule.
+    fn path_route(&mut self, path: &IngressPath) -> Option<IngressRoute> {
+        let path_type = path.path_type.variant();
+        let Some(condition) = paths::path_match(&path.path, path_type, &self.settings) else {
+            let message = format!(
+                "path {:?} is not a valid regular expression, or is too large",
+                path.path
+            );
+            self.add_problem("InvalidPath", message);
+            return self.settings.restricts_access().then(|| {
+                let condition = PathMatch::Prefix(literal_prefix(&path.path));
+                let mut route = self.route(condition, None, &path.backend);
+                let reason = "A path with restricted access is not a valid regular expression.";
+                route.refuse(&Filter::Refuse(reason.into()));
+                route
+            });
+        };
+        let hostname = self.settings.backend_hostname.clone();
+        let rewrite = match (hostname, paths::rewrite(&path.path, &self.settings)) {
+            (None, None) => None,
+            (hostname, path) => Some(Filter::Rewrite { hostname, path }),
+        };
+        Some(self.route(condition, rewrite, &path.backend))
     }
 
     fn add_problem(&mut self, reason: &'static str, message: String) {
@@ -240,16 +326,13 @@ impl IngressTranslation<'_> {
             }
             merged.certificate = certificate;
             merged.has_tls = has_tls;
+            merged.is_restricted = self.settings.restricts_hosts;
         }
     }
 
     /// The filters that restrict access.
     fn access_filters(&mut self) -> Vec<Filter> {
         let mut out = Vec::new();
-        // Fails closed: an annotation that restricts access is invalid or unsupported.
-        if self.settings.denies_all_requests {
-            out.push(Filter::Respond(503));
-        }
         if let Some(ranges) = self.settings.allowed_source_ranges.clone() {
             out.push(Filter::AllowSources(ranges));
         }
@@ -261,7 +344,9 @@ impl IngressTranslation<'_> {
                 }),
                 Err(message) => {
                     self.add_problem("InvalidAuthSecret", message);
-                    out.push(Filter::Respond(503));
+                    let reason = "The users of the basic authentication cannot be read.";
+                    let refusal = &mut self.settings.refusal;
+                    refusal.get_or_insert(Filter::Refuse(reason.into()));
                 }
             }
         }
@@ -352,7 +437,17 @@ impl IngressTranslation<'_> {
             }
             filters.push(Filter::Respond(503));
         }
-        self.ranked_route(matches, filters, backends)
+        let mut route = self.ranked_route(matches, filters, backends);
+        if let Some(refusal) = self.refusal(backend) {
+            route.refuse(refusal);
+        }
+        route
+    }
+
+    /// The response to the requests for a backend, if they are refused.
+    fn refusal(&self, backend: &IngressBackend) -> Option<&Filter> {
+        let of_service = || self.service_refusals.get(&*backend.service.as_ref()?.name);
+        self.settings.refusal.as_ref().or_else(of_service)
     }
 
     fn ranked_route(
@@ -414,7 +509,11 @@ impl IngressTranslation<'_> {
             status: 302,
             ..Redirect::default()
         });
-        Some(self.ranked_route(matches, vec![redirect], Vec::new()))
+        let mut route = self.ranked_route(matches, vec![redirect], Vec::new());
+        if let Some(refusal) = &self.settings.refusal {
+            route.refuse(refusal);
+        }
+        Some(route)
     }
 }
 

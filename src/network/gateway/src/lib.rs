@@ -12,6 +12,7 @@
 //!   listens on no ports.
 //! - An object is expanded only if it fits the budget of its namespace.
 //! - A hostname belongs to one namespace, unless that one shares it.
+//! - Requests to which a restriction applies that is not enforced get 503, and reach no other rule.
 //! - Nodes read only the Secrets that routes refer to, each by name.
 
 pub mod backends;

@@ -11,6 +11,8 @@ mod gateway_tests;
 #[cfg(test)]
 mod listener_tests;
 #[cfg(test)]
+mod restriction_tests;
+#[cfg(test)]
 mod tenant_tests;
 #[cfg(test)]
 mod tests;
@@ -168,6 +170,7 @@ impl GatewayPlan {
     /// hostnames all belong to other namespaces.
     pub fn serves(&self, name: &ObjectName) -> bool {
         let plan = self.ingresses.get(name).into_iter();
+        let plan = plan.filter(|plan| !plan.is_skipped);
         plan.flat_map(|plan| plan.hosts.keys()).any(|hostname| {
             let problems = self.host_problems.get(hostname);
             let problems = problems.and_then(|p| p.of_ingresses.get(name));
@@ -206,7 +209,13 @@ impl GatewayPlan {
             .iter()
             .filter_map(|a| self.host_problems.get(&a.hostname));
         let of_hosts = hosts.filter_map(|problems| problems.of_routes.get(id));
-        let mut out: Vec<Problem> = route.problem.iter().chain(of_hosts).cloned().collect();
+        let mut out: Vec<Problem> = route
+            .problem
+            .iter()
+            .chain(&route.refusals)
+            .chain(of_hosts)
+            .cloned()
+            .collect();
         out.dedup();
         out
     }
@@ -267,6 +276,7 @@ impl GatewayPlan {
         objects: &dyn GatewayObjects,
     ) -> BTreeSet<ObjectName> {
         let mut out = BTreeSet::new();
+        let mut services = BTreeSet::new();
         for change in changes {
             match change {
                 GatewayObjectChange::IngressClasses => {
@@ -290,8 +300,17 @@ impl GatewayPlan {
                     let using = using.filter(|(_, i)| !i.secrets.is_empty());
                     out.extend(using.map(|(name, _)| name.clone()));
                 }
+                GatewayObjectChange::Service(name) => {
+                    services.insert(name);
+                }
                 _ => {}
             }
+        }
+        // The annotations of a Service can restrict access.
+        if !services.is_empty() {
+            let uses = |i: &IngressPlan| i.backends.iter().any(|b| services.contains(&b.service));
+            let using = self.ingresses.iter().filter(|(_, i)| uses(i));
+            out.extend(using.map(|(name, _)| name.clone()));
         }
         out
     }
@@ -415,7 +434,7 @@ impl GatewayPlan {
         let new = ingress.map(|ingress| {
             let size = budget::ingress_size(&ingress, &secret);
             let mut plan = match self.ingress_budgets.check(&name.namespace, name, size) {
-                Ok(()) => ingress::translate(&ingress, &secret, now),
+                Ok(()) => ingress::translate(&ingress, &secret, &|s| objects.service(s), now),
                 Err(reason) => IngressPlan::skipped(&ingress, &secret, reason.into()),
             };
             if !self.classes.allows_default_certificate(&ingress) {

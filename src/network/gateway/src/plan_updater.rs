@@ -345,7 +345,9 @@ impl PlanUpdater {
     async fn start_informers(&self, roots: &RootInformers, tasks: &Tasks) -> CachedObjects {
         let services = self.informers.services(tasks);
         self.track_changes(&services, |e| {
-            let is_same = is_unchanged(e, |old, new| old.spec == new.spec);
+            let is_same = is_unchanged(e, |old, new| {
+                old.spec == new.spec && old.metadata.annotations == new.metadata.annotations
+            });
             let name = ObjectName::of(&e.object().metadata);
             (!is_same).then_some(GatewayObjectChange::Service(name))
         });

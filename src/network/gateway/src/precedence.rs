@@ -72,27 +72,43 @@ pub struct RouteConflict {
     pub path: String,
     /// The kind and name of the object that gets the requests.
     pub shadowed_by: String,
+    /// Whether that object has won by refusing the requests, and not by its age.
+    pub is_guarded: bool,
 }
 
-/// Sorts the routes by precedence. If several have the same conditions, only the first is kept.
+/// Sorts the routes by precedence. If several have the same conditions, only the first is kept, or
+/// a later one that refuses the requests for its backend.
 pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<RouteConflict>) {
     routes.sort_by(|a, b| a.precedence.cmp(&b.precedence));
-    let mut first: HashMap<RequestMatch, (ObjectName, String)> = HashMap::new();
-    let (mut out, mut conflicts) = (Vec::with_capacity(routes.len()), Vec::new());
-    for RankedRoute { precedence, route } in routes {
+    let mut first: HashMap<RequestMatch, (ObjectName, usize)> = HashMap::new();
+    let mut out: Vec<HttpRoute> = Vec::with_capacity(routes.len());
+    let mut conflicts = Vec::new();
+    for RankedRoute {
+        precedence,
+        mut route,
+    } in routes
+    {
         match first.entry(route.matches.clone()) {
             Entry::Vacant(free) => {
-                free.insert((precedence.object, route.source.clone()));
+                free.insert((precedence.object, out.len()));
                 out.push(route);
             }
-            Entry::Occupied(taken) => {
-                let (object, source) = taken.get();
-                if *object != precedence.object {
+            Entry::Occupied(mut taken) => {
+                let (winner, index) = taken.get_mut();
+                let kept = &mut out[*index];
+                let mut object = precedence.object;
+                let is_guarded = route.guards_backend_of(kept);
+                if is_guarded {
+                    std::mem::swap(kept, &mut route);
+                    std::mem::swap(winner, &mut object);
+                }
+                if *winner != object {
                     conflicts.push(RouteConflict {
-                        object: precedence.object,
+                        object,
                         source: route.source,
                         path: path_text(&route.matches.path).to_owned(),
-                        shadowed_by: source.clone(),
+                        shadowed_by: kept.source.clone(),
+                        is_guarded,
                     });
                 }
             }

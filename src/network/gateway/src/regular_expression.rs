@@ -17,6 +17,16 @@ pub(crate) fn is_special(c: char) -> bool {
     "()[]{}*+?|^$\\".contains(c)
 }
 
+/// The whole path elements with which an expression begins. All paths that it matches have this
+/// prefix, unless it has alternatives outside of groups.
+pub(crate) fn literal_prefix(pattern: &str) -> String {
+    let pattern = pattern.trim_start_matches('^');
+    let literal = pattern.split(|c| is_special(c) || c == '.').next();
+    let directory = literal.and_then(|literal| literal.rsplit_once('/'));
+    let directory = directory.map_or("", |(directory, _)| directory);
+    format!("/{}", directory.trim_matches('/'))
+}
+
 /// Compiles an expression that [`is_valid_regex`] has accepted, with anchors around it.
 pub(crate) fn compile(text: &str) -> Result<Regex, regex::Error> {
     compile_within(text, REGEX_BYTES_MAX + WRAPPER_BYTES_MAX)

@@ -5,7 +5,7 @@
 
 pub mod gateway_api;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION};
@@ -17,8 +17,8 @@ pub use kontiki_reconcile::views::{
 };
 use serde::{Deserialize, Deserializer};
 
-/// The prefix of the annotations of ingress-nginx.
-pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
+use crate::ingress::restrictions;
+pub use crate::ingress::restrictions::NGINX_PREFIX;
 
 /// A namespace and a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,6 +50,9 @@ impl std::fmt::Display for ObjectName {
     }
 }
 
+/// Looks up a Service.
+pub type ServiceLookup<'a> = &'a dyn Fn(&ObjectName) -> Option<Arc<ServiceView>>;
+
 /// An Ingress. Only the annotations that the gateway reads are kept.
 #[view(of = networking_v1::Ingress, PartialEq)]
 pub struct IngressView {
@@ -60,6 +63,17 @@ pub struct IngressView {
     pub spec: IngressSpec,
     /// The object's status.
     pub status: IngressStatus,
+}
+
+impl IngressView {
+    /// The Services of its paths and of its default backend.
+    pub fn service_names(&self) -> BTreeSet<&str> {
+        let rules = self.spec.rules.iter().flat_map(|rule| &rule.http);
+        let backends = rules.flat_map(|http| &http.paths).map(|path| &path.backend);
+        let services = backends.chain(&self.spec.default_backend);
+        let services = services.filter_map(|backend| backend.service.as_ref());
+        services.map(|service| service.name.as_str()).collect()
+    }
 }
 
 /// `IngressSpec`.
@@ -191,7 +205,7 @@ fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Object
     ];
     metadata
         .annotations
-        .retain(|key, _| key.starts_with(NGINX_PREFIX) || kept.contains(&key.as_str()));
+        .retain(|key, _| restrictions::is_relevant(key) || kept.contains(&key.as_str()));
     Ok(metadata)
 }
 

@@ -50,6 +50,8 @@ pub struct NetworkConfig {
     pub external_address: Option<IpAddr>,
     /// The node's site.
     pub site: Option<String>,
+    /// Whether VXLAN may connect this node to other sites.
+    pub allows_unencrypted_sites: bool,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
     /// The directory of the CNI plugins.
@@ -84,6 +86,7 @@ impl NetworkConfig {
             families,
             external_address: None,
             site: None,
+            allows_unencrypted_sites: false,
             cni_conf_dir: "/etc/cni/net.d".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             ipam_dir: "/var/lib/cni/networks".into(),

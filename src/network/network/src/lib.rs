@@ -29,6 +29,7 @@ pub mod pod_network;
 // Checks that the configuration fits the machine.
 mod preflight;
 mod routing_state;
+mod site_policy;
 mod source_filter;
 // Finds the link that carries traffic between nodes, and the MTU that it allows for pods.
 #[cfg(test)]

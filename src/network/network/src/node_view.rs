@@ -12,6 +12,7 @@ use kontiki_json::{Value, json};
 use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::views::PeerNodeView;
 
+use crate::site_policy::{SITE_POLICY_ANNOTATION, SitePolicy};
 use crate::underlay::mtu_bytes_min;
 use crate::wireguard_key;
 use kontiki_config::NetworkMode;
@@ -44,6 +45,7 @@ pub(crate) struct NetworkNode {
     /// The node's public key; `None` unless that node has written the annotation in mode
     /// `wireguard`.
     pub(crate) wireguard_key: Option<WireGuardPublicKey>,
+    pub(crate) site_policy: SitePolicy,
 }
 
 /// Whether this node and `other` are equal in all fields that the pod network uses.
@@ -58,6 +60,7 @@ pub(crate) fn has_same_network_fields(node: &PeerNodeView, other: &PeerNodeView)
             MTU_ANNOTATION,
             WIREGUARD_KEY_ANNOTATION,
             SITE_ANNOTATION,
+            SITE_POLICY_ANNOTATION,
             EXTERNAL_ADDRESS_ANNOTATION,
         ]
         .iter()
@@ -95,7 +98,14 @@ pub(crate) fn network_node(
             .filter(|m| *m >= mtu_bytes_min(family)),
         wireguard_key: annotation(WIREGUARD_KEY_ANNOTATION)
             .and_then(|key| wireguard_key::parse_public(key)),
+        site_policy: site_policy(node),
     })
+}
+
+pub(crate) fn site_policy(node: &PeerNodeView) -> SitePolicy {
+    let annotations = &node.metadata.annotations;
+    let annotation = annotations.get(SITE_POLICY_ANNOTATION).map(String::as_str);
+    SitePolicy::published(annotation, annotations.contains_key(MODE_ANNOTATION))
 }
 
 /// The patch for the annotations of this node; `None` if they are up to date.
@@ -105,8 +115,10 @@ pub(crate) fn annotation_patch(
     mode: NetworkMode,
     mtu_bytes: u32,
     key: Option<WireGuardPublicKey>,
+    site_policy: SitePolicy,
 ) -> Option<Value> {
     let desired = [
+        (SITE_POLICY_ANNOTATION, Some(site_policy.name().to_owned())),
         (MODE_ANNOTATION, Some(mode.to_string())),
         (MTU_ANNOTATION, Some(mtu_bytes.to_string())),
         (
@@ -141,7 +153,7 @@ mod tests {
             None
         );
         let n = node(json!({
-            "metadata": {"name": "a", "annotations": {MODE_ANNOTATION: "host-gw", MTU_ANNOTATION: "1500"}},
+            "metadata": {"name": "a", "annotations": {MODE_ANNOTATION: "host-gw", MTU_ANNOTATION: "1500", SITE_POLICY_ANNOTATION: "refused"}},
             "spec": {"podCIDR": "10.244.1.0/24"},
             "status": {"addresses": [{"type": "Hostname", "address": "a"}, {"type": "InternalIP", "address": "fd00::1"},
                 {"type": "InternalIP", "address": "192.0.2.1"}]},
@@ -154,12 +166,26 @@ mod tests {
         );
         let location = m.location.expect("it has an address");
         assert_eq!(
-            annotation_patch(&n, &location, NetworkMode::HostGw, 1500, None),
+            annotation_patch(
+                &n,
+                &location,
+                NetworkMode::HostGw,
+                1500,
+                None,
+                m.site_policy
+            ),
             None
         );
         let patch = json!({"metadata": {"annotations": {MTU_ANNOTATION: "1450"}}});
         assert_eq!(
-            annotation_patch(&n, &location, NetworkMode::HostGw, 1450, None),
+            annotation_patch(
+                &n,
+                &location,
+                NetworkMode::HostGw,
+                1450,
+                None,
+                m.site_policy
+            ),
             Some(patch)
         );
     }

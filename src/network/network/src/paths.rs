@@ -90,6 +90,13 @@ impl<'a> Paths<'a> {
         }
     }
 
+    /// Whether packets to or from the machine at this location leave the private network.
+    pub(crate) fn leaves_site(&self, other: &Location) -> bool {
+        let path = self.to(other);
+        path.crosses_sites
+            || (path.to, path.back) != (Some(other.address), Some(self.local.address))
+    }
+
     /// The path to the node at this location.
     pub(crate) fn to(&self, other: &Location) -> Path {
         let (local, other) = (self.effective(self.local), self.effective(other));

@@ -18,6 +18,7 @@ use crate::routing_state::{
     KONTIKI_ROUTE_PROTOCOL, POD_TO_NODE_ROUTE_TABLE, RULE_PRIORITY, RoutingState, TUNNEL_PORT,
     VXLAN_LINK, WIREGUARD_LINK,
 };
+use crate::site_policy::SitePolicy;
 use crate::underlay::Underlay;
 use kontiki_config::NetworkMode;
 
@@ -43,6 +44,7 @@ pub(crate) struct LocalNode<'a> {
     /// The masters (control plane nodes).
     pub(crate) masters: &'a [Location],
     pub(crate) mode: NetworkMode,
+    pub(crate) site_policy: SitePolicy,
     /// The MTU of the node's pods.
     pub(crate) mtu_bytes: u32,
 }
@@ -53,6 +55,11 @@ impl LocalNode<'_> {
     fn reaches_master_at(&self, address: IpAddr) -> bool {
         let mut masters = self.masters.iter();
         masters.any(|master| master.address_from(self.location) == Some(address))
+    }
+
+    fn is_outside_of_masters_site(&self, paths: &Paths<'_>) -> bool {
+        let mut masters = self.masters.iter();
+        masters.any(|master| paths.leaves_site(master))
     }
 
     /// Whether the host's own packets to the node at `other` go through the tunnel, as nothing else
@@ -82,6 +89,8 @@ pub(crate) struct NetworkPlan {
     pub(crate) unencapsulated_node_ips: BTreeSet<IpAddr>,
     /// The addresses of nodes that are allowed IPs of a WireGuard peer.
     encrypted_nodes: BTreeSet<IpAddr>,
+    /// The nodes of other sites that are reached through VXLAN.
+    pub(crate) unencrypted_peers: BTreeSet<String>,
     /// Nodes whose pods cannot be reached, by name.
     pub(crate) excluded_nodes: BTreeMap<String, ExclusionReason>,
 }
@@ -106,6 +115,9 @@ pub(crate) enum ExclusionReason {
     /// VXLAN does not pass a NAT without a fixed translation. The field says whether this node is
     /// behind one.
     BehindNat { is_local: bool },
+    /// The node is in another site, and the mode does not encrypt. The field says whether this node
+    /// is outside of the masters' site, or else the other one.
+    Unencrypted { is_local: bool },
     /// Neither node has a public address, nor has a third.
     NoRelay,
     /// The two nodes have no common transport.
@@ -123,6 +135,7 @@ impl ExclusionReason {
         matches!(
             self,
             ExclusionReason::BehindNat { is_local: true }
+                | ExclusionReason::Unencrypted { is_local: true }
                 | ExclusionReason::NoRelay
                 | ExclusionReason::SameAddressInOtherSite(_)
         )
@@ -153,8 +166,11 @@ impl fmt::Display for ExclusionReason {
             ExclusionReason::SameAddressInOtherSite(ip) => write!(f, "it has this node's address {ip} in another site; give one of the two another address"),
             ExclusionReason::BehindNat { is_local } => write!(
                 f,
-                "it is in another site, and {} has no public address; set network.mode to wireguard in the ClusterConfig, or node.externalIP if an address leads there",
+                "it is in another site, and {} has no public address; set network.mode to wireguard in the ClusterConfig",
                 if *is_local { "this node" } else { "it" }
+            ),
+            ExclusionReason::Unencrypted { .. } => f.write_str(
+                "it is in another site, and VXLAN would cross the internet unencrypted; set network.mode to wireguard in the ClusterConfig",
             ),
             ExclusionReason::NoRelay => f.write_str(
                 "it is in another site, and no node has a public address; set node.externalIP on a node that both can reach at UDP port 8473",
@@ -289,6 +305,7 @@ pub(crate) fn plan(
         routing: RoutingState::default(),
         unencapsulated_node_ips: BTreeSet::new(),
         encrypted_nodes: BTreeSet::new(),
+        unencrypted_peers: BTreeSet::new(),
         excluded_nodes: excluded,
     };
     network_plan
@@ -317,6 +334,9 @@ pub(crate) fn plan(
         .filter(|other| other.name != local.name)
     {
         if let Err(reason) = network_plan.add_routes_to_node(local, other, &paths) {
+            if matches!(reason, ExclusionReason::Unencrypted { .. }) {
+                network_plan.reject_unencrypted(local, other);
+            }
             network_plan
                 .excluded_nodes
                 .insert(other.name.clone(), reason);
@@ -364,7 +384,10 @@ impl NetworkPlan {
             mode,
             local: local.mode,
         })?;
-        let is_master = local.reaches_master_at(location.address);
+        let leaves_site = paths.leaves_site(location);
+        // Outside of the tunnel, the packets of pods to a master in another site would be in clear.
+        let is_master = local.reaches_master_at(location.address)
+            && !(leaves_site && transport == NodeTransport::WireGuard);
         let mut to_pods = KernelRoute {
             destination: other.pod_cidr,
             mtu_bytes: other.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
@@ -384,6 +407,13 @@ impl NetworkPlan {
                 let is_local = path.back.is_none();
                 let endpoint = path.to.filter(|_| !is_local);
                 let endpoint = endpoint.ok_or(ExclusionReason::BehindNat { is_local })?;
+                if leaves_site {
+                    if [local.site_policy, other.site_policy].contains(&SitePolicy::Refused) {
+                        let is_local = local.is_outside_of_masters_site(paths);
+                        return Err(ExclusionReason::Unencrypted { is_local });
+                    }
+                    self.unencrypted_peers.insert(other.name.clone());
+                }
                 self.add_vxlan_peer(&mut to_pods, vxlan_mac(location.address), endpoint);
                 true
             }

@@ -30,6 +30,7 @@ use crate::preflight::{check_no_foreign_routes, find_underlays, load_private_key
 use crate::routing_state::{
     self, KONTIKI_ROUTE_PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
 };
+use crate::site_policy::SitePolicy;
 use crate::underlay::Underlay;
 use crate::{bridge_ports, links, masquerade, wireguard_key};
 
@@ -46,6 +47,10 @@ pub const PARTITIONED_CONDITION: &str = "PodNetworkPartitioned";
 const PARTITIONED: NodeField = NodeField::Condition {
     kind: PARTITIONED_CONDITION,
     reason: "NoPath",
+};
+const UNENCRYPTED: NodeField = NodeField::Condition {
+    kind: sites::UNENCRYPTED_CONDITION,
+    reason: "VxlanBetweenSites",
 };
 
 /// Whether the pod network is ready.
@@ -111,6 +116,7 @@ impl PodNetwork {
         let name = config.node_name.clone();
         let recorder = EventRecorder::start(tasks, client.clone(), "kontiki-network", name, clock);
         let partitioned = NodePatcher::start(PARTITIONED, api, &config.node_name, tasks);
+        let unencrypted = NodePatcher::start(UNENCRYPTED, api, &config.node_name, tasks);
         let initial = NetworkStatus::NotReady("the node has no pod range yet".into());
         let (status, receiver) = watch::channel(initial);
         let (status, token, host) = (Arc::new(status), tasks.token().clone(), host.clone());
@@ -126,6 +132,7 @@ impl PodNetwork {
                 changed: changed.clone(),
                 status: status.clone(),
                 partitioned: partitioned.clone(),
+                unencrypted: unencrypted.clone(),
                 nft_commands: BTreeMap::new(),
                 watched_links: None,
                 bridge_index: None,
@@ -185,6 +192,7 @@ struct PodNetworkReconciler {
     changed: Arc<Notify>,
     status: Arc<watch::Sender<NetworkStatus>>,
     partitioned: NodePatcher,
+    unencrypted: NodePatcher,
     /// The commands of the last update of each nftables table.
     nft_commands: BTreeMap<IpFamily, (String, nft::WrittenTable)>,
     /// The indexes of the bridge, the tunnel and the underlays; `None` while the network is not
@@ -300,15 +308,19 @@ impl PodNetworkReconciler {
         );
         let (mut underlays, mtu_bytes) = find_underlays(&config, &*self.host.links).await?;
         underlays.retain(|u| pod_cidr.has_family(u.address.family()));
+        let published = node_view::site_policy(&node);
+        let policy = SitePolicy::own(config.allows_unencrypted_sites, published);
         let mut plans = Vec::new();
         for ((family, range), underlay) in config.families.into_iter().zip(pod_cidr).zip(&underlays)
         {
             plans.push((
                 family,
                 range,
-                self.plan(family, range, underlay, mtu_bytes).await?,
+                self.plan(family, range, underlay, mtu_bytes, policy)
+                    .await?,
             ));
         }
+        let policy = self.report_unencrypted_peers(policy, plans.first().map(|(.., plan)| plan));
 
         let vxlan = plans.first().and_then(|(.., plan)| plan.vxlan.clone());
         let wireguard = self.private_key.clone().map(|private_key| WireGuard {
@@ -358,8 +370,18 @@ impl PodNetworkReconciler {
                         .get(sites::EXTERNAL_ADDRESS_ANNOTATION)?;
                     family.family().parse_in_family(text)
                 };
+                // Anyone on the way could send packets in the name of a node in another site.
+                let is_in_other_site = |name| {
+                    matches!(
+                        plan.excluded_nodes.get(name),
+                        Some(
+                            ExclusionReason::Unencrypted { .. } | ExclusionReason::BehindNat { .. }
+                        )
+                    )
+                };
                 nodes
                     .iter()
+                    .filter(|node| !is_in_other_site(&node.metadata.name))
                     .flat_map(|node| node.addresses(family.family()).chain(external(node)))
                     .collect()
             });
@@ -391,7 +413,9 @@ impl PodNetworkReconciler {
         if let Err(e) = &connected {
             tracing::warn!(error = error_chain(e), "not all nodes can be reached");
         }
-        let annotated = self.annotate_node(&node, mtu_bytes, public_key).await;
+        let annotated = self
+            .annotate_node(&node, mtu_bytes, public_key, policy)
+            .await;
         Ok(connected.is_ok() && restored.is_ok() && annotated)
     }
 
@@ -402,6 +426,7 @@ impl PodNetworkReconciler {
         pod_cidr: IpNet,
         underlay: &Underlay,
         mtu_bytes: u32,
+        site_policy: SitePolicy,
     ) -> Result<NetworkPlan, NetworkError> {
         let config = &self.config;
         let routes = self.host.links.routes(family.family()).await?;
@@ -430,9 +455,28 @@ impl PodNetworkReconciler {
             holds_external_address,
             masters: &self.master_locations(),
             mode: config.mode,
+            site_policy,
             mtu_bytes,
         };
         plan::plan(&local, &nodes).map_err(|e| NetworkError::Refused(e.to_string()))
+    }
+
+    /// Gives the Node a condition while it uses VXLAN between sites without the setting for that.
+    /// Returns the policy to publish.
+    fn report_unencrypted_peers(
+        &self,
+        policy: SitePolicy,
+        plan: Option<&NetworkPlan>,
+    ) -> SitePolicy {
+        let peer = plan.and_then(|plan| plan.unencrypted_peers.first());
+        let peer = peer.filter(|_| policy == SitePolicy::Inherited);
+        self.unencrypted.set(peer.map(|peer| format!(
+            "packets to {peer} in another site are neither encrypted nor authenticated; set network.mode to wireguard in the ClusterConfig"
+        )));
+        match (policy, peer) {
+            (SitePolicy::Inherited, None) => SitePolicy::Refused,
+            _ => policy,
+        }
     }
 
     fn master_locations(&self) -> Vec<Location> {
@@ -493,6 +537,7 @@ impl PodNetworkReconciler {
         node: &PeerNodeView,
         mtu_bytes: u32,
         key: Option<WireGuardPublicKey>,
+        site_policy: SitePolicy,
     ) -> bool {
         let Some(patch) = node_view::annotation_patch(
             node,
@@ -500,6 +545,7 @@ impl PodNetworkReconciler {
             self.config.mode,
             mtu_bytes,
             key,
+            site_policy,
         ) else {
             return true;
         };

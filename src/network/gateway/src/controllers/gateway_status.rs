@@ -289,7 +289,7 @@ fn parent_status(
         json!({
             "name": listener.name,
             "supportedKinds": kinds,
-            "attachedRoutes": state.routes().values().filter(|r| r.listeners.contains_key(&key)).count(),
+            "attachedRoutes": state.routes().values().filter(|r| !r.is_rejected && r.listeners.contains_key(&key)).count(),
             "conditions": conditions_to_json(&listener.conditions(), old, generation, now),
         })
     });

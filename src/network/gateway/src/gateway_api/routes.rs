@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use super::condition::{Condition, replace_own_statuses};
 use super::listeners::{Listener, ListenerMode, Listeners, ParentId, ParentKind};
+use super::restrictions::refusals;
 use super::rules::{RouteRules, RuleTranslator};
 use super::{GROUP, hostname_intersection};
 use crate::backends::BackendRef;
@@ -51,6 +52,10 @@ pub struct RoutePlan {
     pub claims: HostClaims,
     /// Why the route is not translated.
     pub problem: Option<Problem>,
+    /// Its restrictions that are not enforced.
+    pub refusals: Vec<Problem>,
+    /// Whether no parent accepts it. It is then attached only with the rules that refuse requests.
+    pub is_rejected: bool,
     /// The ports and hostnames that the route is attached to.
     pub attachments: BTreeSet<RouteAttachment>,
     /// The listeners, by parent and name, each with the time since which a parent reference selects
@@ -134,9 +139,17 @@ pub fn attach(
         rules.rejection = Some(refused);
     } else {
         plan.rules.insert(None, rules.translate(view, None));
+        plan.refusals = refusals(view, &|name| objects.service(name));
     }
+    plan.is_rejected = rules.rejection.is_some();
+    let has_routes = plan.rules.values().any(|own| !own.http_routes.is_empty());
     for parent in parents {
         let accepted = match rules.rejection.clone() {
+            Some(refused) if has_routes => {
+                // The rejection is reported, whatever the listeners say.
+                drop(plan.attach_to(kind, view, &parent, listeners, objects));
+                Err(refused)
+            }
             Some(refused) => Err(refused),
             None => plan.attach_to(kind, view, &parent, listeners, objects),
         };

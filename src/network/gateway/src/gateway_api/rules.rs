@@ -10,11 +10,13 @@ use kontiki_api::go_duration::{self, HOUR, MILLISECOND, MINUTE, SECOND};
 
 use super::condition::Condition;
 use super::references::{is_reference_permitted, unresolved};
+use super::restrictions::of_backend;
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
+use crate::ingress::restrictions::{self, REFUSED_REASON};
 use crate::objects::GatewayObjects;
 use crate::precedence::{Precedence, RankedRoute};
-use crate::regular_expression::is_valid_regex;
+use crate::regular_expression::{is_valid_regex, literal_prefix};
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
     MatchView, MethodView, Reference, RouteKind, RouteView, RuleView, ValueView,
@@ -78,22 +80,50 @@ impl<'a> RuleTranslator<'a> {
         tls_client: Option<ObjectName>,
     ) -> RouteRules {
         self.tls_client = tls_client;
+        let restrictions = restrictions::of_route(&view.metadata.annotations);
+        let refusal = restrictions.first().map(|first| {
+            let refused = Condition::new_false("Accepted", REFUSED_REASON, first.problem().message);
+            self.rejection.get_or_insert(refused);
+            first.filter()
+        });
         let mut out = RouteRules::default();
         match self.kind {
-            RouteKind::Http | RouteKind::Grpc => out.http_routes = self.http_routes(view),
+            RouteKind::Http | RouteKind::Grpc => {
+                out.http_routes = self.http_routes(view, refusal.as_ref());
+            }
             RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {
                 out.stream_backends = self.stream_backends(view);
             }
         }
+        if self.rejection.is_some() {
+            // The rules that restrict access keep their requests from other routes.
+            out.http_routes
+                .retain(|ranked| ranked.route.refusal().is_some());
+        }
         out
     }
 
-    /// The routes of an HTTPRoute or a GRPCRoute.
-    fn http_routes(&mut self, view: &RouteView) -> Vec<RankedRoute> {
+    /// The response to the requests for a Service with a restriction that is not enforced.
+    fn service_refusal(&mut self, view: &RouteView, reference: &Reference) -> Option<Filter> {
+        let found = of_backend(view, reference, &|name| self.objects.service(name));
+        let first = found.first()?;
+        self.record_unresolved_ref(unresolved(REFUSED_REASON, first.problem().message));
+        Some(first.filter())
+    }
+
+    /// The routes of an HTTPRoute or a GRPCRoute; with a `refusal`, all respond with it.
+    fn http_routes(&mut self, view: &RouteView, refusal: Option<&Filter>) -> Vec<RankedRoute> {
         let created = view.metadata.creation_timestamp.as_deref();
         let mut out = Vec::new();
         for (i, rule) in view.spec.rules.iter().enumerate() {
-            let route = self.translate_rule(rule);
+            let mut route = self.translate_rule(view, rule);
+            // A rejected route has no backends, so the refusal of one is that of its rule.
+            let of_backends = route.backends.iter().flat_map(|backend| &backend.filters);
+            let mut of_backends = of_backends.filter(|_| self.rejection.is_some());
+            let of_backend = of_backends.find(|filter| matches!(filter, Filter::Refuse(_)));
+            if let Some(refusal) = refusal.or(of_backend) {
+                route.filters = vec![refusal.clone()];
+            }
             let match_all = [MatchView::default()];
             let matches: &[MatchView] = if rule.matches.is_empty() {
                 &match_all
@@ -101,7 +131,8 @@ impl<'a> RuleTranslator<'a> {
                 rule.matches.as_slice()
             };
             for match_view in matches {
-                let Some(matches) = self.request_match(match_view) else {
+                let widened = || route.refusal().map(|_| widened_match(match_view));
+                let Some(matches) = self.request_match(match_view).or_else(widened) else {
                     continue;
                 };
                 let precedence =
@@ -122,12 +153,15 @@ impl<'a> RuleTranslator<'a> {
         let references = view.spec.rules.iter().flat_map(|rule| &rule.backend_refs);
         let mut out = Vec::new();
         for reference in references {
-            let name = self.resolve_backend(&reference.reference, None);
-            let name = name.unwrap_or_else(|condition| {
-                self.record_unresolved_ref(condition);
-                // The empty name has no endpoints, so the connections for this backend are closed.
-                String::new()
-            });
+            // The empty name has no endpoints, so the connections for this backend are closed.
+            let name = match self.resolve_backend(&reference.reference, None) {
+                Ok(name) if self.service_refusal(view, &reference.reference).is_none() => name,
+                Ok(_) => String::new(),
+                Err(condition) => {
+                    self.record_unresolved_ref(condition);
+                    String::new()
+                }
+            };
             out.push(WeightedBackend {
                 name,
                 weight: reference.weight.unwrap_or(1),
@@ -137,7 +171,7 @@ impl<'a> RuleTranslator<'a> {
         out
     }
 
-    fn translate_rule(&mut self, rule: &RuleView) -> HttpRoute {
+    fn translate_rule(&mut self, view: &RouteView, rule: &RuleView) -> HttpRoute {
         let session = rule.session_persistence.as_ref().map(|s| {
             if s.type_.as_deref() == Some("Header") || s.absolute_timeout.is_some() {
                 let message = "sessionPersistence supports only a cookie without absoluteTimeout";
@@ -151,6 +185,11 @@ impl<'a> RuleTranslator<'a> {
         for reference in &rule.backend_refs {
             let mut filters = self.translate_filters(&reference.filters);
             let name = self.resolve_backend(&reference.reference, session.as_deref());
+            if name.is_ok()
+                && let Some(refusal) = self.service_refusal(view, &reference.reference)
+            {
+                filters = vec![refusal];
+            }
             let name = name.unwrap_or_else(|condition| {
                 self.record_unresolved_ref(condition);
                 // The requests for this backend get an error response.
@@ -341,6 +380,15 @@ impl<'a> RuleTranslator<'a> {
             (None, Some(method)) => PathMatch::Regex(format!("/{any}/{}$", regex::escape(method))),
             (None, None) => PathMatch::default(),
         })
+    }
+}
+
+/// Conditions that all requests meet which invalid ones were meant for.
+fn widened_match(view: &MatchView) -> RequestMatch {
+    let path = view.path.as_ref().and_then(|path| path.value.as_deref());
+    RequestMatch {
+        path: PathMatch::Prefix(literal_prefix(path.unwrap_or_default())),
+        ..RequestMatch::default()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Builds the routes for an ingress-nginx canary: an Ingress that receives a part of the requests
 //! of another Ingress with the same hostname and path. No I/O.
 
-use crate::config::{HttpRoute, ValueMatch, WeightedBackend};
+use crate::config::{Filter, HttpRoute, ValueMatch, WeightedBackend};
 
 /// Selects the requests that a canary receives. The header takes precedence, then the cookie, then
 /// the weight.
@@ -20,6 +20,22 @@ pub struct Canary {
     pub header_pattern: Option<String>,
     /// A cookie with the values `always` and `never`.
     pub cookie: Option<String>,
+}
+
+/// The backends of a canary's route, behind the restrictions that the main route does not have.
+pub(super) fn canary_backends(canary: &HttpRoute, main: &HttpRoute) -> Vec<WeightedBackend> {
+    let restrictions = canary.filters.iter().filter(|filter| {
+        let is_restriction = matches!(
+            filter,
+            Filter::Refuse(_) | Filter::AllowSources(_) | Filter::BasicAuth { .. }
+        );
+        is_restriction && !main.filters.contains(filter)
+    });
+    let restricted = |backend: &WeightedBackend| WeightedBackend {
+        filters: restrictions.clone().cloned().collect(),
+        ..backend.clone()
+    };
+    canary.backends.iter().map(restricted).collect()
 }
 
 /// A header condition, and whether matching requests go to the canary.

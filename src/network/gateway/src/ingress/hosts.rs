@@ -1,10 +1,12 @@
 //! Merges the routes and certificates that several Ingresses define for one hostname, and adds the
 //! redirects to HTTPS. No I/O.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
+use super::canary::canary_backends;
 use super::settings::HttpsRedirect;
-use super::{IngressHost, IngressRoute};
+use super::{IngressHost, IngressRoute, refusal};
 use crate::config::{
     Filter, HttpRoute, PathMatch, Redirect, RequestMatch, TlsCertificate, ValueMatch,
 };
@@ -31,14 +33,16 @@ pub struct IngressVirtualHosts {
     /// Whether the `spec.tls` of an Ingress lists the hostname, even if its certificate is missing
     /// or expired.
     has_tls: bool,
-    /// The canaries that have no matching main route, with their Ingress. A canary (`canary.rs`)
-    /// takes a part of the requests of another Ingress's route, its main route.
+    /// The Ingresses that are refused for the restriction of another, and the canaries that have no
+    /// matching main route. A canary (`canary.rs`) takes a part of the requests of another
+    /// Ingress's route, its main route.
     pub problems: Vec<(ObjectName, Problem)>,
 }
 
 /// Merges the Ingresses' entries for a hostname, which are ordered oldest first.
 /// `lent_default` gets the requests that no path matches, unless an entry has a default backend.
 pub fn virtual_hosts(
+    hostname: &str,
     entries: &[(&ObjectName, &IngressHost)],
     lent_default: Option<&IngressRoute>,
     https_port: u16,
@@ -48,7 +52,9 @@ pub fn virtual_hosts(
         has_tls: entries.iter().any(|(_, h)| h.has_tls),
         ..IngressVirtualHosts::default()
     };
-    let routes = entries.iter().flat_map(|(_, h)| &h.routes);
+    let entries = out.refuse_restricted_host(hostname, entries);
+    let lent_default = lent_default.filter(|_| entries.iter().all(|h| !h.is_restricted));
+    let routes = entries.iter().flat_map(|h| &h.routes);
     let (canaries, mains): (Vec<&IngressRoute>, Vec<_>) = routes.partition(|r| r.canary.is_some());
     let mut is_used = vec![false; canaries.len()];
     // Only the first main route with the same conditions gets requests, and so a canary.
@@ -59,14 +65,14 @@ pub fn virtual_hosts(
     for main in mains
         .iter()
         .copied()
-        .chain(default_route(&mains, entries, lent_default))
+        .chain(default_route(&mains, &entries, lent_default))
     {
         let Some((i, canary)) = unused.remove(&main.ranked.route.matches) else {
             out.add(main, main.ranked.route.clone(), https_port);
             continue;
         };
         is_used[i] = true;
-        let backends = &canary.ranked.route.backends;
+        let backends = &canary_backends(&canary.ranked.route, &main.ranked.route);
         let conditions = canary.canary.iter();
         for route in conditions.flat_map(|c| c.split_route(&main.ranked.route, backends)) {
             out.add(main, route, https_port);
@@ -84,20 +90,69 @@ pub fn virtual_hosts(
 /// The route to the default backend, unless another route already matches all paths.
 fn default_route<'a>(
     mains: &[&IngressRoute],
-    entries: &[(&ObjectName, &'a IngressHost)],
+    entries: &'a [Cow<'_, IngressHost>],
     lent_default: Option<&'a IngressRoute>,
 ) -> Option<&'a IngressRoute> {
     let matches_all = |r: &&IngressRoute| r.ranked.route.matches == RequestMatch::default();
     if mains.iter().any(matches_all) {
         return None;
     }
-    let own = entries
+    let mut own = entries
         .iter()
-        .find_map(|(_, host)| host.default_route.as_ref());
-    own.or(lent_default)
+        .filter_map(|host| host.default_route.as_ref());
+    let Some(oldest) = own.next() else {
+        return lent_default;
+    };
+    let guard = own.find(|newer| newer.ranked.route.guards_backend_of(&oldest.ranked.route));
+    guard.or(Some(oldest))
+}
+
+fn is_acme_challenge(route: &HttpRoute) -> bool {
+    let (PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Regex(path)) =
+        &route.matches.path;
+    path.starts_with(ACME_CHALLENGE)
 }
 
 impl IngressVirtualHosts {
+    /// The entries, with all routes refused if one of them restricts the whole hostname. Rules
+    /// without a hostname have no owner, so there it affects only its own namespace.
+    fn refuse_restricted_host<'a>(
+        &mut self,
+        hostname: &str,
+        entries: &[(&ObjectName, &'a IngressHost)],
+    ) -> Vec<Cow<'a, IngressHost>> {
+        let scope = |name: &ObjectName| hostname.is_empty().then(|| name.namespace.clone());
+        let restricting = entries.iter().rev().filter(|(_, host)| host.is_restricted);
+        let restricting: HashMap<_, _> = restricting.map(|(n, _)| (scope(n), *n)).collect();
+        let mut out = Vec::new();
+        for (name, host) in entries {
+            let mut host = Cow::Borrowed(*host);
+            if let Some(other) = restricting
+                .get(&scope(name))
+                .filter(|_| !host.is_restricted)
+            {
+                let IngressHost {
+                    routes,
+                    default_route,
+                    ..
+                } = host.to_mut();
+                // The hostname's certificate is still renewed.
+                let is_open = |r: &HttpRoute| r.refusal().is_none() && !is_acme_challenge(r);
+                let all = routes.iter_mut().chain(default_route);
+                let open = Vec::from_iter(all.filter(|route| is_open(&route.ranked.route)));
+                if !open.is_empty() {
+                    self.problems
+                        .push(((*name).clone(), refusal::host_problem(other)));
+                }
+                for route in open {
+                    route.refuse(&refusal::host_filter());
+                }
+            }
+            out.push(host);
+        }
+        out
+    }
+
     fn add(&mut self, ingress_route: &IngressRoute, route: HttpRoute, https_port: u16) {
         let of_rule = &ingress_route.ranked.precedence;
         let precedence = of_rule.with_request_match(&route.matches);
@@ -108,8 +163,6 @@ impl IngressVirtualHosts {
             HttpsRedirect::WithCertificate => self.has_tls || self.certificate.is_some(),
             HttpsRedirect::Always => true,
         };
-        let (PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Regex(path)) =
-            &route.matches.path;
         let mut http = route.clone();
         if ingress_route.https_redirect == HttpsRedirect::Always {
             // The client of a proxy that terminates TLS already uses HTTPS, so a redirect would
@@ -123,7 +176,7 @@ impl IngressVirtualHosts {
                 route: forwarded,
             });
         }
-        if is_redirected && !path.starts_with(ACME_CHALLENGE) {
+        if is_redirected && !is_acme_challenge(&route) {
             http.filters = vec![Filter::Redirect(Redirect {
                 scheme: Some("https".into()),
                 port: (https_port != 443).then_some(https_port),

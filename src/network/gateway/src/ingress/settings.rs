@@ -9,10 +9,10 @@ use kontiki_api::host_claims::list_items;
 
 use super::canary::Canary;
 use crate::backends::ProtocolChoice;
-use crate::config::{CorsPolicy, PathRewrite, Redirect};
+use crate::config::{CorsPolicy, Filter, PathRewrite, Redirect};
+use crate::ingress::restrictions::{self, NGINX_PREFIX as PREFIX, REFUSED_REASON, Restriction};
 use crate::problem::Problem;
 use crate::regular_expression::is_valid_regex;
-use crate::views::NGINX_PREFIX as PREFIX;
 
 /// How long a backend may take to send its response headers, as with nginx.
 const BACKEND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
@@ -39,10 +39,8 @@ const IGNORED_TUNING_ANNOTATIONS: [&str; 18] = [
     "ssl-prefer-server-ciphers",
 ];
 
-/// Unsupported annotations that restrict access. Ignoring them would expose the application, so
-/// requests are refused instead.
-const UNSUPPORTED_RESTRICTIONS: [&str; 3] =
-    ["auth-tls-secret", "auth-url", "denylist-source-range"];
+/// The one value among them that asks for more than the proxy does.
+const BACKEND_VERIFICATION: (&str, &str) = ("proxy-ssl-verify", "on");
 
 /// When requests over HTTP are redirected to HTTPS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,9 +99,11 @@ pub struct Settings {
     pub aliases: Vec<String>,
     /// `upstream-vhost`.
     pub backend_hostname: Option<String>,
-    /// Whether all requests are refused, because an annotation that restricts access is invalid or
-    /// unsupported.
-    pub denies_all_requests: bool,
+    /// The response to all requests, if an annotation that restricts access is invalid or is not
+    /// enforced.
+    pub refusal: Option<Filter>,
+    /// Whether such an annotation applies to the other Ingresses of its hostnames too.
+    pub restricts_hosts: bool,
 }
 
 /// Reads annotations, and records which of them were recognized.
@@ -111,6 +111,7 @@ struct AnnotationReader<'a> {
     /// The annotations that have not been read yet, by their names without the prefix.
     unread: BTreeMap<&'a str, &'a str>,
     problems: Vec<Problem>,
+    refusal: Option<Filter>,
 }
 
 impl<'a> AnnotationReader<'a> {
@@ -136,28 +137,44 @@ impl<'a> AnnotationReader<'a> {
         self.problems
             .push(Problem::new("InvalidAnnotation", message));
     }
+
+    /// Refuses all requests, because a restriction cannot be read.
+    fn refuse_invalid(&mut self, name: &str, text: &str) {
+        let message = format!(
+            "requests get the status 503: the annotation {PREFIX}{name} has an invalid value: {text:?}"
+        );
+        self.problems.push(Problem::new(REFUSED_REASON, message));
+        let reason = format!("The annotation {PREFIX}{name} restricts access, and is invalid.");
+        self.refusal.get_or_insert(Filter::Refuse(reason));
+    }
 }
 
 impl Settings {
+    /// Whether not everyone may send requests.
+    pub fn restricts_access(&self) -> bool {
+        self.refusal.is_some() || self.auth.is_some() || self.allowed_source_ranges.is_some()
+    }
+
     /// Parses the annotations of an Ingress. The problems list the annotations that have no effect.
     pub fn from_annotations(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
         let nginx_annotations = annotations.iter();
         let nginx_annotations =
             nginx_annotations.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
+        let unenforced = restrictions::of_ingress(annotations);
         let mut reader = AnnotationReader {
             unread: nginx_annotations.collect(),
-            problems: Vec::new(),
+            problems: unenforced.iter().map(Restriction::problem).collect(),
+            refusal: unenforced.first().map(Restriction::filter),
         };
-        let (sources, is_denied) = sources(&mut reader);
-        let (auth, is_auth_invalid) = auth(&mut reader);
-        let is_restriction_unsupported = unsupported_restrictions(&mut reader);
+        let sources = sources(&mut reader);
+        let auth = auth(&mut reader);
         let settings = Settings {
             rewrite_target: reader
                 .take("rewrite-target")
                 .filter(|t| !t.is_empty())
                 .map(Into::into),
             use_regex: reader.take_bool("use-regex").unwrap_or_default(),
-            https_redirect: https_redirect(&mut reader),
+            https_redirect: https_redirect(&mut reader, restrictions::forbids_http(annotations)),
             body_bytes_max: reader
                 .take_parsed("proxy-body-size", size_bytes)
                 .filter(|b| *b > 0),
@@ -177,17 +194,19 @@ impl Settings {
                 .map(comma_separated)
                 .unwrap_or_default(),
             backend_hostname: reader.take("upstream-vhost").map(Into::into),
-            denies_all_requests: is_denied || is_auth_invalid || is_restriction_unsupported,
+            refusal: reader.refusal.take(),
+            restricts_hosts: unenforced.iter().any(|r| r.covers_host),
         };
-        reader
-            .unread
-            .retain(|name, _| !IGNORED_TUNING_ANNOTATIONS.contains(name));
-        if !reader.unread.is_empty() {
-            let names: Vec<String> = reader
-                .unread
-                .keys()
-                .map(|n| format!("{PREFIX}{n}"))
-                .collect();
+        let unread = reader.unread.iter();
+        let unread = unread.filter(|(name, value)| {
+            !IGNORED_TUNING_ANNOTATIONS.contains(name) || (**name, **value) == BACKEND_VERIFICATION
+        });
+        let foreign = annotations.iter();
+        let foreign = foreign.filter(|(key, value)| restrictions::is_missed(key, value));
+        let mut names = Vec::from_iter(unread.map(|(name, _)| format!("{PREFIX}{name}")));
+        names.extend(foreign.map(|(key, _)| key.clone()));
+        names.retain(|name| unenforced.iter().all(|r| r.annotation != *name));
+        if !names.is_empty() {
             let message = format!("these annotations have no effect: {}", names.join(", "));
             reader
                 .problems
@@ -203,12 +222,13 @@ fn comma_separated(text: &str) -> Vec<String> {
     list_items(text).map(str::to_owned).collect()
 }
 
-fn https_redirect(reader: &mut AnnotationReader<'_>) -> HttpsRedirect {
+fn https_redirect(reader: &mut AnnotationReader<'_>, forbids_http: bool) -> HttpsRedirect {
     let (with_certificate, always) = (
         reader.take_bool("ssl-redirect"),
         reader.take_bool("force-ssl-redirect"),
     );
     match (always, with_certificate) {
+        _ if forbids_http => HttpsRedirect::Always,
         (Some(true), _) => HttpsRedirect::Always,
         (_, Some(false)) => HttpsRedirect::Never,
         _ => HttpsRedirect::WithCertificate,
@@ -237,8 +257,8 @@ fn protocol(text: &str) -> Option<ProtocolChoice> {
     }
 }
 
-/// The allowed ranges, and whether they are invalid.
-fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
+/// The allowed ranges.
+fn sources(reader: &mut AnnotationReader<'_>) -> Option<Vec<IpNet>> {
     let mut allowed = None;
     for name in ["whitelist-source-range", "allowlist-source-range"] {
         let Some(text) = reader.take(name).filter(|t| !t.is_empty()) else {
@@ -248,56 +268,35 @@ fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
             let address = || t.parse().ok().map(|ip: std::net::IpAddr| ip.into());
             t.parse().ok().or_else(address)
         };
-        let Some(ranges) = list_items(text).map(range).collect() else {
-            reader.report_invalid(name, text);
-            return (None, true);
-        };
-        allowed = Some(ranges);
-    }
-    (allowed, false)
-}
-
-/// Whether there are restrictions that are not supported.
-fn unsupported_restrictions(reader: &mut AnnotationReader<'_>) -> bool {
-    let mut is_denied = false;
-    for name in UNSUPPORTED_RESTRICTIONS {
-        if reader.take(name).is_some() {
-            let message = format!(
-                "annotation {PREFIX}{name} is not supported; all requests get the status 503"
-            );
-            reader.problems.push(Problem::new("AccessDenied", message));
-            is_denied = true;
+        allowed = list_items(text).map(range).collect();
+        if allowed.is_none() {
+            reader.refuse_invalid(name, text);
         }
     }
-    is_denied
+    allowed
 }
 
-/// The settings of basic authentication, and whether they are invalid.
-fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
-    let kind = reader.take("auth-type");
-    let secret = reader.take("auth-secret");
+/// The settings of basic authentication.
+fn auth(reader: &mut AnnotationReader<'_>) -> Option<AuthSettings> {
+    let kind = reader.take("auth-type").unwrap_or_default();
+    let secret = reader.take("auth-secret").unwrap_or_default();
     let is_auth_map = reader.take("auth-secret-type") == Some("auth-map");
     let realm = reader.take("auth-realm").unwrap_or_default().to_owned();
-    match (kind, secret) {
-        (None, _) => (None, false),
-        (Some("basic"), Some(secret)) if !secret.is_empty() && !secret.contains('/') => {
-            let secret = secret.to_owned();
-            let auth = AuthSettings {
-                secret,
+    match kind {
+        "" if secret.is_empty() => {}
+        "basic" if secret.is_empty() || secret.contains('/') => {
+            reader.refuse_invalid("auth-secret", secret);
+        }
+        "basic" => {
+            return Some(AuthSettings {
+                secret: secret.to_owned(),
                 is_auth_map,
                 realm,
-            };
-            (Some(auth), false)
+            });
         }
-        (Some("basic"), secret) => {
-            reader.report_invalid("auth-secret", secret.unwrap_or_default());
-            (None, true)
-        }
-        (Some(kind), _) => {
-            reader.report_invalid("auth-type", kind);
-            (None, true)
-        }
+        _ => reader.refuse_invalid("auth-type", kind),
     }
+    None
 }
 
 fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {

@@ -325,6 +325,7 @@ fn describe(route: &HttpRoute, path: &str) -> String {
                 }
             }
             Filter::Respond(status) => return status.to_string(),
+            Filter::Refuse(_) => return "503".to_owned(),
             Filter::AllowSources(ranges) => format!("from={ranges:?}"),
             Filter::MaxBodySize(bytes) => format!("body={bytes}"),
             Filter::BasicAuth { users, .. } => format!("users={}", users.join("|")),
@@ -338,6 +339,8 @@ fn describe(route: &HttpRoute, path: &str) -> String {
         .iter()
         .map(|b| match (b.filters.first(), b.weight) {
             (Some(Filter::Respond(status)), _) => status.to_string(),
+            (Some(Filter::Refuse(_)), _) => "503".to_owned(),
+            (Some(Filter::AllowSources(ranges)), _) => format!("from={ranges:?} {}", b.name),
             (_, 1) => b.name.clone(),
             (_, weight) => format!("{}*{weight}", b.name),
         });

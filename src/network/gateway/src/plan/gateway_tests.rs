@@ -209,7 +209,7 @@ fn routes_attach_to_the_listeners_that_allow_them() {
     for (request, expected) in [
         ("GET http://a.example.com/", "shop/a:80"),
         ("GET http://b.example.com/", "500"),
-        ("GET http://c.example.com/", "404"),
+        ("GET http://c.example.com/", "503"),
         ("GET http://a.example.org/", "no host"),
     ] {
         assert_eq!(simulate_request(config, request), expected, "{request}");

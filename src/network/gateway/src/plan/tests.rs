@@ -44,7 +44,7 @@ pub(super) fn ingress(
     )
 }
 
-fn with_tls(
+pub(super) fn with_tls(
     mut ingress: (&'static str, Value),
     hosts: &[&str],
     secret: &str,
@@ -53,14 +53,14 @@ fn with_tls(
     ingress
 }
 
-fn problem_reasons(objects: &FakeObjects, ingress: &str) -> Vec<&'static str> {
+pub(super) fn problem_reasons(objects: &FakeObjects, ingress: &str) -> Vec<&'static str> {
     let name = ObjectName::new("shop", ingress);
     let all = objects.plan().problems(&name, objects);
     all.iter().map(|p| p.reason).collect()
 }
 
 #[track_caller]
-fn assert_outcomes(objects: &FakeObjects, requests: &[(&str, &str)]) {
+pub(super) fn assert_outcomes(objects: &FakeObjects, requests: &[(&str, &str)]) {
     let plan = objects.plan();
     for (request, expected) in requests {
         assert_eq!(
@@ -366,7 +366,7 @@ fn hosts_with_a_certificate_are_redirected_to_https() {
 fn mistakes_are_reported_and_the_oldest_ingress_wins() {
     let mut newer = ingress(
         "a-newer",
-        &[("server-snippet", "x")],
+        &[("server-snippet", "gzip on;")],
         &["a.example.com/=new"],
     );
     newer.1["metadata"]["creationTimestamp"] = "2026-02-01T00:00:00Z".into();

@@ -112,6 +112,7 @@ impl GatewayPlan {
             .iter()
             .find(|(namespace, _)| owners.allows(namespace));
         let merged = ingress::virtual_hosts(
+            hostname,
             &entries,
             lent_default.map(|(_, route)| route),
             self.options.https_port,
@@ -178,8 +179,12 @@ impl GatewayPlan {
                 .into_iter()
                 .filter(|c| c.source.starts_with("Ingress "))
             {
+                let why = match c.is_guarded {
+                    true => "restricts it in a way that the gateway does not enforce",
+                    false => "is older",
+                };
                 let message = format!(
-                    "path {} of host {hostname:?} is taken by {}, which is older",
+                    "path {} of host {hostname:?} is taken by {}, which {why}",
                     c.path, c.shadowed_by
                 );
                 report(c.object, Problem::new("Conflict", message));

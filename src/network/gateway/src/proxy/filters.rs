@@ -46,6 +46,7 @@ enum Filter {
     MaxBodySize(u64),
     BasicAuth(BasicAuth),
     Respond(StatusCode),
+    Refuse(Arc<str>),
 }
 
 /// A response that the proxy generates itself.
@@ -53,6 +54,8 @@ enum Filter {
 pub(crate) struct LocalResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    /// The line of the body after the status.
+    pub(crate) reason: Option<Arc<str>>,
 }
 
 impl LocalResponse {
@@ -60,14 +63,20 @@ impl LocalResponse {
     fn with_header(status: StatusCode, name: HeaderName, value: &str) -> LocalResponse {
         let value = HeaderValue::from_bytes(value.as_bytes()).ok();
         let headers = Vec::from_iter(value.map(|value| (name, value)));
-        LocalResponse { status, headers }
+        LocalResponse {
+            headers,
+            ..status.into()
+        }
     }
 }
 
 impl From<StatusCode> for LocalResponse {
     fn from(status: StatusCode) -> LocalResponse {
-        let headers = Vec::new();
-        LocalResponse { status, headers }
+        LocalResponse {
+            status,
+            headers: Vec::new(),
+            reason: None,
+        }
     }
 }
 
@@ -137,6 +146,7 @@ impl Filters {
                     Filter::BasicAuth(BasicAuth::new(realm, users))
                 }
                 config::Filter::Respond(code) => Filter::Respond(status(*code)),
+                config::Filter::Refuse(reason) => Filter::Refuse(reason.as_str().into()),
             };
             compiled.request.push(filter);
         }
@@ -154,8 +164,10 @@ impl Filters {
     ) -> Result<(), LocalResponse> {
         // Preflight requests carry no credentials, and browsers do not follow their redirects.
         if let Some(headers) = self.cors.as_ref().and_then(|c| c.preflight(&request.head)) {
-            let status = StatusCode::NO_CONTENT;
-            return Err(LocalResponse { status, headers });
+            return Err(LocalResponse {
+                headers,
+                ..StatusCode::NO_CONTENT.into()
+            });
         }
         for filter in &self.request {
             filter.apply(request, pattern).await?;
@@ -182,6 +194,12 @@ impl Filter {
     ) -> Result<(), LocalResponse> {
         match self {
             Filter::Respond(status) => return Err((*status).into()),
+            Filter::Refuse(reason) => {
+                return Err(LocalResponse {
+                    reason: Some(reason.clone()),
+                    ..StatusCode::SERVICE_UNAVAILABLE.into()
+                });
+            }
             Filter::Redirect(redirect, status) => {
                 let location = location(redirect, request, pattern);
                 return Err(LocalResponse::with_header(*status, LOCATION, &location));

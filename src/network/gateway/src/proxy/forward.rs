@@ -175,11 +175,15 @@ fn local_response(
     mut record: RequestRecord,
 ) -> Response<ResponseBody> {
     record.set_status(local.status);
-    record.set_own_error("");
+    let reason = local.reason.as_deref();
+    record.set_own_error(reason.unwrap_or_default());
     let text = match filters {
         None if local.status == StatusCode::NOT_FOUND => NO_ROUTE_TEXT.to_owned(),
         _ if local.status == StatusCode::NO_CONTENT => String::new(),
-        _ => format!("{}\n", local.status),
+        _ => match reason {
+            Some(reason) => format!("{}\n{reason}\n", local.status),
+            None => format!("{}\n", local.status),
+        },
     };
     let mut response = Response::new(ResponseBody::bytes(text, record));
     *response.status_mut() = local.status;

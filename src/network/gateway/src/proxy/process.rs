@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use kontiki_base::{Tasks, error_chain};
+use kontiki_host::cgroups::SwapGuard;
 use kontiki_host::gateway_source::GATEWAY_PROXY_ID;
 use rustix::process::{Gid, Resource, Rlimit, Uid};
 use tokio::runtime::{Builder, Handle};
@@ -66,7 +67,10 @@ pub fn run(options: &ProcessOptions) -> Result<(), ProxyStartError> {
         .map_err(start_error("use the connection to the agent"))?;
     let null = File::open("/dev/null").map_err(start_error("open /dev/null"))?;
     rustix::stdio::dup2_stdin(null).map_err(start_error("close the standard input"))?;
+    let mut swap_guard = SwapGuard::open();
     drop_privileges(&options.chroot_dir)?;
+    // The proxy has the keys of TLS Secrets.
+    swap_guard.check();
 
     // With one core, a scheduler that shares tasks among threads only costs time.
     let mut builder = if threads == 1 {
@@ -79,10 +83,14 @@ pub fn run(options: &ProcessOptions) -> Result<(), ProxyStartError> {
         .enable_all()
         .build()
         .map_err(start_error("start the async runtime"))?;
-    runtime.block_on(serve(
-        ControlReceiver::new(UnixStream::from(connection)),
-        options,
-    ))?;
+    let serving =
+        async { serve(ControlReceiver::new(UnixStream::from(connection)), options).await };
+    runtime.block_on(async {
+        tokio::select! {
+            served = serving => served,
+            () = swap_guard.run() => Ok(()),
+        }
+    })?;
     runtime.shutdown_background();
     Ok(())
 }
@@ -106,6 +114,12 @@ fn drop_privileges(root: &Path) -> Result<(), ProxyStartError> {
             .map_err(start_error("open more files"))?;
     }
     if rustix::process::geteuid().is_root() {
+        let unlimited = Rlimit {
+            current: None,
+            maximum: None,
+        };
+        // The swap guard reports the consequence of a failure.
+        let _refused = rustix::process::setrlimit(Resource::Memlock, unlimited);
         rustix::process::chroot(root).map_err(start_error("change the root directory"))?;
         rustix::process::chdir("/").map_err(start_error("change the directory"))?;
         let (user, group) = (

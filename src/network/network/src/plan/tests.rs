@@ -22,6 +22,7 @@ pub(crate) fn cluster_nodes(count: u8) -> Vec<NetworkNode> {
         mode: None,
         mtu_bytes: None,
         wireguard_key: None,
+        site_policy: SitePolicy::Refused,
     };
     (1..=count).map(node).collect()
 }
@@ -49,6 +50,7 @@ fn plan_with_masters(
         holds_external_address: false,
         masters: &Vec::from_iter(masters.iter().copied().map(Location::at)),
         mode,
+        site_policy: nodes[0].site_policy,
         mtu_bytes: 1450,
     };
     plan(&local, nodes)
@@ -323,6 +325,9 @@ fn keys_and_addresses_belong_to_one_peer() {
 fn only_a_cluster_with_sites_sends_the_packets_of_hosts_to_a_claimed_address() {
     let mut nodes = cluster_nodes(2);
     let claimed = IpAddr::from([10, 0, 0, 53]);
+    for node in &mut nodes {
+        node.site_policy = SitePolicy::Allowed;
+    }
     nodes[1].address = Some(claimed);
     nodes[1].location = Some(Location {
         address: claimed,
@@ -335,4 +340,46 @@ fn only_a_cluster_with_sites_sends_the_packets_of_hosts_to_a_claimed_address() {
         ["203.0.113.2"]
     );
     assert!(!main_routes(&plan).concat().contains("10.0.0.53"));
+}
+
+#[test]
+fn vxlan_connects_two_sites_only_if_neither_node_refuses() {
+    use SitePolicy::{Allowed, Inherited, Refused};
+    let mut nodes = cluster_nodes(2);
+    nodes[1].location.as_mut().expect("there").site = Some("elsewhere".into());
+    for (policies, is_connected) in [
+        ([Refused, Refused], false),
+        ([Inherited, Refused], false),
+        ([Refused, Allowed], false),
+        ([Inherited, Inherited], true),
+        ([Allowed, Inherited], true),
+    ] {
+        [nodes[0].site_policy, nodes[1].site_policy] = policies;
+        let plan = plan_in_mode(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
+        assert_eq!(!plan.routing.fdb.is_empty(), is_connected, "{policies:?}");
+        let to_node = &plan.routing.routes[&(
+            POD_TO_NODE_ROUTE_TABLE,
+            "198.51.100.2/32".parse().expect("valid"),
+        )];
+        assert_eq!(to_node.kind == RouteKind::Unreachable, !is_connected);
+    }
+}
+
+#[test]
+fn pods_reach_a_master_in_another_site_through_wireguard() {
+    let mut nodes = wireguard_cluster(2);
+    let master = nodes[1].address.expect("there");
+    let is_tunnelled = |nodes: &[NetworkNode]| {
+        let plan =
+            plan_with_masters(NetworkMode::WireGuard, nodes, &[master]).expect("no conflict");
+        let route = plan
+            .routing
+            .routes
+            .get(&(POD_TO_NODE_ROUTE_TABLE, master.into()));
+        assert!(!main_routes(&plan).concat().contains(&master.to_string()));
+        route.is_some_and(|route| route.link == WIREGUARD_LINK)
+    };
+    assert!(!is_tunnelled(&nodes));
+    nodes[1].location.as_mut().expect("there").site = Some("elsewhere".into());
+    assert!(is_tunnelled(&nodes));
 }

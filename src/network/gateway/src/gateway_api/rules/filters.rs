@@ -2,13 +2,16 @@
 
 use super::RuleTranslator;
 use crate::config::{CorsPolicy, Filter, HeaderChanges, PathRewrite, Redirect};
+use crate::gateway_api::restrictions::filter_problem;
 use crate::views::gateway_api::{FilterView, HeaderModifier, PathModifier, ValueView};
 
 impl RuleTranslator<'_> {
     pub(super) fn translate_filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
         // Skipping an invalid filter could expose what it protects, so requests fail instead.
         let translate = |view| self.translate_filter(view).unwrap_or(Filter::Respond(500));
-        views.iter().map(translate).collect()
+        let filters: Vec<Filter> = views.iter().map(translate).collect();
+        let refusal = filters.iter().find(|f| matches!(f, Filter::Refuse(_)));
+        refusal.cloned().map_or(filters, |refusal| vec![refusal])
     }
 
     fn translate_filter(&mut self, view: &FilterView) -> Option<Filter> {
@@ -72,9 +75,10 @@ impl RuleTranslator<'_> {
                     }
                 }
             }
-            other => {
-                self.reject_route(format!("filters of type {other} are not supported"));
-                None
+            _ => {
+                self.reject_route(filter_problem(view).message);
+                let reason = "The route has a filter that the gateway does not support.";
+                Some(Filter::Refuse(reason.into()))
             }
         }
     }

@@ -110,6 +110,8 @@ fn with_wireguard_nodes_behind_routers_reach_all_others_and_follow_a_new_address
             sites::check_path(&cluster, from, to);
         }
     };
+    // Its first handshake has come before the public node knew it, and is repeated after 5 s.
+    sites::check_path(&cluster, 4, 0);
     check_all();
     sites::check_host_path(&cluster, 1, 3);
     // A new zone makes the router forget its connections.

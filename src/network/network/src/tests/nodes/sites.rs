@@ -3,11 +3,12 @@
 
 use kontiki_api::object::{list, text};
 use kontiki_json::json;
-use kontiki_reconcile::sites::LOCATIONS_ANNOTATION;
+use kontiki_reconcile::sites::{LOCATIONS_ANNOTATION, UNENCRYPTED_CONDITION};
 
 use super::*;
 use crate::PARTITIONED_CONDITION;
 use crate::node_view::MODE_ANNOTATION;
+use crate::site_policy::SITE_POLICY_ANNOTATION;
 
 /// Name, link, address, external address and site of each node.
 const NODES: [(&str, &str, &str, &str, &str); 5] = [
@@ -36,6 +37,10 @@ const ROUTER_RULES: &str = "add table ip isp
 
 /// Starts the nodes with these indexes in [`NODES`].
 pub(super) fn start(mode: NetworkMode, indexes: &[usize]) -> TestCluster {
+    start_with(mode, indexes, false)
+}
+
+fn start_with(mode: NetworkMode, indexes: &[usize], allows_unencrypted_sites: bool) -> TestCluster {
     let dir = tempfile::tempdir().expect("a directory");
     let (api, router) = (
         FakeApi::default(),
@@ -64,7 +69,7 @@ pub(super) fn start(mode: NetworkMode, indexes: &[usize]) -> TestCluster {
         api.put(known::nodes(), node_object(name, address, &range));
         let config = NetworkConfig {
             mode,
-
+            allows_unencrypted_sites,
             external_address: external.parse().ok(),
             site: Some(site.to_owned()).filter(|site| !site.is_empty()),
             ..node_config(name, address, &dir.path().join(name))
@@ -138,7 +143,7 @@ pub(super) fn wait_for_partition(cluster: &TestCluster, node: usize, expected: &
 
 #[test]
 fn vxlan_crosses_fixed_translations_and_reports_a_masquerading_router() {
-    let cluster = start(NetworkMode::Vxlan, &[0, 1, 2, 3]);
+    let cluster = start_with(NetworkMode::Vxlan, &[0, 1, 2, 3], true);
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
         check_path(&cluster, from, to);
         check_host_path(&cluster, from, to);
@@ -146,4 +151,43 @@ fn vxlan_crosses_fixed_translations_and_reports_a_masquerading_router() {
     assert_eq!(cluster.router.packet_count("ip isp private"), 0);
     assert_eq!(cluster.router.packet_count("ip isp hairpin"), 0);
     wait_for_partition(&cluster, 3, "set network.mode to wireguard");
+}
+
+#[test]
+fn vxlan_neither_sends_to_another_site_nor_accepts_from_it() {
+    let cluster = start(NetworkMode::Vxlan, &[0, 1, 2]);
+    check_path(&cluster, 0, 1);
+    wait_for_partition(&cluster, 2, "unencrypted; set network.mode to wireguard");
+    for (node, other) in [(0, "203.0.113.20"), (2, "203.0.113.10")] {
+        let ns = &cluster.nodes[node].ns;
+        let peers = ns.nft("list set ip kontiki-network tunnel-peers");
+        assert!(!peers.contains(other), "{peers}");
+        assert!(
+            !ns.ip("route")
+                .contains(&format!("10.244.{}.0/24", 3 - node))
+        );
+    }
+}
+
+#[test]
+fn sites_that_an_earlier_release_has_connected_stay_so_and_report_it() {
+    let mut cluster = start_with(NetworkMode::Vxlan, &[0, 2], true);
+    for node in &mut cluster.nodes {
+        node.config.allows_unencrypted_sites = false;
+        let object = cluster
+            .api
+            .object(known::nodes(), "", &node.config.node_name);
+        let mut object = object.expect("exists");
+        let annotations = object["metadata"]["annotations"].as_object_mut();
+        annotations.expect("there").remove(SITE_POLICY_ANNOTATION);
+        cluster.api.put(known::nodes(), object);
+    }
+    for node in cluster.nodes.iter().chain(&cluster.nodes) {
+        run_until(&cluster, node, |object| {
+            let mut conditions = list(object, &["status", "conditions"]).iter();
+            conditions.any(|c| c["type"] == UNENCRYPTED_CONDITION)
+                && object["metadata"]["annotations"][SITE_POLICY_ANNOTATION] == "inherited"
+        });
+        check_path(&cluster, 0, 1);
+    }
 }
