@@ -32,7 +32,7 @@ help: ## Prints the targets
 up: preflight-up build ## Builds, starts a node on this machine, deploys the sample and prints its answer
 	tests/scripts/up $(BIN) $(DEBUG_DIR)/xtask
 
-down: ## Stops the node and removes every process, mount, link, rule and namespace that it made
+down: ## Removes the node that `make up` has made, with its volumes and all other data, and no other node
 	tests/scripts/down $(BIN)
 
 build: setup-build ## Builds the program for a first look and for tests, in a third of a release's time

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use kontiki_base::Architecture;
+use kontiki_machine::own_files::{NodeDir, OwnEntry};
 use kontiki_machine::release::{ReleaseManifest, TRUSTED_KEYS_PATH};
 
 use crate::command::run;
@@ -30,6 +31,16 @@ const DEBIAN_DEPENDENCIES: &str =
 /// Red Hat's distributions have no containerd, so the rpm brings the container runtime.
 const RPM_DEPENDENCIES: &str =
     "nftables, conntrack-tools, (iproute or iproute2), kmod, ca-certificates";
+
+/// The script that purges the Debian package, with the files that a node creates.
+fn postrm() -> String {
+    let words = |dir: NodeDir| {
+        let word = |e: OwnEntry| format!("'{}{}'", e.pattern, if e.is_tree { "/" } else { "" });
+        Vec::from_iter(dir.own_entries().map(word)).join(" ")
+    };
+    let script = POSTRM.replace("@DATA@", &words(NodeDir::Data));
+    script.replace("@CONFIG@", &words(NodeDir::Config))
+}
 
 /// What both packages have.
 pub(crate) struct HostPackage<'a> {
@@ -63,7 +74,11 @@ impl HostPackage<'_> {
         );
         let mut tree = self.files();
         tree.add_file("/DEBIAN/control", control, 0o644);
-        for (name, script) in [("postinst", POSTINST), ("prerm", PRERM), ("postrm", POSTRM)] {
+        for (name, script) in [
+            ("postinst", POSTINST),
+            ("prerm", PRERM),
+            ("postrm", &postrm()),
+        ] {
             tree.add_file(format!("/DEBIAN/{name}"), script, 0o755);
         }
         let dir = tempfile::tempdir()?;
@@ -138,4 +153,55 @@ impl HostPackage<'_> {
 fn package_version() -> String {
     let version = ReleaseManifest::current().version;
     version.to_string().replacen('-', "~", 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purge_keeps_volumes_snapshots_the_recovery_file_and_foreign_files() -> Result<()> {
+        let root = tempfile::tempdir()?;
+        let removed = [
+            "var/lib/kontiki/store/db/1.sst",
+            "var/lib/kontiki/store.before-restore-1/db",
+            "var/lib/kontiki/cluster.json",
+            "var/lib/kontiki/kubelet/pods/u/etc-hosts",
+            "etc/kontiki/pki/ca.key",
+            "etc/kontiki/admin.kubeconfig",
+            "etc/kontiki/registries/example.com/.from-cluster",
+            "var/log/pods/shop_db_0b1f3c52-7d5e-4f0a-9a51-3f6c1d2e8b47/c/0.log",
+        ];
+        let kept = [
+            "var/lib/kontiki/local-volumes/pvc-1/rows",
+            "var/lib/kontiki/kubelet/local-volumes/pvc-2/rows",
+            "var/lib/kontiki/snapshots/kontiki-c-20270101T000000Z-r1.snapshot",
+            "var/lib/kontiki/photos/wedding.jpg",
+            "etc/kontiki/pki/recovery.key",
+            "etc/kontiki/config.yaml",
+            "var/log/pods/app_logs_2026/1.log",
+        ];
+        for file in removed
+            .iter()
+            .chain(&kept)
+            .map(|file| root.path().join(file))
+        {
+            fs::create_dir_all(file.parent().expect("it has one"))?;
+            fs::write(file, "")?;
+        }
+        let mut script = postrm();
+        for top in ["var", "etc"] {
+            script = script.replace(
+                &format!("/{top}/"),
+                &format!("{}/{top}/", root.path().display()),
+            );
+        }
+        run(Command::new("sh").args(["-c", &script, "postrm", "purge"]))?;
+        let left = removed
+            .into_iter()
+            .chain(kept)
+            .filter(|file| root.path().join(file).exists());
+        assert_eq!(Vec::from_iter(left), kept);
+        Ok(())
+    }
 }

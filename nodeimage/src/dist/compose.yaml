@@ -5,6 +5,8 @@ x-node: &node
   image: ${KONTIKI_IMAGE:-localhost/kontiki:latest}
   privileged: true
   restart: unless-stopped
+  # Pods get their grace periods.
+  stop_grace_period: 3m
 
 x-first-master: &first-master
   <<: *node

@@ -88,6 +88,7 @@ impl DeclaredNode {
     /// The options or the files that they name are not valid, or a file cannot be written.
     pub(crate) async fn prepare(role: MachineRole, local: Layers) -> Result<Arc<DeclaredNode>> {
         let dirs = config::updater_dirs(&local);
+        kontiki_migrations::directories::migrate(&dirs.data, &dirs.config);
         let host = host_facts::read_for(&local).await;
         let applied = if let Some(stored) = Applied::read(&dirs) {
             stored

@@ -15,9 +15,9 @@ use kontiki_base::{Metrics, logging};
 use kontiki_client::{Kubeconfig, RestClient, percent_encode};
 use kontiki_config::machine::MachineRole;
 use kontiki_config::{InitSettings, Setting, Settings};
-use kontiki_installation::KontikiConfig;
 use kontiki_installation::certificates::ADMIN_KUBECONFIG;
 use kontiki_installation::checks::{host, host_files};
+use kontiki_installation::{KontikiConfig, volumes_dir};
 use kontiki_json::{Value, json};
 
 use crate::declared_node::DeclaredNode;
@@ -40,7 +40,7 @@ pub(crate) struct MachineDiagnostics {
 #[async_trait]
 impl kontiki_kubelet::config::Diagnostics for MachineDiagnostics {
     /// `checks` is a list of checks; `files` has the texts for a support bundle by their names;
-    /// `snapshots` lists those in a master's destination;
+    /// `snapshots` lists those in a master's destination, and `volumes` the local volumes;
     /// `traffic-to-NODE` is the problem of the pod network's path to that node, or null.
     async fn part(&self, name: &str) -> Result<Value, ApiError> {
         if let Some(node) = name.strip_prefix("traffic-to-") {
@@ -56,12 +56,15 @@ impl kontiki_kubelet::config::Diagnostics for MachineDiagnostics {
                 Ok(json!([own, with_others].concat()))
             }
             "snapshots" if self.role.is_master() => {
-                let destination = self.config.snapshots().open_destination();
-                let destination = destination.map_err(ApiError::internal)?;
-                let listed = kontiki_cli::ListedSnapshot::read_all(&destination).await;
+                let listed = kontiki_cli::ListedSnapshot::of_master(&self.config.snapshots()).await;
                 Ok(json!(
                     listed.map_err(|e| ApiError::internal(format!("{e:#}")))?
                 ))
+            }
+            "volumes" => {
+                let data_dir = self.config.data_dir.clone();
+                let listed = tokio::task::spawn_blocking(move || volumes_dir::list(&data_dir));
+                Ok(json!(listed.await.map_err(ApiError::internal)?))
             }
             "files" => Ok(self.files().await),
             _ => Err(ApiError::new(

@@ -9,8 +9,11 @@ use futures::FutureExt;
 use kontiki_base::{CancellationToken, Tasks};
 use kontiki_installation::file_limit::raise_file_limit;
 use kontiki_installation::service::notify;
-use kontiki_installation::{HostRecord, RestartRequested, machine_stop};
+use kontiki_installation::{
+    HostRecord, RestartRequested, kubelet_dir, machine_stop, memory_protection,
+};
 use kontiki_kubelet::Kubelet;
+use kontiki_kubelet::resources::eviction::ballast;
 use kontiki_kubelet::runtime::teardown;
 use kontiki_raft::Store;
 use kontiki_updater::launcher;
@@ -24,6 +27,8 @@ use crate::worker::{self, agent};
 
 /// How long the store may take to close after a failure.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the exit after a failure waits for the stop of volumes that fill the disk.
+const VOLUME_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// After readiness: the time in which the components list their objects and reconcile them once.
 const WARM_UP_TIME: Duration = Duration::from_secs(15);
 
@@ -42,7 +47,9 @@ pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
     raise_file_limit();
     Box::pin(refuse_copy(node)).await?;
     let mut terminated = signal(SignalKind::terminate())?;
+    let swap_guard = memory_protection::forbid_swap(&node.config).await;
     let (tasks, running) = tasks_until_signal(node);
+    tasks.spawn_until_cancelled("swap-guard", swap_guard.run());
     let state = node.state.clone();
     tasks.spawn_transient_until_cancelled("trial", async move { state.supervise_trial().await });
     let started = Box::pin(start(node, &tasks, &running)).await;
@@ -54,6 +61,11 @@ pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
         Ok(master) => wait_and_shut_down(&tasks, master).await,
         Err(e) => Err(e),
     };
+    // A store that a volume has left no room would not open again, and so no kubelet would start.
+    if let (Err(_), Some(kubelet)) = (&stopped, running.kubelet.get()) {
+        let stop = kubelet.stop_volumes_that_fill_the_disk();
+        let _timed_out = tokio::time::timeout(VOLUME_STOP_TIMEOUT, stop).await;
+    }
     match (
         node.state.restart.is_cancelled(),
         terminated.recv().now_or_never(),
@@ -83,7 +95,7 @@ async fn refuse_copy(node: &DeclaredNode) -> Result<()> {
     if checked.is_err()
         && node.role.runs_pods()
         && tokio::net::UnixStream::connect(&socket).await.is_ok()
-        && let Err(error) = teardown::remove_pods(&socket).await
+        && let Err(error) = teardown::kill_pods(&socket).await
     {
         tracing::error!(%error, "pods may run twice; `kontiki down` stops those of this host");
     }
@@ -101,6 +113,7 @@ async fn start(
         running.kubelet.set(kubelet).ok();
         return Ok(None);
     }
+    ballast::release_if_disk_is_full(&kubelet_dir::in_data_dir(&node.config.data_dir));
     let master = master::start(node, &new_registry(), tasks).await?;
     running.master.set(master.shutdown.clone()).ok();
     // A start that was cut short may have marked the record.

@@ -281,7 +281,9 @@ async fn start_components(
         download_dir: config.data_dir.join("release-download"),
         release_keys: Box::new(move || dirs.release_keys()),
     });
+    let server_tokens = Arc::new(kontiki_endpoints::ServerTokens::default());
     let endpoints = KontikiHttpEndpoints {
+        tokens: server_tokens.clone(),
         version: *version::VERSION,
         membership: store.clone(),
         keys: cluster_keys.clone(),
@@ -351,6 +353,7 @@ async fn start_components(
         .context("the API server does not start")?;
     let apiserver = Arc::new(apiserver);
     let api = apiserver.in_process.clone();
+    server_tokens.start(&api, store.clone(), tasks);
     apiserver.wait_ready().await;
     encrypted.initialize_keys().await;
     let events = NodeEvents::start(schedule::COMPONENT, &config.node.name, &api, tasks);

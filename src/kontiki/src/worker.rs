@@ -29,7 +29,7 @@ use kontiki_installation::host_facts::packaged_cni_bin_dir;
 use kontiki_installation::network_probes::has_tunnel;
 use kontiki_installation::runtime::{containerd_config, pod_network_config};
 use kontiki_installation::version::VERSION;
-use kontiki_installation::{KontikiConfig, kubelet_dir, wireguard_key};
+use kontiki_installation::{KontikiConfig, kubelet_dir, memory_protection, volumes_dir};
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
@@ -143,7 +143,6 @@ impl NetworkContext {
 
     /// With `--network-cni none`, removes the network of an earlier run instead.
     async fn start_pod_network(self) -> Result<()> {
-        wireguard_key::move_out_of_data_dir(&self.config.dirs());
         let (network, host) = (pod_network_config(&self.config), &self.host);
         if self.config.network.built_in_mode().is_none() {
             let socket = containerd_config(&self.config).socket;
@@ -303,21 +302,26 @@ pub(crate) async fn start(
         .keys()
         .map(|name| (format!("{RUNTIME_LABEL_PREFIX}{name}"), "true".to_owned()));
     let ids_per_pod = config.kubelet.ids_per_pod;
-    let (root_dir, root_dir_source) = match kubelet_dir::publish(config) {
-        Some(mount) => (mount.target, Some(mount.source)),
-        None => (kubelet_dir::in_data_dir(&config.data_dir), None),
+    let local_volumes_dir = Some(volumes_dir::prepare(&config.data_dir));
+    let root_dir = match kubelet_dir::publish(config) {
+        Some(mount) => mount.target,
+        None => kubelet_dir::in_data_dir(&config.data_dir),
     };
+    let pushed_images = Arc::new(pushed_images::PushedImageSource {
+        masters: ImageClient(masters.clone()),
+        runtime: runtime.clone(),
+        names_dir: config.data_dir.join("pushed-names"),
+        imports: Default::default(),
+    });
+    tasks.spawn_until_cancelled("pushed-names", pushed_images.clone().follow_names());
     let mut kubelet = kontiki_kubelet::KubeletConfig {
+        is_master: node.role.is_master(),
+        own_tcp_ports: config.listening_tcp_ports(),
         root_dir,
-        root_dir_source,
+        local_volumes_dir,
         settings: config.kubelet.clone(),
         pinned_images_dir: Some(runtime.imports_dir()),
-        image_source: Some(Arc::new(pushed_images::PushedImageSource {
-            masters: ImageClient(masters.clone()),
-            runtime: runtime.clone(),
-            names_dir: config.data_dir.join("pushed-names"),
-            imports: Default::default(),
-        })),
+        image_source: Some(pushed_images),
         cri_socket: runtime.socket,
         secondary_node_ip: config.node.ip.secondary(),
         external_ips: config.node.external_ip.into_iter().flatten().collect(),
@@ -362,6 +366,8 @@ pub(crate) async fn start(
     )
     .await
     .context("the kubelet does not start")?;
+    let protection = memory_protection::reserve(config.clone(), kubelet.reserved_memory_bytes());
+    tasks.spawn_transient_until_cancelled("memory-protection", protection);
     let (node_ips, pods) = (config.node.ip, kubelet.clone());
     Ok(Worker {
         tunnel_destinations: Arc::new(move |ip| {

@@ -54,14 +54,14 @@ resource "terraform_data" "cluster" {
   }
 }
 
-# A later apply that adds machines ends when they have joined, and fails if they cannot.
+# A later apply that adds machines ends when they have joined, and fails if they cannot. The masters' token in the state and the user data is then invalid.
 resource "terraform_data" "machines" {
   triggers_replace = [var.masters, local.nodes]
   depends_on       = [terraform_data.cluster]
 
   provisioner "local-exec" {
     working_dir = var.settings.directory
-    command     = "${var.settings.program} machine wait --kubeconfig admin.kubeconfig --masters ${var.masters} --nodes ${local.nodes}"
+    command     = "${var.settings.program} machine wait --kubeconfig admin.kubeconfig --masters ${var.masters} --nodes ${local.nodes} --end-master-tokens"
   }
 }
 

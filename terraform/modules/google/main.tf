@@ -193,7 +193,8 @@ resource "google_compute_region_instance_group_manager" "workers" {
 }
 
 module "fixed" {
-  source = "../fixed"
+  source  = "../fixed"
+  masters = var.masters
   values = {
     name                = var.name
     network             = var.network
@@ -225,6 +226,11 @@ output "endpoint" {
   precondition {
     condition     = length(module.fixed.changes) == 0
     error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
+
+  precondition {
+    condition     = module.fixed.keeps_quorum
+    error_message = module.fixed.quorum_error
   }
 }
 

@@ -21,6 +21,8 @@ resource "hcloud_load_balancer_network" "cluster" {
   load_balancer_id = hcloud_load_balancer.cluster[each.key].id
   subnet_id        = hcloud_network_subnet.cluster.id
   ip               = each.value
+
+  enable_public_interface = each.key != "api" || local.is_public
 }
 
 resource "hcloud_load_balancer_service" "cluster" {
@@ -30,6 +32,8 @@ resource "hcloud_load_balancer_service" "cluster" {
   listen_port      = each.value.port
   destination_port = each.value.port
   proxyprotocol    = each.value.balancer == "ingress"
+  # A new load balancer is public until it is in the network.
+  depends_on = [hcloud_load_balancer_network.cluster]
 }
 
 resource "hcloud_load_balancer_target" "cluster" {

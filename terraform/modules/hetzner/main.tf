@@ -13,8 +13,10 @@ terraform {
 locals {
   masters      = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
   workers      = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
-  api          = hcloud_load_balancer.cluster["api"].ipv4
-  endpoints    = concat([for address in local.masters : "${address}:6443"], ["${local.api}:6443"])
+  is_public    = var.public_api == true
+  api_names    = concat([hcloud_load_balancer.cluster["api"].ipv4, local.balancers.api], hcloud_primary_ip.router[*].ip_address)
+  api          = local.is_public ? local.api_names[0] : reverse(local.api_names)[0]
+  endpoints    = concat([for address in local.masters : "${address}:6443"], ["${local.is_public ? local.api : local.balancers.api}:6443"])
   master       = var.workers == 0 ? "master-worker" : "master"
   default_type = { amd64 = "cx23", arm64 = "cax11" }[var.architecture]
   types        = { master = coalesce(var.master_type, local.default_type), worker = coalesce(var.worker_type, local.default_type) }
@@ -54,8 +56,8 @@ module "master" {
   endpoints       = local.endpoints
   secrets         = var.secrets
   settings        = { cloud = { name = "hetzner" }, node = { ip = local.masters[count.index] }, network = local.network_settings }
-  master_settings = { addons = module.volumes.addons }
-  config          = var.config
+  master_settings = { addons = module.volumes.addons, api = { names = concat(local.api_names, try(var.config.api.names, [])) } }
+  config          = merge(var.config, { api = { for name, value in try(var.config.api, {}) : name => value if name != "names" } })
 }
 
 module "worker" {
@@ -134,7 +136,8 @@ resource "hcloud_server" "worker" {
 }
 
 module "fixed" {
-  source = "../fixed"
+  source  = "../fixed"
+  masters = var.masters
   values = {
     name             = var.name
     network          = var.network
@@ -143,6 +146,8 @@ module "fixed" {
     existing_network = var.existing_network
     public_addresses = var.public_addresses
     "workers == 0"   = var.workers == 0
+    # Only its presence counts: clusters that were created without it have a public API.
+    private_by_default = true
   }
 }
 
@@ -154,7 +159,7 @@ module "bootstrap" {
   config   = var.config
   settings = var.bootstrap
   depends_on = [
-    hcloud_load_balancer_service.cluster, hcloud_load_balancer_target.cluster, hcloud_server.master, hcloud_server.worker,
+    hcloud_load_balancer_service.cluster, hcloud_load_balancer_target.cluster, hcloud_server.master, hcloud_server.worker, hcloud_firewall.router,
   ]
 }
 
@@ -165,6 +170,21 @@ output "endpoint" {
   precondition {
     condition     = length(module.fixed.changes) == 0
     error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
+
+  precondition {
+    condition     = module.fixed.keeps_quorum
+    error_message = module.fixed.quorum_error
+  }
+
+  precondition {
+    condition     = var.public_api != null || contains(module.fixed.names, "private_by_default")
+    error_message = "The API of this cluster is open to the internet, and its clients know that address. Set `public_api = true` to keep it, or `false` to close it."
+  }
+
+  precondition {
+    condition     = var.public_api != null || local.has_router || !local.is_new
+    error_message = "With `public_addresses` there is no router through which terraform could reach the API. Set `public_api = true` to open it to the internet, or `false` if you reach the private network."
   }
 }
 

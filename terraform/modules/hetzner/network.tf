@@ -5,6 +5,24 @@ locals {
   network    = local.is_new ? hcloud_network.cluster[0].id : var.existing_network
   has_router = local.is_new && !var.public_addresses
   router     = cidrhost(var.network, 2)
+  # The router has a firewall, which the load balancer lacks.
+  forwards_api = local.has_router && !local.is_public
+  api_rules = join("\n", [
+    "table ip api {",
+    "  chain in {",
+    "    type nat hook prerouting priority dstnat",
+    "    iifname eth0 tcp dport 6443 dnat to ${local.balancers.api}",
+    "  }",
+    "  chain out {",
+    "    type nat hook postrouting priority srcnat",
+    "    ip daddr ${local.balancers.api} tcp dport 6443 masquerade",
+    "  }",
+    "}\n",
+  ])
+  router_ports = merge(
+    length(var.router_ssh_keys) > 0 ? { 22 = var.admin_clients } : {},
+    local.forwards_api ? { 6443 = var.api_clients == null ? var.admin_clients : var.api_clients } : {},
+  )
   # The DHCP of private networks has neither a default route nor name servers.
   private_link = {
     links       = [{ name = "eth0", dhcp = true, routes = [{ via = cidrhost(local.is_new ? var.network : data.hcloud_network.existing[0].ip_range, 1) }] }]
@@ -15,7 +33,7 @@ locals {
       { path = "/etc/sysctl.d/router.conf", content = "net.ipv4.ip_forward = 1\n" },
       {
         path    = "/etc/nftables.conf"
-        content = "flush ruleset\ntable ip nat {\n  chain out {\n    type nat hook postrouting priority srcnat\n    ip saddr ${var.network} oifname eth0 masquerade\n  }\n}\n"
+        content = "flush ruleset\ntable ip nat {\n  chain out {\n    type nat hook postrouting priority srcnat\n    ip saddr ${var.network} oifname eth0 masquerade\n  }\n}\n${local.forwards_api ? local.api_rules : ""}"
         # The package has a file of this name.
         defer = true
       },
@@ -79,18 +97,27 @@ resource "hcloud_firewall" "router" {
   name  = "${var.name}-router"
 
   dynamic "rule" {
-    for_each = length(var.router_ssh_keys) > 0 ? ["22"] : []
+    for_each = local.router_ports
 
     content {
       direction  = "in"
       protocol   = "tcp"
-      port       = rule.value
-      source_ips = var.admin_clients
+      port       = rule.key
+      source_ips = rule.value
     }
   }
 }
 
-# Hetzner has no service for NAT. While this server is down, the cluster serves its clients, and pulls no images.
+# The address of the API outlasts a replacement of the router.
+resource "hcloud_primary_ip" "router" {
+  count       = local.forwards_api ? 1 : 0
+  name        = "${var.name}-api"
+  type        = "ipv4"
+  location    = var.locations[0]
+  auto_delete = false
+}
+
+# Hetzner has no service for NAT. While this server is down, the cluster serves its Ingresses, but pulls no images, and its API is not reached from outside.
 resource "hcloud_server" "router" {
   count        = local.has_router ? 1 : 0
   name         = "${var.name}-router"
@@ -100,6 +127,14 @@ resource "hcloud_server" "router" {
   firewall_ids = hcloud_firewall.router[*].id
   ssh_keys     = var.router_ssh_keys
   user_data    = "#cloud-config\n${yamlencode(local.router_config)}"
+
+  dynamic "public_net" {
+    for_each = hcloud_primary_ip.router
+
+    content {
+      ipv4 = public_net.value.id
+    }
+  }
 
   network {
     subnet_id = hcloud_network_subnet.cluster.id

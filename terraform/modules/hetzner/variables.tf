@@ -85,8 +85,20 @@ variable "architecture" {
   }
 }
 
+variable "api_clients" {
+  description = "Address ranges with access to the API at the router; by default `admin_clients`. Include the machine that runs terraform"
+  type        = list(string)
+  default     = null
+}
+
+variable "public_api" {
+  description = "Opens the API to the internet: Hetzner's load balancers have no firewall. By default the API is at the router, for `api_clients`; without a router, only in the private network"
+  type        = bool
+  default     = null
+}
+
 variable "admin_clients" {
-  description = "Address ranges with access to the router's SSH, or with `public_addresses` to the machine API. The load balancers are open to all: they have no firewall"
+  description = "Address ranges with access to the router's SSH, or with `public_addresses` to the machine API"
   type        = list(string)
 }
 

@@ -20,6 +20,13 @@ locals {
     arm64 = { code = "/usr/share/AAVMF/AAVMF_CODE.fd", variables = "/usr/share/AAVMF/AAVMF_VARS.fd" }
   }[var.architecture])
   qcow2 = { type = "qcow2" }
+  # The provider writes machine configs that all users can read into this directory, so that has to be private.
+  protect_configs = <<-EOT
+    dir="$${TMPDIR:-/tmp}/terraform-provider-libvirt-cloudinit"
+    mkdir -p -m 700 "$dir" && [ ! -L "$dir" ] && [ -O "$dir" ] && chmod 700 "$dir" && exit
+    echo "$dir belongs to another user, who could read the machine configs: set TMPDIR to a directory of your own" >&2
+    exit 1
+  EOT
 }
 
 module "release" {
@@ -82,12 +89,27 @@ resource "libvirt_volume" "disk" {
   }
 }
 
+resource "terraform_data" "private_directory" {
+  triggers_replace = nonsensitive(sha256(jsonencode(module.lan.user_data)))
+
+  provisioner "local-exec" {
+    command = local.protect_configs
+  }
+}
+
 # A temporary file on the machine that runs terraform. It always has the current token.
 resource "libvirt_cloudinit_disk" "config" {
   for_each  = local.machines
   name      = each.value.name
   user_data = module.lan.user_data[each.key]
   meta_data = yamlencode({ local-hostname = each.value.name })
+
+  depends_on = [terraform_data.private_directory]
+
+  # The provider creates the directory again after a reboot has removed it.
+  provisioner "local-exec" {
+    command = local.protect_configs
+  }
 }
 
 resource "libvirt_volume" "config" {
@@ -167,7 +189,8 @@ resource "libvirt_domain" "machine" {
 }
 
 module "fixed" {
-  source = "../fixed"
+  source  = "../fixed"
+  masters = var.masters
   values = {
     name             = var.name
     network          = var.network
@@ -197,6 +220,11 @@ output "endpoint" {
   precondition {
     condition     = length(module.fixed.changes) == 0
     error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
+
+  precondition {
+    condition     = module.fixed.keeps_quorum
+    error_message = module.fixed.quorum_error
   }
 }
 

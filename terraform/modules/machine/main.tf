@@ -1,5 +1,5 @@
-# Renders the machine config of a machine as user data; docs/reference/machine-config.md describes its fields. It contains no lasting secrets: the token
-# expires, and the key of the cluster's CA is not part of it.
+# Renders the machine config of a machine as user data; docs/reference/machine-config.md describes its fields. It contains no lasting secrets: the token of
+# masters ends when they have joined, that of workers expires, and the key of the cluster's CA is not part of it.
 
 variable "role" {
   description = "The role of the machine: master, worker or master-worker"

@@ -168,12 +168,13 @@ resource "openstack_compute_instance_v2" "worker" {
 
   # Each of these would replace or stop all workers at once.
   lifecycle {
-    ignore_changes = [image_id, block_device, user_data, flavor_name, availability_zone]
+    ignore_changes = [image_id, block_device, user_data, flavor_name, availability_zone, network]
   }
 }
 
 module "fixed" {
-  source = "../fixed"
+  source  = "../fixed"
+  masters = var.masters
   values = {
     name             = var.name
     network          = var.network
@@ -204,6 +205,11 @@ output "endpoint" {
   precondition {
     condition     = length(module.fixed.changes) == 0
     error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
+
+  precondition {
+    condition     = module.fixed.keeps_quorum
+    error_message = module.fixed.quorum_error
   }
 }
 

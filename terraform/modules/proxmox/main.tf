@@ -214,7 +214,8 @@ resource "proxmox_virtual_environment_firewall_options" "machine" {
 }
 
 module "fixed" {
-  source = "../fixed"
+  source  = "../fixed"
+  masters = var.masters
   values = {
     name           = var.name
     network        = var.network
@@ -243,6 +244,11 @@ output "endpoint" {
   precondition {
     condition     = length(module.fixed.changes) == 0
     error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+  }
+
+  precondition {
+    condition     = module.fixed.keeps_quorum
+    error_message = module.fixed.quorum_error
   }
 }
 

@@ -6,6 +6,9 @@ use kontiki_api::conditions::Condition;
 use kontiki_api::{ObjectMeta, view};
 use serde::Serialize;
 
+/// On an Addon that a master has made from a file: the path of that file.
+pub const ADDON_FILE_ANNOTATION: &str = "kontiki.dev/file";
+
 #[view(of = "Addon")]
 pub struct Addon {
     pub metadata: ObjectMeta,

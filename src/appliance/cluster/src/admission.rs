@@ -1,18 +1,20 @@
 //! Checks writes to the kinds, beyond what their schemas can.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
-use kontiki_api::conditions;
 use kontiki_api::object::{name, namespace, text};
 use kontiki_api::own_kinds::{GROUP, OwnKindWrite};
+use kontiki_api::{ObjectReader, conditions};
 use kontiki_config::{FieldErrors, Layers, schema};
 use kontiki_json::Value;
+use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_schema::yaml;
 use serde::Deserialize;
 
 use crate::addon::{Addon, AddonChart};
 use crate::config::ClusterConfig;
 use crate::machine::Machine;
+use crate::volumes::{self, HeldVolumes};
 use crate::{CLUSTER_NAME, REMOVE_ANNOTATION, is_older};
 use kontiki_config::Settings;
 
@@ -171,6 +173,22 @@ fn allows_removal(machine: &Value) -> bool {
     Machine::deserialize(machine).is_ok_and(|machine| machine.allows_removal())
 }
 
+/// The claims whose only copy is on a node.
+fn claims_only_on(node: &str, objects: &dyn ObjectReader) -> BTreeSet<String> {
+    let mut volumes = Vec::new();
+    objects.for_each("", "persistentvolumes", &mut |volume| {
+        let volume = PersistentVolume::deserialize(volume).ok();
+        volumes.extend(volume.filter(|v| v.only_node(|name| name == node) == Some(node)));
+    });
+    let claim_of = |volume: &PersistentVolume| {
+        let claim = volume.spec.claim_ref.as_ref()?;
+        let claim = objects.get("", "persistentvolumeclaims", &claim.namespace, &claim.name)?;
+        let claim = PersistentVolumeClaim::deserialize(&claim).ok()?;
+        volumes::only_node(&claim, volume, |name| name == node).map(|_| claim.metadata.key())
+    };
+    volumes.iter().filter_map(claim_of).collect()
+}
+
 fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String>, String> {
     let is_master = |m: &Value| m["status"]["raft"].is_object();
     let mut has_other = false;
@@ -183,10 +201,14 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
     if is_master(machine) && !has_other {
         return Err("it is the last master that works; join another one first, or remove the whole cluster with `kontiki reset` on each machine".into());
     }
-    if allows_removal(machine) {
-        return Ok(Vec::new());
-    }
     let node = name(machine);
+    if allows_removal(machine) {
+        let metadata = Machine::deserialize(machine)
+            .map_err(|e| e.to_string())?
+            .metadata;
+        let held = HeldVolumes::of(&metadata, claims_only_on(node, write.objects));
+        return held.map_or(Ok(Vec::new()), |held| Err(held.to_string()));
+    }
     if is_master(machine) || write.objects.get("", "nodes", "", node).is_some() {
         return Err(format!(
             "this would drain the machine, remove it from the cluster and revoke its certificates. To allow that, run `kubectl annotate machine.kontiki.dev {node} {REMOVE_ANNOTATION}=true` first. To reset only its settings, remove its spec"
@@ -203,9 +225,10 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
 /// A document is not YAML, or not an object with a kind and a name. No objects at all are an error
 /// too, as that is the output of a generator that has failed or not finished.
 pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
-    let mut objects = Vec::new();
+    let (mut objects, mut count) = (Vec::new(), 0);
     for (number, document) in (1..).zip(yaml::parse_documents(documents)) {
         let document = document.map_err(|e| format!("document {number} is not YAML: {e}"))?;
+        count += usize::from(!document.is_null());
         let found = match document.get("items") {
             Some(Value::Array(items)) if text(&document, &["kind"]).ends_with("List") => {
                 items.clone()
@@ -218,6 +241,23 @@ pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
             }
         }
         objects.extend(found);
+    }
+    // Of a repeated key the last counts, which would drop the first object.
+    if documents
+        .lines()
+        .filter(|line| line.starts_with("kind:"))
+        .count()
+        > count
+    {
+        return Err("a document has `kind` twice: put a line with --- between its objects".into());
+    }
+    // The output of `kubectl get` has these, and they fit only the object from which it was saved.
+    for object in &mut objects {
+        let mut metadata = kontiki_model::metadata_mut(object);
+        metadata.uid().remove();
+        metadata.resource_version().remove();
+        metadata.creation_timestamp().remove();
+        metadata.managed_fields().remove();
     }
     if objects.is_empty() {
         return Err("it has no objects; to delete its objects, remove it".into());
@@ -286,5 +326,14 @@ mod tests {
             Ok(Vec::new())
         );
         assert!(change(json!({})).is_ok_and(|warnings| warnings[0].contains("lock you out")));
+    }
+
+    #[test]
+    fn manifests_are_read_as_users_save_them_or_refused() {
+        let clean = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n";
+        let exported = format!("{clean}  uid: u\n  resourceVersion: '7'\n");
+        assert_eq!(parse_manifests(&exported), parse_manifests(clean));
+        let joined = parse_manifests(&format!("---\n{clean}{clean}---\n")).expect_err("refused");
+        assert!(joined.contains("with --- between"), "{joined}");
     }
 }

@@ -38,7 +38,7 @@ pub struct HealthReport {
 
 impl HealthReport {
     /// The part of a kubelet's diagnostics that has the report, with pings to these nodes.
-    /// Addresses of their pods may follow, which an earlier release skips as unknown nodes.
+    /// Addresses of their pods may follow.
     pub fn part(peers: &[&str]) -> String {
         [&[PART][..], peers].concat().join(SEPARATOR)
     }

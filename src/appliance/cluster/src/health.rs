@@ -31,8 +31,6 @@ pub type ClusterHealth = BTreeMap<String, NodeHealth>;
 pub enum NodeAnswer {
     /// It has run them.
     Report(HealthReport),
-    /// Its release has none.
-    Unsupported,
     /// Its kubelet was not reached, with this error.
     Silent(String),
 }
@@ -58,7 +56,7 @@ pub enum HealthState {
     /// The first answer or the confirmation of a failure is pending. The condition stays as it is,
     /// so that neither a new leader nor a lost packet causes writes.
     Undecided,
-    /// The node runs no checks.
+    /// The node does not report, and that is ignored.
     NotMeasured,
     /// The last result is too old.
     Stale,
@@ -107,7 +105,6 @@ impl NodeHealth {
         match answer {
             // Silence says nothing about the other checks.
             NodeAnswer::Silent(why) => self.record_failure(at, HealthCheck::Kubelet, &why),
-            NodeAnswer::Unsupported => self.streaks.clear(),
             NodeAnswer::Report(mut report) => {
                 // The leader measures these itself.
                 report
@@ -269,7 +266,7 @@ mod tests {
         assert_eq!(node.state(at(60)), HealthState::Undecided);
         node.record_answer(at(60), NodeAnswer::Silent("refused".into()));
         assert!(matches!(node.state(at(60)), HealthState::Failing(_)));
-        node.record_answer(at(65), NodeAnswer::Unsupported);
+        node.ignore(&[HealthCheck::Kubelet].into());
         assert_eq!(node.state(at(65)), HealthState::NotMeasured);
     }
 

@@ -21,18 +21,19 @@ pub mod reasons;
 mod revocation;
 pub mod rollout;
 pub mod untrusted;
+pub mod volumes;
 
 use kontiki_api::{Resource, interned};
 
-pub use addon::{Addon, AddonChart, AddonManifest, AddonObject};
+pub use addon::{ADDON_FILE_ANNOTATION, Addon, AddonChart, AddonManifest, AddonObject};
 pub use config::{
     CaStatus, ClusterConfig, ClusterSpec, ClusterStatus, UP_TO_DATE, UpgradeCheck, UpgradePlan,
     reason,
 };
 pub use machine::{
-    Assignment, AssignmentFailure, BackupReport, DiskReport, Machine, MachineCertificate,
-    MachineStatus, Observed, REMOVE_ANNOTATION, RaftStatus, SKIP_ANNOTATION, SeenClient,
-    StageFailure, StageRequest,
+    AddonFileReport, Assignment, AssignmentFailure, BackupReport, DiskReport, Machine,
+    MachineCertificate, MachineStatus, Observed, REMOVE_ANNOTATION, RaftStatus, SKIP_ANNOTATION,
+    SeenClient, StageFailure, StageRequest,
 };
 pub use profile::{Login, Profile};
 pub use revocation::RevocationObject;

@@ -102,6 +102,7 @@ pub struct Observed {
     pub failure: Option<AssignmentFailure>,
     pub stage_failure: Option<StageFailure>,
     pub ignored_options: Vec<String>,
+    pub addon_files: Vec<AddonFileReport>,
     pub certificates: Vec<MachineCertificate>,
     pub clients: Vec<SeenClient>,
     pub disks: Vec<DiskReport>,
@@ -177,6 +178,13 @@ impl SeenClient {
         all.retain(|c| seen.insert((c.certificate.user.clone(), c.address.clone())));
         all
     }
+}
+
+#[view(of = "Machine.status.observed.addonFiles", PartialEq, Eq, Serialize)]
+pub struct AddonFileReport {
+    pub path: String,
+    pub problem: String,
+    pub is_skipped: bool,
 }
 
 #[view(of = "Machine.status.observed.disks", PartialEq, Eq, Serialize)]

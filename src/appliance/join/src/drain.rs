@@ -147,7 +147,11 @@ pub async fn evict_pods(
     Ok(names(pods.iter()))
 }
 
-async fn pods_of(client: &Client, node: &str) -> Result<Vec<Pod>, CallError> {
+/// The pods on a node.
+///
+/// # Errors
+/// The API server does not respond, or refuses the call.
+pub async fn pods_of(client: &Client, node: &str) -> Result<Vec<Pod>, CallError> {
     let params = ListParams {
         field_selector: format!("spec.nodeName={node}"),
         ..ListParams::default()
@@ -178,7 +182,7 @@ async fn evict(client: &Client, pod: &Pod) -> Result<(), CallError> {
 }
 
 /// Asks the masters to delete the Node, and returns whether they have within `timeout`. They keep a
-/// Node that an administrator has restricted. Its kubelet must have stopped, or it registers again.
+/// Node that an administrator has restricted.
 ///
 /// # Errors
 /// The API server does not respond, or refuses the call.
@@ -191,8 +195,11 @@ pub async fn request_deletion(
     let start = tokio::time::Instant::now();
     loop {
         let marked = client.patch(known::nodes(), ("", node), "", PatchKind::Merge, &patch);
-        if if_exists(marked.await)?.is_none() {
-            return Ok(true);
+        match marked.await {
+            Err(e) if e.is_not_found() || e.is_node_deleted() => return Ok(true),
+            // The deletion closes the connections of the node.
+            Err(CallError::Unavailable { .. }) if start.elapsed() < timeout => {}
+            marked => drop(marked?),
         }
         if start.elapsed() >= timeout {
             return Ok(false);

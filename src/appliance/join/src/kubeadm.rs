@@ -63,6 +63,29 @@ pub struct PodNetworkOptions {
     /// `none` if another proxy serves the Services. Each node chooses among the other modes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ProxyMode>,
+    /// The masters' site, if the pod network connects no other. It is empty if it has no name.
+    #[serde(default, rename = "onlySite", skip_serializing_if = "Option::is_none")]
+    pub only_site: Option<String>,
+}
+
+/// The pod network does not connect a site to that of the masters.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the pod network would reach the site {0:?} unencrypted; set network.mode to wireguard in the ClusterConfig, and wait until all machines have it"
+)]
+pub struct UnencryptedSite(String);
+
+impl PodNetworkOptions {
+    /// Checks that the pod network reaches the nodes of a site.
+    ///
+    /// # Errors
+    /// It would have to cross the internet unencrypted.
+    pub fn check_site(&self, site: &str) -> Result<(), UnencryptedSite> {
+        match &self.only_site {
+            Some(only) if only != site => Err(UnencryptedSite(site.to_owned())),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// All objects for a cluster of this version, as in `v1.36.2+kontiki0.1.0`.
@@ -333,6 +356,7 @@ pub(crate) mod tests {
                 cni: None,
                 mode: Some(NetworkMode::HostGw),
                 proxy: None,
+                only_site: None,
             },
         }
     }

@@ -84,6 +84,25 @@ async fn run_with<F: Future<Output = Result<Bytes, CallError>>>(
     retry::wait_for("the cluster's configuration", timeout_for, attempt).await
 }
 
+/// Reads the cluster's configuration once, whatever its version.
+///
+/// # Errors
+/// It cannot be read, or is not valid.
+pub async fn read_configuration(client: &Client) -> Result<ClusterConfiguration, PreflightError> {
+    let config_map = |name| client.get::<Value>(known::configmaps(), kubeadm::NAMESPACE, name);
+    let (cluster, kubelet) = tokio::join!(
+        config_map(kubeadm::KUBEADM_CONFIG),
+        config_map(kubeadm::KUBELET_CONFIG)
+    );
+    let refused = |e: CallError| match e.api_error().map(ApiError::reason) {
+        Some(Reason::Forbidden) => PreflightError::Forbidden,
+        _ => PreflightError::Call(e),
+    };
+    let (cluster, kubelet) = (cluster.map_err(refused)?, kubelet.map_err(refused)?);
+    kubeadm::parse_config_maps(&cluster, &kubelet)
+        .map_err(|reason| PreflightError::Configuration { reason })
+}
+
 async fn check(
     version: impl Future<Output = Result<Bytes, CallError>>,
     client: &Client,
@@ -94,23 +113,12 @@ async fn check(
     struct Version {
         git_version: String,
     }
-    let config_map = |name| client.get::<Value>(known::configmaps(), kubeadm::NAMESPACE, name);
     // Concurrent requests: the round trip to a remote cluster can be long.
-    let (version, cluster, kubelet) = tokio::join!(
-        version,
-        config_map(kubeadm::KUBEADM_CONFIG),
-        config_map(kubeadm::KUBELET_CONFIG)
-    );
+    let (version, configuration) = tokio::join!(version, read_configuration(client));
     let version: Version =
         serde_json::from_slice(&version?).map_err(|e| CallError::Malformed(e.to_string()))?;
     check_version(own_version, &version.git_version)?;
-    let refused = |e: CallError| match e.api_error().map(ApiError::reason) {
-        Some(Reason::Forbidden) => PreflightError::Forbidden,
-        _ => PreflightError::Call(e),
-    };
-    let (cluster, kubelet) = (cluster.map_err(refused)?, kubelet.map_err(refused)?);
-    kubeadm::parse_config_maps(&cluster, &kubelet)
-        .map_err(|reason| PreflightError::Configuration { reason })
+    configuration
 }
 
 fn check_version(local_version: &str, cluster: &str) -> Result<(), PreflightError> {

@@ -14,6 +14,7 @@ pub mod check;
 pub mod install_medium;
 pub mod launch;
 pub mod metadata;
+pub mod own_files;
 pub mod pe;
 pub mod release;
 pub mod sources;

@@ -25,7 +25,7 @@ pub const TRUSTED_KEYS_PATH: &str = "/usr/share/kontiki/release-keys.pub";
 /// plugins are in its subdirectory `cni`.
 pub const RUNTIME_DIR: &str = "lib/kontiki";
 /// The oldest version that can be upgraded to this one without a step in between.
-const UPGRADES_FROM: Version = Version::new(0, 1, 0);
+pub const UPGRADES_FROM: Version = Version::new(0, 2, 0);
 
 /// The file of a release with the program.
 pub const PROGRAM_FILE: &str = "kontiki";

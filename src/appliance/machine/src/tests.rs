@@ -2,4 +2,5 @@
 
 mod documents;
 mod sources;
+mod stored;
 mod terraform;

@@ -54,12 +54,14 @@ use proto::machine_server::{Machine, MachineServer};
 use proto::upgrade_request::Part as UpgradePart;
 use proto::{
     ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, CommandResponse,
-    DebugRequest, DebugResponse, GetConfigRequest, GetConfigResponse, GetRecoveryKeyRequest,
-    InstallResponse, LogsRequest, LogsResponse, RebootRequest, RebootResponse, RecoveryKey,
-    ResetRequest, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UnlockRequest,
-    UnlockResponse, UpgradeRequest, UpgradeResponse,
+    DebugRequest, DebugResponse, GetConfigRequest, GetConfigResponse, GetKeptDataRequest,
+    GetRecoveryKeyRequest, InstallResponse, LogsRequest, LogsResponse, RebootRequest,
+    RebootResponse, RecoveryKey, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest,
+    UnlockRequest, UnlockResponse, UpgradeRequest, UpgradeResponse,
 };
-pub use proto::{InstallRequest, RecoverRequest, RestoreRequest, StatusResponse};
+pub use proto::{
+    InstallRequest, KeptData, RecoverRequest, ResetRequest, RestoreRequest, StatusResponse,
+};
 
 use crate::bootloader::{OsUpgrade, UpgradeError};
 use crate::console::MachineStatus;
@@ -92,7 +94,7 @@ pub enum MachineAction {
     /// Power off.
     Shutdown,
     /// Stop the node, remove its state, images and keys, and reboot.
-    Reset,
+    Reset(ResetRequest),
 }
 
 /// The machine behind the API.
@@ -145,6 +147,14 @@ pub trait MachineControl: Send + Sync + 'static {
     /// The reason why the machine refuses or the command has failed, as text for the client.
     async fn run_offline(&self, _: Vec<String>) -> Result<String, String> {
         Err(NO_NODE.to_owned())
+    }
+
+    /// What a reset keeps unless it is told to delete it.
+    ///
+    /// # Errors
+    /// The reason why that is not known, as text for the client.
+    async fn kept_data(&self) -> Result<KeptData, String> {
+        Ok(KeptData::default())
     }
 
     /// Tries the failed step of the boot again, without the usual delay.
@@ -416,7 +426,7 @@ impl Machine for MachineService {
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
         let code = self.machine.status().setup_code;
-        let key = unlock::recovery_key(request.into_inner(), code.as_ref());
+        let key = unlock::recovery_key(request.get_ref(), code.as_ref());
         let key = key.map_err(Status::failed_precondition)?;
         let unlocked = encryption::unlock(&key).await;
         unlocked.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
@@ -460,8 +470,20 @@ impl Machine for MachineService {
         Ok(Response::new(ShutdownResponse {}))
     }
 
-    async fn reset(&self, _: Request<ResetRequest>) -> Result<Response<ResetResponse>, Status> {
-        self.machine.start_action(MachineAction::Reset);
+    async fn get_kept_data(
+        &self,
+        _: Request<GetKeptDataRequest>,
+    ) -> Result<Response<KeptData>, Status> {
+        let data = self.machine.kept_data().await;
+        data.map(Response::new).map_err(Status::failed_precondition)
+    }
+
+    async fn reset(
+        &self,
+        request: Request<ResetRequest>,
+    ) -> Result<Response<ResetResponse>, Status> {
+        self.machine
+            .start_action(MachineAction::Reset(request.into_inner()));
         Ok(Response::new(ResetResponse {}))
     }
 }

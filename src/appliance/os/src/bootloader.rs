@@ -221,6 +221,10 @@ impl BootEntries {
     }
 
     fn write_for_grub(&self, file: &str, entry: &BootEntry) -> io::Result<()> {
+        // An upgrade does not give GRUB to a disk that was installed without it.
+        if !self.esp.join(GRUB_DEFAULT_FILE).with_file_name("").exists() {
+            return Ok(());
+        }
         let kernel = read_headers(&self.esp.join(entry.slot.kernel_path()))?;
         let text = entry.render_for_grub(&kernel);
         let text =

@@ -54,6 +54,11 @@ impl ConfigStore {
         secrets::write(path, text, ReadableBy::Owner)
     }
 
+    fn overridden(&self) -> Result<Option<MachineConfig>, kontiki_pki::Error> {
+        let text = secrets::read(&self.overridden_path)?;
+        Ok(text.and_then(|text| kontiki_config::machine::parse(&text).ok()))
+    }
+
     /// Chooses between the source's config and a config that an administrator has applied: the
     /// applied config stays in use until the source's config changes. The result is stored for
     /// boots at which no source is available.
@@ -76,8 +81,7 @@ impl ConfigStore {
                     "the encrypted disk has no valid machine config; install the machine again";
                 write_error(&self.current, io::Error::other(why))
             })?;
-            let overridden = secrets::read(&self.overridden_path)?;
-            let overridden = overridden.and_then(|text| kontiki_config::machine::parse(&text).ok());
+            let overridden = self.overridden()?;
             if overridden.as_ref().unwrap_or(&stored).network != source_config.network {
                 stored.network = source_config.network.clone();
                 self.write(&self.current, &stored.to_yaml())?;
@@ -90,15 +94,20 @@ impl ConfigStore {
             }
             return Ok(stored);
         }
-        let text = source_config.to_yaml();
+        // Texts do not compare: releases write one config in different forms.
         if !is_encrypted
-            && fs::read_to_string(&self.overridden_path).is_ok_and(|t| t == text)
+            && self
+                .overridden()
+                .is_ok_and(|o| o.as_ref() == Some(&source_config))
             && let Some(applied) = self.current()
         {
             tracing::info!("using the machine config that an administrator has applied");
             return Ok(applied);
         }
-        self.write(&self.current, &text)?;
+        // The release that has written the file may boot again, after a failed upgrade.
+        if self.current().as_ref() != Some(&source_config) {
+            self.write(&self.current, &source_config.to_yaml())?;
+        }
         for path in [&self.overridden_path, &marker] {
             ignore_not_found(fs::remove_file(path)).map_err(|e| write_error(path, e))?;
         }
@@ -143,6 +152,30 @@ mod tests {
 
     const CONFIG: &str = "apiVersion: kontiki.dev/v1\nkind: MachineConfig\nrole: master-worker\n\
         cluster: {init: {}}\n";
+
+    #[test]
+    fn the_files_of_an_earlier_release_keep_their_meaning_and_their_text() {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fixtures");
+        let read = |name| {
+            let text = fs::read_to_string(format!("{fixtures}/machine-configs/de2cc55b/{name}"));
+            text.expect("a fixture").replace("REMOVED", "PRIVATE")
+        };
+        let parse = |text: &str| kontiki_config::machine::parse(text).expect("valid");
+        let (source, stored) = (parse(&read("terraform.yaml")), read("stored.yaml"));
+        let applied = stored.replace("maxPods: 42", "maxPods: 43");
+        assert_ne!(applied, stored);
+        for is_encrypted in [false, true] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let store = ConfigStore::in_dir(dir.path());
+            for current in [&stored, &applied] {
+                fs::write(&store.current, current).expect("written");
+                let chosen = store.choose_and_store(source.clone(), is_encrypted);
+                assert_eq!(chosen.expect("read"), parse(current));
+                assert_eq!(&fs::read_to_string(&store.current).expect("read"), current);
+                fs::write(&store.overridden_path, &stored).expect("written");
+            }
+        }
+    }
 
     #[test]
     fn an_applied_config_is_used_until_the_source_changes() {

@@ -99,14 +99,23 @@ async fn run_worker(node: Arc<dyn ImageNode>) -> Result<()> {
     let (health, power_action) = match action {
         MachineAction::Shutdown => ("shutting down", PowerAction::PowerOff),
         MachineAction::Reboot => ("rebooting", PowerAction::Reboot),
-        MachineAction::Reset => ("resetting", PowerAction::Reboot),
+        MachineAction::Reset(_) => ("resetting", PowerAction::Reboot),
     };
     console.update(|s| s.health = health.into());
     node.terminate_pods().await;
     tasks.stop().await;
-    if action == MachineAction::Reset {
+    if let MachineAction::Reset(request) = action {
+        let flags = [
+            request.delete_volumes.then_some("--delete-volumes"),
+            request.delete_snapshots.then_some("--delete-snapshots"),
+            request
+                .delete_recovery_file
+                .then_some("--delete-recovery-file"),
+        ];
         let reset = Command::new("/proc/self/exe")
-            .args(["reset", "--yes", "--delete-snapshots"])
+            .args(["reset", "--yes"])
+            .args(flags.into_iter().flatten())
+            .env(kontiki_machine::launch::NODE_IMAGE_VARIABLE, "1")
             .status()
             .await;
         if !reset.as_ref().is_ok_and(std::process::ExitStatus::success) {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kontiki_host::cgroups::KernelCgroups;
 use kontiki_host::mounts::{KernelMounts, Mounts};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
@@ -164,6 +165,10 @@ fn mount_and_configure() -> io::Result<()> {
         if let Err(e) = std::fs::write(name, value) {
             log(&format!("cannot set {name}: {e}"));
         }
+    }
+    // The node later gives this group the memory that it reserves.
+    if let Err(e) = KernelCgroups::default().enter_top_level_group("system") {
+        log(&kontiki_base::error_chain(&e));
     }
     let files = Some(OPEN_FILES_MAX);
     let limit = Rlimit {

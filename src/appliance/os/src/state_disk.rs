@@ -22,7 +22,7 @@ use crate::tpm;
 pub const MOUNT_POINT: &str = "/var";
 /// The name of the state partition on disks of the node image.
 pub const PARTITION: &str = "state";
-const LOCAL_VOLUMES_DIR: &str = "/var/lib/kontiki/kubelet/local-volumes";
+const LOCAL_VOLUMES_DIR: &str = "/var/lib/kontiki/local-volumes";
 const MOUNTS_DIR: &str = "/var/mnt";
 /// Directories below the mount point that programs expect.
 const DIRECTORIES: [&str; 6] = [

@@ -35,6 +35,11 @@ impl ImageClient {
         self.call(Method::GET, "", Vec::new()).await
     }
 
+    /// The full names of all images. Nodes may read them.
+    pub async fn names(&self) -> io::Result<Vec<String>> {
+        self.call(Method::GET, "/names", Vec::new()).await
+    }
+
     /// The image with a full name, which has a tag or a digest.
     pub async fn find(&self, name: &str) -> io::Result<Image> {
         self.call(Method::GET, &name_path(name), Vec::new()).await

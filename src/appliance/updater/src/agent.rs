@@ -24,6 +24,7 @@ use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::addon_files::Unapplied;
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL};
 use crate::planner::{
     Acceptance, AgentAction, AgentPlanner, Refusal, TrialFacts, TrialProblem, TrialVerdict,
@@ -108,7 +109,7 @@ struct Agent {
     stage_due: Notify,
     /// The parts of the report that other tasks find.
     stage_failure: Mutex<Option<StageFailure>>,
-    ignored_addons: Mutex<Vec<String>>,
+    unapplied_addons: Mutex<Unapplied>,
 }
 
 /// What the task that follows the assignments remembers.
@@ -150,7 +151,7 @@ impl Updater {
                 report_due: Notify::new(),
                 stage_due: Notify::new(),
                 stage_failure: Mutex::default(),
-                ignored_addons: Mutex::default(),
+                unapplied_addons: Mutex::default(),
             });
             let weak = Arc::downgrade(&agent);
             agent.machine.add_event_handler(move |event| {
@@ -380,6 +381,7 @@ impl Agent {
         let registries = registries
             .iter()
             .map(|name| format!("registries/{name} (takes precedence over spec.registries)"));
+        let addons = self.unapplied_addons.lock().clone();
         let mut report = Observed {
             role: Some(*role),
             system: if dirs.is_image { "image" } else { "host" }.to_owned(),
@@ -389,9 +391,10 @@ impl Agent {
             ignored_options: [
                 node.disagreements(&running.profile),
                 registries.collect(),
-                self.ignored_addons.lock().clone(),
+                addons.ignored_options(machine),
             ]
             .concat(),
+            addon_files: addons.reports(),
             profile: running.profile.id,
             options: running.assignment.options,
             is_on_trial,
@@ -539,21 +542,31 @@ impl Agent {
         let mut last = None;
         let mut changed_at = Instant::now();
         let mut due = changed_at;
-        while self.updater.role.is_master() {
-            let files = addon_files::read(dirs);
+        let is_master = self.updater.role.is_master();
+        loop {
+            let files = kontiki_base::run_cpu_bound(|| addon_files::read(&dirs.config, is_master));
             // A file may be half written, so it counts only when the next read finds the same.
             if files != last {
                 last = files;
                 changed_at = Instant::now();
                 due = changed_at;
-            } else if let Some(files) = files.filter(|_| Instant::now() >= due) {
+            } else if Instant::now() >= due {
                 let unchanged_for = changed_at.elapsed();
-                match addon_files::sync(&files, unchanged_for, dirs, &self.client).await {
-                    Ok(ignored) => {
-                        *self.ignored_addons.lock() = ignored;
-                        self.report_due.notify_one();
+                let synced = match files {
+                    Some(files) if is_master => {
+                        addon_files::sync(&files, unchanged_for, dirs, &self.client).await
+                    }
+                    files => Ok(Unapplied::of(&files.unwrap_or_default())),
+                };
+                match synced {
+                    Ok(unapplied) => {
                         let rest = addon_files::REMOVAL_DELAY.checked_sub(unchanged_for);
-                        due = Instant::now() + rest.unwrap_or(ADDONS_RESYNC_INTERVAL);
+                        if !unapplied.is_incomplete || rest.is_none() {
+                            due = Instant::now() + rest.unwrap_or(ADDONS_RESYNC_INTERVAL);
+                        }
+                        if self.unapplied_addons.lock().replace(unapplied) {
+                            self.report_due.notify_one();
+                        }
                     }
                     Err(error) => tracing::warn!(
                         error = error_chain(&error),

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use kontiki_base::files;
+use kontiki_machine::own_files::NodeDir;
 use kontiki_machine::release::PROGRAM_FILE;
 use kontiki_pki::files::ReadableBy;
 use serde::Serialize;
@@ -76,7 +77,16 @@ impl UpdaterDirs {
     /// # Errors
     /// The directory cannot be written.
     pub fn begin_membership(&self) -> io::Result<()> {
-        files::ignore_not_found(std::fs::remove_dir_all(self.cluster()))
+        for entry in NodeDir::Config.own_entries() {
+            let path = self.config.join(entry.pattern);
+            if path.starts_with(self.cluster()) {
+                files::ignore_not_found(match entry.is_tree {
+                    true => std::fs::remove_dir_all(path),
+                    false => std::fs::remove_file(path),
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// The CAs of the machine's assignment, if it has one.

@@ -22,6 +22,18 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
+impl UpdaterDirs {
+    /// Removes the configuration of the cluster's registries, with their logins.
+    ///
+    /// # Errors
+    /// A directory cannot be removed.
+    pub fn remove_cluster_registries(&self) -> io::Result<()> {
+        let mut dirs = entries(&self.config.join(REGISTRIES_DIR));
+        dirs.retain(|dir| dir.join(REGISTRY_MARKER).exists());
+        dirs.iter().try_for_each(fs::remove_dir_all)
+    }
+}
+
 /// The registries of a profile that the machine has a configuration of its own for.
 pub(crate) fn locally_configured_registries(profile: &Profile, dirs: &UpdaterDirs) -> Vec<String> {
     let is_local = |name: &String| {

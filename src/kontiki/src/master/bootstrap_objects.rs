@@ -5,7 +5,8 @@
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
-use kontiki_cli::{INITIAL_TOKEN_TTL, JoinRole, TokenSpec, token_secret};
+use kontiki_cli::{JoinRole, TokenSpec, token_secret};
+use kontiki_config::NetworkMode;
 use kontiki_installation::version::VERSION;
 use kontiki_installation::{KontikiConfig, certificates};
 use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
@@ -26,7 +27,12 @@ pub(crate) fn objects(
     config: &KontikiConfig,
     keys: &ClusterKeys,
 ) -> Result<Vec<BootstrapObject>, kontiki_pki::Error> {
-    let configuration = ClusterConfiguration::from(&config.cluster_settings());
+    let mut configuration = ClusterConfiguration::from(&config.cluster_settings());
+    let mode = config.network.built_in_mode();
+    if mode.is_some_and(|mode| mode != NetworkMode::WireGuard) && !config.network.unencrypted_sites
+    {
+        configuration.pod_network.only_site = Some(config.node.site.clone().unwrap_or_default());
+    }
     let mut objects = kubeadm::objects(&configuration, *VERSION);
     objects.extend(node_agent_rbac::objects());
     objects.push(cluster_viewer_role());
@@ -39,11 +45,7 @@ pub(crate) fn objects(
     let tokens =
         tokens.filter_map(|(role, t)| Some((role, BootstrapToken::parse(t.as_ref()?.expose())?)));
     objects.extend(tokens.map(|(role, token)| {
-        let spec = TokenSpec {
-            role,
-            ttl: Some(INITIAL_TOKEN_TTL),
-            description: "from the cluster's beginning".to_owned(),
-        };
+        let spec = TokenSpec::for_machine_configs(role, "from the cluster's beginning");
         BootstrapObject {
             resource: known::secrets(),
             namespace: NAMESPACE,

@@ -14,9 +14,9 @@ use kontiki_membership::{
 };
 use kontiki_pki::{ClusterKeys, Pki, RevocationList};
 use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, StoreConfig};
-use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
+use kontiki_snapshot::{RecoveryKeys, SnapshotError};
 
 /// How long the search for a snapshot may delay the report of a damaged store.
 const SNAPSHOT_SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
@@ -72,13 +72,13 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
             "{error:#}. There is no whole snapshot of this cluster in {}",
             config.backups.destination
         ),
-        Err(e) => anyhow!("{error:#}. The snapshots cannot be read ({e:#})"),
+        Err(e) => anyhow!("{error:#}. No snapshot was chosen: {e:#}"),
     }
 }
 
 /// The newest snapshot that is whole and has this cluster's keys. A bucket may be shared, and a
-/// reset keeps the snapshots of the former cluster. The cluster's id does not tell: a restore
-/// changes it.
+/// reset keeps the snapshots of the former cluster. The cluster's id only decides between
+/// several: a restore changes it.
 async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>> {
     let keys = ClusterKeys::load(&config.dirs().pki())?;
     let destination = config.snapshots().open_destination()?;
@@ -87,8 +87,16 @@ async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>>
         keys.as_ref()
             .is_some_and(|keys| keys.is_same_cluster(&snapshot.section.keys))
     };
-    let newest = SnapshotLocation::newest_whole(destination, &recovery_keys, is_own).await?;
-    Ok(newest.map(|(location, _)| location.name))
+    let owner = kontiki_raft::directory_owner(&config.dirs().store())
+        .ok()
+        .flatten();
+    let found = SnapshotLocation::newest_whole(destination, &recovery_keys, is_own).await;
+    if let (Err(SnapshotError::SeveralClusters { newest, .. }), Some(owner)) = (&found, owner)
+        && let Some(own) = newest.iter().find(|name| name.cluster == owner.cluster)
+    {
+        return Ok(Some(own.to_string()));
+    }
+    Ok(found?.map(|(location, _)| location.name))
 }
 
 /// The setting `store.peers` as `HOST:PORT`.
@@ -158,6 +166,7 @@ async fn open_undiagnosed(
         OpenMode::Join { cluster, seeds } => (Some(cluster), Bootstrap::Join(seeds)),
         OpenMode::Existing => (None, Bootstrap::RefuseEmptyDirectory),
     };
+    let memory = rustix::system::sysinfo();
     let opening = RaftStore::open(StoreConfig {
         cluster,
         bootstrap,
@@ -170,6 +179,7 @@ async fn open_undiagnosed(
         heartbeat: config.store.heartbeat_interval,
         election_timeout_max: config.store.election_timeout_max,
         quota_bytes: config.store.quota.0.unsigned_abs(),
+        memory_bytes: memory.totalram * u64::from(memory.mem_unit),
         peer_hints: peer_addresses(config),
         // The empty cluster id is a placeholder, which the field `cluster` above replaces.
         ..StoreConfig::new(config.dirs().store(), "")

@@ -2,15 +2,20 @@
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use kontiki_base::{error_chain, files};
 use kontiki_containerd::ContainerdConfig;
-use kontiki_kubelet::ImageSource;
-use kontiki_pushedimages::{Digest, ImageClient};
+use kontiki_kubelet::{ImageSource, ImageSourceError};
+use kontiki_pushedimages::{Digest, Image, ImageClient};
+use tokio::task::spawn_blocking;
 
-/// How long masters that do not answer delay a pull from a registry.
+/// How often the names of the pushed images are read.
+const NAMES_INTERVAL: Duration = Duration::from_mins(10);
+const NAMES_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// How long a pull waits for masters that do not answer.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// As for a pull from a registry.
 const IMPORT_TIMEOUT: Duration = Duration::from_mins(30);
@@ -19,8 +24,8 @@ const IMPORT_TIMEOUT: Duration = Duration::from_mins(30);
 pub(super) struct PushedImageSource {
     pub(super) masters: ImageClient,
     pub(super) runtime: ContainerdConfig,
-    /// Has a file for each name that came from the masters. While they do not answer, a registry
-    /// must not supply another image of that name.
+    /// Has a file for each name that is known to be pushed. While the masters do not answer, not
+    /// even a static pod gets another image of that name from a registry.
     pub(super) names_dir: PathBuf,
     pub(super) imports: Imports,
 }
@@ -52,24 +57,35 @@ impl Imports {
 }
 
 impl PushedImageSource {
-    async fn try_pull(&self, name: &str, present: &[String]) -> io::Result<Option<String>> {
-        let marker = self.names_dir.join(Digest::of(name.as_bytes()).to_string());
-        let found = tokio::time::timeout(FIND_TIMEOUT, self.masters.find(name)).await;
-        let mut image = match found.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
-            Ok(image) => image,
-            Err(e) if e.kind() == ErrorKind::NotFound => {
-                return files::ignore_not_found(std::fs::remove_file(marker)).map(|()| None);
-            }
-            Err(e) if marker.exists() => return Err(e),
-            Err(error) => {
-                tracing::warn!(name, %error, "cannot ask the masters for a pushed image; pulling from the registry");
-                return Ok(None);
-            }
-        };
-        if !marker.exists() {
-            std::fs::create_dir_all(&self.names_dir)?;
-            files::replace(&marker, name, 0o644)?;
+    fn marker(&self, name: &str) -> PathBuf {
+        self.names_dir.join(Digest::of(name.as_bytes()).to_string())
+    }
+
+    fn mark(&self, name: &str) -> io::Result<()> {
+        if self.marker(name).exists() {
+            return Ok(());
         }
+        std::fs::create_dir_all(&self.names_dir)?;
+        files::replace(&self.marker(name), name, 0o644)
+    }
+
+    /// Records the names of all pushed images, again and again.
+    pub(super) async fn follow_names(self: Arc<Self>) {
+        loop {
+            let source = self.clone();
+            let recorded = async {
+                let names = self.masters.names().await?;
+                spawn_blocking(move || names.iter().try_for_each(|name| source.mark(name))).await?
+            };
+            let delay = recorded
+                .await
+                .map_or(NAMES_RETRY_DELAY, |()| NAMES_INTERVAL);
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    async fn load(&self, mut image: Image, name: &str, present: &[String]) -> io::Result<String> {
+        self.mark(name)?;
         // A pull by digest sets no tag.
         name.clone_into(&mut image.name);
         let by_digest = image.name_with_digest();
@@ -77,15 +93,36 @@ impl PushedImageSource {
             let import = self.masters.import(&image, &self.runtime);
             self.imports.run(&by_digest, import).await?;
         }
-        Ok(Some(by_digest))
+        Ok(by_digest)
     }
 }
 
 #[async_trait]
 impl ImageSource for PushedImageSource {
-    async fn pull(&self, name: &str, present: &[String]) -> Result<Option<String>, String> {
-        let pulled = self.try_pull(name, present).await;
-        pulled.map_err(|e| format!("cannot get the pushed image: {}", error_chain(&e)))
+    async fn pull(
+        &self,
+        name: &str,
+        present: &[String],
+    ) -> Result<Option<String>, ImageSourceError> {
+        let found = tokio::time::timeout(FIND_TIMEOUT, self.masters.find(name)).await;
+        let pulled = match found.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+            Ok(image) => self.load(image, name, present).await.map(Some),
+            Err(e) if e.kind() == ErrorKind::NotFound => {
+                files::ignore_not_found(std::fs::remove_file(self.marker(name))).map(|()| None)
+            }
+            Err(e) => {
+                let cause = error_chain(&e);
+                return Err(ImageSourceError::Unanswered {
+                    why: format!(
+                        "no registry is asked until a master says whether this image was pushed: {cause}"
+                    ),
+                    had_image: self.marker(name).exists(),
+                });
+            }
+        };
+        pulled.map_err(|e| {
+            ImageSourceError::Failed(format!("cannot get the pushed image: {}", error_chain(&e)))
+        })
     }
 }
 

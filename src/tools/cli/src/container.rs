@@ -29,7 +29,8 @@ const RESTART_DELAY_INITIAL: Duration = Duration::from_secs(1);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 /// An error within this time of the first start ends the container, as the node has not worked.
 const START_TIME: Duration = Duration::from_secs(60);
-/// Together these are less than the 10 seconds after which Docker and Podman kill a container.
+/// Together these are less than the 10 seconds after which Docker and Podman kill a container by
+/// default. The grace periods of pods come before them.
 const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(6);
 const PODS_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,6 +14,7 @@ use kontiki_base::files;
 use kontiki_client::Kubeconfig;
 use kontiki_json::{Value, json};
 use kontiki_schema::yaml;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// The fields whose paths are relative to their file.
@@ -54,6 +55,18 @@ impl Part {
             Part::User => ("user", "users"),
         }
     }
+}
+
+#[view(unchecked)]
+struct FileView {
+    #[serde(rename = "current-context")]
+    current_context: String,
+    contexts: Vec<Entry>,
+}
+
+#[view(unchecked)]
+struct Entry {
+    name: String,
 }
 
 #[view(unchecked)]
@@ -111,19 +124,21 @@ impl KubeconfigFiles {
     /// # Errors
     /// A file cannot be read, or none has the context.
     pub(crate) fn read(paths: &[PathBuf], context: Option<&str>) -> Result<KubeconfigFiles> {
-        let mut files = Vec::new();
+        let (mut files, mut views) = (Vec::new(), Vec::new());
         for path in paths {
-            let read = || anyhow::Ok(yaml::decode_leniently(&std::fs::read_to_string(path)?)?);
-            let document: Value =
+            let read = || {
+                let document: Value = yaml::decode_leniently(&std::fs::read_to_string(path)?)?;
+                anyhow::Ok((Option::<FileView>::deserialize(&document)?, document))
+            };
+            let (view, document) =
                 read().with_context(|| format!("cannot read {}", path.display()))?;
+            views.extend(view);
             files.push((path.clone(), document));
         }
-        let mut current = files
-            .iter()
-            .map(|(_, file)| text(file, &["current-context"]));
+        let mut current = views.iter().map(|file| file.current_context.as_str());
         let context = context.or_else(|| current.find(|name| !name.is_empty()));
-        let contexts = files.iter().flat_map(|(_, file)| list(file, &["contexts"]));
-        let names = Vec::from_iter(contexts.map(|entry| text(entry, &["name"])));
+        let contexts = views.iter().flat_map(|file| &file.contexts);
+        let names = Vec::from_iter(contexts.map(|entry| entry.name.as_str()));
         let problem = match context {
             Some(name) if names.contains(&name) => {
                 let context = name.to_owned();
@@ -167,6 +182,14 @@ impl KubeconfigFiles {
         let fields = self.fields_with_absolute_paths(part)?;
         let (key, path) = (part.keys().0, self.path_of(part)?.display());
         T::deserialize(&fields).with_context(|| format!("cannot read the {key} in {path}"))
+    }
+
+    /// The name of the entry of the context's cluster.
+    ///
+    /// # Errors
+    /// The context is malformed.
+    pub(crate) fn cluster_entry(&self) -> Result<String> {
+        Ok(self.view::<ContextView>(Part::Context)?.cluster)
     }
 
     /// The file that has a part.

@@ -11,6 +11,7 @@ mod commands;
 mod container;
 // Requests to Kontiki's own HTTP endpoints below `/kontiki/v1`.
 mod endpoint;
+mod kept_data;
 mod kubeconfig_files;
 mod node;
 mod output;
@@ -27,7 +28,7 @@ use kontiki_reconcile::CallError;
 
 pub use commands::cluster::members::peer_address;
 pub use commands::cluster::status::node_problem;
-pub use commands::cluster::token::{INITIAL_TOKEN_TTL, JoinRole, TokenSpec, token_secret};
+pub use commands::cluster::token::{JoinRole, TokenSpec, token_secret};
 pub use commands::host::snapshot::list::ListedSnapshot;
 pub use program::Program;
 

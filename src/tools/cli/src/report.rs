@@ -25,6 +25,7 @@ const COLOURS: [(Color, &[&str]); 3] = [
             "unhealthy",
             "BLOCKS",
             "Failed",
+            "Lost",
             "Unreachable",
             "NotReady",
             "False",

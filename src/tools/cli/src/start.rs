@@ -20,6 +20,7 @@ use kontiki_installation::certificates::ADMIN_KUBECONFIG;
 use kontiki_installation::service::{self, InstalledService, ServiceState};
 use kontiki_installation::{
     JoinedWorker, KontikiConfig, RestartRequested, RunDirLock, config, host_check, host_facts,
+    own_files,
 };
 use kontiki_membership::MembershipRecord;
 use kontiki_updater::{Applied, UpdaterDirs, launcher};
@@ -109,6 +110,7 @@ impl NodeStart<'_> {
     /// The host is not suitable, the join is refused, or the node fails.
     async fn run(self) -> Result<()> {
         let dirs = config::updater_dirs(&self.local);
+        own_files::check_first_start(&dirs)?;
         let is_foreground = self.args.foreground || container::is_node();
         if !is_foreground && service::is_available(&dirs.run) && !service::is_main_process() {
             let config = self.resolve(&dirs).await?;
@@ -319,11 +321,9 @@ impl NodeStart<'_> {
         let also_worker = if self.role.runs_pods() { ",worker" } else { "" };
         writeln!(out, "To add a master:  {create} --role server{also_worker}")?;
         writeln!(out, "To add a worker:  {create}")?;
-        let key = config.dirs().recovery_file();
         Ok(writeln!(
             out,
-            "Keep a copy of the recovery file {}: no snapshot can be restored without it.",
-            key.display()
+            "Keep the output of `kontiki snapshot recovery-file` elsewhere: no snapshot can be restored without it."
         )?)
     }
 }

@@ -22,21 +22,26 @@ pub(crate) fn render(admin: &Kubeconfig, cluster_port: u16, masters: &[(String, 
     let clusters: Vec<_> = names
         .iter()
         .map(|(name, port)| {
-            json!({"name": name, "cluster": {
+            json!({"name": format!("{name}/127.0.0.1:{port}"), "cluster": {
                 "server": format!("https://127.0.0.1:{port}"),
                 "certificate-authority-data": STANDARD.encode(&admin.ca_pem),
             }})
         })
         .collect();
+    // The entries of two labs must not hide each other in a merged kubeconfig.
+    let user = format!("{USER}@{CLUSTER_CONTEXT}/127.0.0.1:{cluster_port}");
     let contexts: Vec<_> = names
         .iter()
-        .map(|(name, _)| json!({"name": name, "context": {"cluster": name, "user": USER}}))
+        .map(|(name, port)| {
+            let cluster = format!("{name}/127.0.0.1:{port}");
+            json!({"name": name, "context": {"cluster": cluster, "user": user}})
+        })
         .collect();
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": clusters,
-        "users": [{"name": USER, "user": {
+        "users": [{"name": user, "user": {
             "client-certificate-data": data(identity.map(|i| &i.cert_pem)),
             "client-key-data": data(key.as_ref()),
         }}],

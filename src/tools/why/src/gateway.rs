@@ -1,6 +1,7 @@
 //! What the gateways of the nodes have answered to the requests of an Ingress or an HTTPRoute.
 
 use kontiki_api::ObjectMeta;
+use kontiki_gateway::ingress::restrictions::REFUSED_REASON;
 use kontiki_gateway::observations::{Observations, ObservedProblem, ObservedResponse};
 
 use crate::inquiry::{Finding, Inquiry, Outcome};
@@ -34,9 +35,20 @@ pub(crate) async fn explain(
     judge(all, hosts, &mut inquiry.notes).map(|()| has_answer)
 }
 
+/// The finding for a restriction that the gateway does not enforce.
+pub(crate) fn refusal(message: &str) -> Finding {
+    Finding::cause(
+        message,
+        "The gateway enforces the annotations nginx.ingress.kubernetes.io/auth-type (basic) and allowlist-source-range. For other restrictions, keep their controller, or put a proxy in front of the application.",
+    )
+}
+
 fn judge(mut seen: Observations, hosts: &[&str], notes: &mut Vec<String>) -> Outcome {
     // Charts are full of annotations that nothing depends on.
     let is_ignored_annotation = |p: &&ObservedProblem| p.reason == "UnsupportedAnnotation";
+    if let Some(problem) = seen.problems.iter().find(|p| p.reason == REFUSED_REASON) {
+        return Err(refusal(&problem.message));
+    }
     if let Some(problem) = seen.problems.iter().find(|p| !is_ignored_annotation(p)) {
         let remedy = "Correct what the message names in the Ingress, or in its Secret.";
         return Err(Finding::cause(&problem.message, remedy));

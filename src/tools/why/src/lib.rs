@@ -21,6 +21,7 @@ mod proxy;
 mod route;
 mod scheduling;
 mod service;
+mod stopped_volume;
 mod storage;
 mod workload;
 

@@ -3,6 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
+use kontiki_api::local_volumes::DATA_LOST;
 use kontiki_api::pod::InitContainer;
 use kontiki_config::HealthCheck;
 use kontiki_model::core_v1::{
@@ -10,6 +11,7 @@ use kontiki_model::core_v1::{
 };
 use kontiki_model::{Field, Time};
 use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::volumes::PersistentVolumeClaim;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Event, Pod};
@@ -56,6 +58,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
             "Correct what the message names. This pod does not start again; its controller makes another.",
         ));
     }
+    check_lost_data(inquiry, pod).await?;
     if pod.node_name().is_empty() {
         return explain_unscheduled(inquiry, pod).await;
     }
@@ -145,10 +148,44 @@ async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
         });
     };
     let text = condition.message.to_lowercase();
-    if text.contains("persistentvolumeclaim") || text.contains("volume") {
+    if text.contains("persistentvolumeclaim") || text.contains("volume") || text.contains("taint") {
         check_claims(inquiry, pod).await?;
     }
     Err(scheduling::explain(inquiry, pod, &condition.message).await)
+}
+
+/// Whatever else the pod shows follows from the loss of a volume. A user may not read claims.
+async fn check_lost_data(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    let (resource, scheduled) = (known::persistentvolumeclaims(), pod.for_scheduler());
+    for name in Vec::from_iter(scheduled.pvc_names()) {
+        let claim = inquiry.get::<PersistentVolumeClaim>(resource, &pod.metadata.namespace, name);
+        if let Ok(Some(claim)) = claim.await
+            && conditions::is_true(&claim.status.conditions, DATA_LOST)
+        {
+            storage::explain(inquiry, &claim).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The uids of those with a claim whose data is lost. Such a pod can still be ready.
+async fn pods_with_lost_data<'a>(inquiry: &Inquiry, pods: &'a [Pod]) -> Vec<&'a String> {
+    let has_claim = |pod: &Pod, is_wanted: &dyn Fn(&String) -> bool| {
+        pod.for_scheduler().pvc_names().any(is_wanted)
+    };
+    let Some(first) = pods.iter().find(|pod| has_claim(pod, &|_| true)) else {
+        return Vec::new();
+    };
+    let claims = inquiry.list(
+        known::persistentvolumeclaims(),
+        &first.metadata.namespace,
+        "",
+    );
+    let mut lost: Vec<PersistentVolumeClaim> = claims.await.unwrap_or_default();
+    lost.retain(|claim| conditions::is_true(&claim.status.conditions, DATA_LOST));
+    let is_lost = |name: &String| lost.iter().any(|claim| claim.metadata.name == *name);
+    let affected = pods.iter().filter(|pod| has_claim(pod, &is_lost));
+    affected.map(|pod| &pod.metadata.uid).collect()
 }
 
 async fn check_claims(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
@@ -235,7 +272,7 @@ async fn explain_container(
         let repeated_end = last_end.filter(|end| {
             let last_run = time(end.finished_at()).duration_since(time(end.started_at()));
             running_for < RECOVERY_TIME.min(last_run * 2 + SCHEDULER_TIME)
-                && end.reason().get() != "Unknown"
+                && !["Unknown", "NodeShutdown"].contains(&end.reason().get())
                 && (end.exit_code().get() != 0 || status.restart_count().get() > 1)
         });
         if let Some(end) = repeated_end {
@@ -365,6 +402,11 @@ async fn explain_end(
             "the end of the container {name} was not seen, as happens when its node restarts"
         ));
     }
+    if reason == "NodeShutdown" {
+        return Finding::waiting(format!(
+            "the container {name} was stopped for a shutdown of its node, and starts again with it"
+        ));
+    }
     if reason == "OOMKilled" {
         let limit = container.and_then(|c| c.resources().limits().entry("memory").json()?.as_str());
         let limit = limit.map_or("it has no limit".into(), |limit| {
@@ -444,10 +486,12 @@ async fn explain_end(
 pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome {
     const PODS_MAX: usize = 8;
     pods.iter().for_each(|pod| inquiry.rely_on(pod));
+    let with_lost_data = pods_with_lost_data(inquiry, pods).await;
     let is_suspect = |pod: &&Pod| {
         let mut containers = pod.status().container_statuses().iter();
         let has_restarted = containers.any(|c| c.restart_count().get() > 0);
-        !pod.is_in(PodPhase::Succeeded) && (!pod.is_ready() || has_restarted)
+        !pod.is_in(PodPhase::Succeeded)
+            && (!pod.is_ready() || has_restarted || with_lost_data.contains(&&pod.metadata.uid))
     };
     let mut suspects = Vec::from_iter(pods.iter().filter(is_suspect));
     suspects.sort_by_key(|pod| {

@@ -5,6 +5,7 @@ use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME};
 use kontiki_api::{ObjectMeta, interned};
+use kontiki_gateway::ingress::restrictions;
 use kontiki_gateway::views::gateway_api::{Reference, RouteView};
 use kontiki_model::Field;
 use kontiki_model::networking_v1::{Ingress, IngressClass, IngressSpec};
@@ -79,6 +80,12 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
         }
         Err(_) => class_name == "kontiki",
     };
+    // The nodes also know of the restrictions of its Services, and of other Ingresses.
+    if is_built_in
+        && let Some(restriction) = restrictions::of_ingress(&metadata.annotations).first()
+    {
+        return Err(gateway::refusal(&restriction.problem().message));
+    }
     let backends = ingress_backends(&metadata.namespace, spec);
     let outcome = explain_backends(inquiry, backends, is_built_in).await;
     if outcome.as_ref().is_err_and(Finding::is_cause) {

@@ -1,10 +1,11 @@
 //! Why a PersistentVolumeClaim has no volume, or does not go away.
 
 use jiff::SignedDuration;
-use kontiki_api::OpenEnum;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::{PersistentVolumeClaimPhase, PersistentVolumePhase};
 use kontiki_api::labels::LabelSelector;
+use kontiki_api::local_volumes::{DATA_LOST, confirm_loss_command};
+use kontiki_api::{OpenEnum, conditions};
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
@@ -170,7 +171,18 @@ pub(crate) async fn explain(
         });
     }
     let (class_name, volume) = (claim.class(), &claim.spec.volume_name);
+    if let Some(loss) = conditions::find(&claim.status.conditions, DATA_LOST) {
+        let message = loss["message"].as_str().unwrap_or_default();
+        return Err(Finding::cause(
+            format!("the data of the claim {name} is lost: {message}"),
+            format!(
+                "Bring the data back, and the pod starts. Otherwise `{}` starts it without.",
+                confirm_loss_command(&metadata.namespace, name)
+            ),
+        ));
+    }
     if claim.status.phase == PersistentVolumeClaimPhase::Bound {
+        crate::stopped_volume::check(inquiry, metadata).await?;
         return Ok(None);
     }
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;

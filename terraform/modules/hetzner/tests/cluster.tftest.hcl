@@ -7,11 +7,17 @@ mock_provider "hcloud" {
   mock_resource "hcloud_firewall" {
     defaults = { id = "1" }
   }
+  mock_resource "hcloud_server" {
+    defaults = { id = "1" }
+  }
   mock_resource "hcloud_placement_group" {
     defaults = { id = "1" }
   }
   mock_resource "hcloud_load_balancer" {
     defaults = { id = "1", ipv4 = "192.0.2.1" }
+  }
+  mock_resource "hcloud_primary_ip" {
+    defaults = { id = "1", ip_address = "192.0.2.2" }
   }
   mock_resource "hcloud_network_subnet" {
     defaults = { id = "1-10.0.0.0/24" }
@@ -42,8 +48,18 @@ variables {
 
 run "create" {
   assert {
-    condition     = !anytrue([for server in concat(hcloud_server.master, hcloud_server.worker) : one(server.public_net).ipv4_enabled || one(server.public_net).ipv6_enabled]) && length(hcloud_firewall.router[0].rule) == 0
+    condition     = !anytrue([for server in concat(hcloud_server.master, hcloud_server.worker) : one(server.public_net).ipv4_enabled || one(server.public_net).ipv6_enabled])
     error_message = "A machine is reachable from the internet."
+  }
+
+  assert {
+    condition     = !hcloud_load_balancer_network.cluster["api"].enable_public_interface && one(hcloud_firewall.router[0].rule).port == "6443" && one(hcloud_firewall.router[0].rule).source_ips == toset(var.admin_clients)
+    error_message = "More is open than the API for the administrators."
+  }
+
+  assert {
+    condition     = output.endpoint == "192.0.2.2:6443" && strcontains(hcloud_server.router[0].user_data, "6443") && contains(yamldecode(module.master[0].user_data).api.names, "192.0.2.2") && hcloud_load_balancer_network.cluster["ingress"].enable_public_interface
+    error_message = "Administrators do not reach the API, or clients the Ingresses."
   }
 
   assert {
@@ -69,6 +85,7 @@ run "administrators" {
   variables {
     admin_clients    = ["203.0.113.0/24"]
     public_addresses = true
+    public_api       = false
   }
 
   assert {
@@ -83,6 +100,15 @@ run "no_workers_any_more" {
 
   variables {
     workers = 0
+  }
+}
+
+run "too_few_masters" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    masters = 1
   }
 }
 
@@ -151,11 +177,41 @@ run "public_addresses" {
 
   variables {
     public_addresses = true
+    public_api       = false
   }
 
   assert {
     condition     = length(hcloud_server.router) == 0 && hcloud_firewall.cluster[0].rule[*].port == tolist(["10240"]) && length(hcloud_server.worker[0].firewall_ids) == 1
     error_message = "More than the machine API is open."
+  }
+}
+
+run "no_way_to_the_api" {
+  command         = plan
+  state_key       = "no_way_to_the_api"
+  expect_failures = [output.endpoint]
+
+  variables {
+    public_addresses = true
+  }
+}
+
+run "public_api" {
+  state_key = "public_api"
+
+  variables {
+    public_api = true
+    config     = { api = { names = ["api.example.com"], dashboard = "off" } }
+  }
+
+  assert {
+    condition     = output.endpoint == "192.0.2.1:6443" && hcloud_load_balancer_network.cluster["api"].enable_public_interface && length(hcloud_firewall.router[0].rule) == 0
+    error_message = "The API is not at the load balancer alone."
+  }
+
+  assert {
+    condition     = yamldecode(module.master[0].user_data).api == { dashboard = "off", names = ["192.0.2.1", "10.0.0.3", "api.example.com"] }
+    error_message = "A name or a setting of the API is lost."
   }
 }
 

@@ -43,6 +43,15 @@ run "no_workers_any_more" {
   }
 }
 
+run "too_few_masters" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    masters = 1
+  }
+}
+
 run "plan_again" {
   command = plan
 

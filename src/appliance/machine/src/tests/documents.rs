@@ -97,7 +97,7 @@ files:
 kubelet:
   maxPods: many
 options:
-  tlsSan: [x]
+  tls-san: [x]
 ";
     assert_matches_golden("problems.txt", &format!("{}\n", errors(text).join("\n")));
 }

@@ -56,7 +56,9 @@ fn a_new_image_or_token_replaces_no_machine() {
                     || l.contains(".user_data")
             });
             let kind = block.labels[0].as_str();
-            let is_exempt = kind.ends_with("_template") || kind == "libvirt_cloudinit_disk";
+            let is_temporary =
+                kind == "libvirt_cloudinit_disk" || block.labels[1].as_str() == "private_directory";
+            let is_exempt = kind.ends_with("_template") || is_temporary;
             for line in uses.filter(|_| !is_exempt) {
                 let name = line.split_whitespace().next().expect("a name");
                 let is_ignored = ignored.contains(name)

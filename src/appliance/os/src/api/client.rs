@@ -20,9 +20,9 @@ use tonic::{Code, Status};
 
 use super::proto::machine_client::MachineClient as GrpcClient;
 use super::proto::{
-    ApplyConfigRequest, BootstrapRequest, DebugRequest, GetConfigRequest, GetRecoveryKeyRequest,
-    LogsRequest, RebootRequest, Release, ResetRequest, ShutdownRequest, StatusRequest,
-    UpgradeRequest,
+    ApplyConfigRequest, BootstrapRequest, DebugRequest, GetConfigRequest, GetKeptDataRequest,
+    GetRecoveryKeyRequest, KeptData, LogsRequest, RebootRequest, Release, ShutdownRequest,
+    StatusRequest, UpgradeRequest,
 };
 use super::{
     LogSource, MachineAction, PORT, RecoverRequest, RestoreRequest, StatusResponse, UpgradePart,
@@ -287,9 +287,9 @@ impl MachineClient {
         if release::directories(release) == [release] {
             return Ok(release.to_owned());
         }
-        // Earlier versions name none, and exist only for amd64.
-        let architecture = self.status().await?.architecture.parse();
-        Ok(release.join(architecture.unwrap_or(Architecture::Amd64).name()))
+        let architecture = self.status().await?.architecture.parse::<Architecture>();
+        let architecture = architecture.map_err(|e| ClientError::Refused(e.to_string()))?;
+        Ok(release.join(architecture.name()))
     }
 
     /// Upgrades the machine to the version in an image directory. The machine reboots, and returns
@@ -336,16 +336,12 @@ impl MachineClient {
         Ok(self.0.get_recovery_key(request).await?.into_inner().key)
     }
 
-    /// Opens the state disk of a machine whose TPM does not. With the code on its console, no
-    /// other machine can read the key.
+    /// Opens the state disk of a machine whose TPM does not. Only the machine with this code
+    /// on its console can read the key.
     ///
     /// # Errors
     /// See [`MachineClient::status`].
-    pub async fn unlock(
-        &mut self,
-        key: String,
-        code: Option<&SetupCode>,
-    ) -> Result<(), ClientError> {
+    pub async fn unlock(&mut self, key: &str, code: &SetupCode) -> Result<(), ClientError> {
         let request = super::unlock::request(key, code);
         let request = request.map_err(|e| ClientError::Refused(e.to_string()))?;
         self.0.unlock(request).await?;
@@ -386,6 +382,22 @@ impl MachineClient {
         ))
     }
 
+    /// What a reset keeps unless it is told to delete it; `None` from release 0.2, whose reset
+    /// deletes all of it.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`].
+    pub async fn kept_data(&mut self) -> Result<Option<KeptData>, ClientError> {
+        match self
+            .0
+            .get_kept_data(with_timeout(GetKeptDataRequest {}))
+            .await
+        {
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            answer => Ok(Some(answer?.into_inner())),
+        }
+    }
+
     /// Starts an action on the machine. The call returns before the action takes effect.
     ///
     /// # Errors
@@ -396,7 +408,7 @@ impl MachineClient {
             MachineAction::Shutdown => {
                 drop(self.0.shutdown(with_timeout(ShutdownRequest {})).await?);
             }
-            MachineAction::Reset => drop(self.0.reset(with_timeout(ResetRequest {})).await?),
+            MachineAction::Reset(request) => drop(self.0.reset(with_timeout(request)).await?),
         }
         Ok(())
     }

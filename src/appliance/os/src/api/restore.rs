@@ -48,6 +48,9 @@ pub(super) async fn receive(
     if options.replace_store {
         upload.arguments.push("--replace-store".to_owned());
     }
+    if options.trust_unencrypted {
+        upload.arguments.push("--trust-unencrypted".to_owned());
+    }
     if !options.recovery_file.is_empty() {
         files::replace(RECOVERY_FILE.as_ref(), &options.recovery_file, 0o600).map_err(failed)?;
         upload

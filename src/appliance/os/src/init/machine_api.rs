@@ -37,6 +37,12 @@ pub trait ImageNode: Send + Sync {
 
     /// Returns when the pods have exited, or their grace period is over.
     async fn terminate_pods(&self);
+
+    /// What a reset keeps unless it is told to delete it.
+    ///
+    /// # Errors
+    /// The node's settings cannot be read.
+    async fn kept_data(&self) -> anyhow::Result<api::KeptData>;
 }
 
 /// The state behind the machine API.
@@ -288,6 +294,11 @@ impl api::MachineControl for MachineApi {
         self.failed_master()?.run_offline(arguments).await
     }
 
+    async fn kept_data(&self) -> Result<api::KeptData, String> {
+        let data = self.image_node.kept_data().await;
+        data.map_err(|e| format!("{e:#}"))
+    }
+
     fn resume_boot(&self) {
         self.config_changed.notify_one();
     }
@@ -327,6 +338,10 @@ mod tests {
         }
 
         async fn terminate_pods(&self) {}
+
+        async fn kept_data(&self) -> anyhow::Result<api::KeptData> {
+            Ok(api::KeptData::default())
+        }
     }
 
     #[tokio::test]
@@ -383,7 +398,7 @@ mod tests {
             Arc::new(NoNode),
         );
         api.start_action(MachineAction::Shutdown);
-        api.start_action(MachineAction::Reset);
+        api.start_action(MachineAction::Reset(api::ResetRequest::default()));
         assert_eq!(actions.try_recv(), Ok(MachineAction::Shutdown));
         assert!(actions.is_empty());
         tasks.stop().await;

@@ -13,6 +13,7 @@ pub(crate) mod secrets;
 pub(crate) mod service_accounts;
 pub(crate) mod token;
 pub(crate) mod upgrade;
+pub(crate) mod volume;
 
 pub(crate) mod apply;
 pub(crate) mod get;

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use kontiki_base::files;
 use kontiki_config::Settings;
+use kontiki_installation::own_files::saved_flags_copy;
 use kontiki_json::Value;
+use kontiki_migrations::settings as migrations;
 
 /// Settings can be tokens.
 const NEW_FILE_MODE: u32 = 0o600;
@@ -17,6 +19,8 @@ pub(super) struct ConfigFileChange {
     path: PathBuf,
     before: Option<String>,
     after: String,
+    /// Whether the administrator has written none of it, so that a reset removes it.
+    is_own: bool,
 }
 
 impl ConfigFileChange {
@@ -30,7 +34,9 @@ impl ConfigFileChange {
         let after = with_settings(before.as_deref().unwrap_or_default(), flags);
         let after =
             after.with_context(|| format!("cannot save the flags in {}", path.display()))?;
+        let copy = std::fs::read_to_string(saved_flags_copy(&path)).ok();
         Ok(ConfigFileChange {
+            is_own: before.is_none() || before == copy,
             path,
             before,
             after,
@@ -63,49 +69,60 @@ impl ConfigFileChange {
         let mode = path
             .metadata()
             .map_or(NEW_FILE_MODE, |m| m.permissions().mode());
-        let written = match text {
-            Some(text) => std::fs::create_dir_all(path.parent().unwrap_or(&path))
-                .and_then(|()| files::replace(&path, text, mode)),
-            None => files::ignore_not_found(std::fs::remove_file(&path)),
-        };
-        written.with_context(|| format!("cannot write {}", path.display()))
+        let copy = self.is_own.then(|| saved_flags_copy(&self.path));
+        for path in std::iter::once(path).chain(copy) {
+            let written = match text {
+                Some(text) => std::fs::create_dir_all(path.parent().unwrap_or(&path))
+                    .and_then(|()| files::replace(&path, text, mode)),
+                None => files::ignore_not_found(std::fs::remove_file(&path)),
+            };
+            written.with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(())
     }
 }
 
-/// Sets settings in the text of a configuration file.
+/// Sets settings in the text of a configuration file. If that changes it, the flat names of an
+/// earlier release move into their sections too.
 fn with_settings(text: &str, flags: &Settings) -> Result<String> {
-    let old = Settings::parse(text)?;
+    let old = Settings::parse_file(text)?;
+    if flags.iter().all(|(s, value)| old.value(s) == Some(value)) {
+        return Ok(text.to_owned());
+    }
+    let new = flags.clone().or(&old);
+    let flat_names = migrations::flat_names_in(&kontiki_schema::yaml::parse_1_2(text)?);
+    let flat_paths = Vec::from_iter(flat_names.iter().filter_map(|n| migrations::path_of(n)));
     let mut lines = Vec::from_iter(text.lines().map(str::to_owned));
-    let changed = flags
-        .iter()
-        .filter(|(setting, value)| old.value(setting) != Some(value));
-    let changed = Vec::from_iter(changed);
-    for (setting, value) in &changed {
+    for name in flat_names {
+        let (start, _) = take_value(&mut lines, "", name);
+        lines.remove(start);
+    }
+    let changed = new.iter().filter(|(setting, value)| {
+        old.value(setting) != Some(value) || flat_paths.contains(&&*setting.to_string())
+    });
+    for (setting, value) in changed {
         let name = setting.name();
         let mut path: Vec<&str> = Vec::from_iter(setting.sections());
         path.push(&name);
         set(&mut lines, "", &path, value);
     }
-    let new = if changed.is_empty() {
-        text.to_owned()
-    } else {
-        lines.join("\n") + "\n"
-    };
+    let text = lines.join("\n") + "\n";
     ensure!(
-        Settings::parse(&new).ok() == Some(flags.clone().or(&old)),
+        Settings::parse_file(&text).ok() == Some(new),
         "its settings do not each start a line. Put the flags into the file yourself"
     );
-    Ok(new)
+    Ok(text)
 }
 
-/// Sets the value at a path in the lines of a block mapping. An empty one gets `default_indent`.
-fn set(lines: &mut Vec<String>, default_indent: &str, path: &[&str], value: &Value) {
+/// Finds or adds the line of a key in a block mapping, and takes out the further lines of its
+/// value. An empty mapping gets `default_indent`.
+fn take_value(lines: &mut Vec<String>, default_indent: &str, name: &str) -> (usize, Vec<String>) {
     let has_content = |line: &String| !matches!(line.trim_start().chars().next(), None | Some('#'));
     let first = lines.iter().find(|line| has_content(line));
     let indent = first.map_or(default_indent, |line| {
         &line[..line.len() - line.trim_start().len()]
     });
-    let (indent, key) = (indent.to_owned(), format!("{indent}{}:", path[0]));
+    let (indent, key) = (indent.to_owned(), format!("{indent}{name}:"));
     let start = lines
         .iter()
         .position(|line| line.starts_with(&key))
@@ -128,10 +145,17 @@ fn set(lines: &mut Vec<String>, default_indent: &str, path: &[&str], value: &Val
         .iter()
         .rposition(has_content)
         .map_or(0, |last| last + 1);
-    let mut inner = Vec::from_iter(lines.drain(start + 1..start + 1 + count));
-    if let [_] = path {
+    (start, lines.drain(start + 1..start + 1 + count).collect())
+}
+
+/// Sets the value at a path in the lines of a block mapping.
+fn set(lines: &mut Vec<String>, default_indent: &str, path: &[&str], value: &Value) {
+    let (start, mut inner) = take_value(lines, default_indent, path[0]);
+    let line = &lines[start];
+    let indent = line[..line.len() - line.trim_start().len()].to_owned();
+    if let [name] = path {
         // JSON is YAML.
-        lines[start] = format!("{key} {value}");
+        lines[start] = format!("{indent}{name}: {value}");
     } else {
         set(&mut inner, &format!("{indent}  "), &path[1..], value);
         lines.splice(start + 1..start + 1, inner);
@@ -160,6 +184,16 @@ mod tests {
         );
         let e = with_settings("api: {port: 1}", &options(flags)).expect_err("a flow mapping");
         assert!(e.to_string().contains("yourself"), "{e}");
+    }
+
+    #[test]
+    fn a_file_with_flat_names_stays_until_a_flag_changes_it() {
+        let file = "# Rack 4.\nmaxPods: 5\ntlsSan:\n- a\ncloud: aws\ndataDir: /d\n";
+        let saved = |flags| with_settings(file, &options(flags)).expect("saved");
+        assert_eq!(saved("kubelet: {maxPods: 5}"), file);
+        let want = "# Rack 4.\ndataDir: /d\napi:\n  names: [\"a\"]\ncloud:\n  name: \"aws\"\n\
+                    kubelet:\n  maxPods: 6\n";
+        assert_eq!(saved("kubelet: {maxPods: 6}"), want);
     }
 
     #[test]

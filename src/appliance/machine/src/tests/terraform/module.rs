@@ -114,6 +114,13 @@ impl Module {
                 self.resources.insert(format!("data.{kind}.{name}"));
             }
             ("provider", [_]) => {}
+            ("moved", []) => {
+                // What a resource was called is no longer declared.
+                let mut collector = ReferenceCollector::default();
+                collector.visit_body(&block.body, &["from"]);
+                self.references.extend(collector.references);
+                return;
+            }
             (other, labels) => panic!("{}: {other} {labels:?}", self.path.display()),
         }
         let mut collector = ReferenceCollector::default();

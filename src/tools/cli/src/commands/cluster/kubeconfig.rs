@@ -116,10 +116,18 @@ async fn print(access: &ClusterAccess, server: Option<&str>, waits: bool) -> Res
     let (identity, summary) =
         (own.identity.zip(own_certificate(access)?)).context(NO_CERTIFICATE)?;
     let server = server.unwrap_or(&own.server);
-    let text = kubeconfig::with_identity("kontiki", server, &own.ca_pem, &summary.user, &identity);
+    let cluster = cluster_name(access, &own.ca_pem)?;
+    let text = kubeconfig::with_identity(&cluster, server, &own.ca_pem, &summary.user, &identity);
     let config: Value = serde_json::from_str(&text)?;
     output::make_private()?;
     Ok(write!(output::stdout(), "{}", yaml::encode(&config))?)
+}
+
+/// The name that the kubeconfig in use has for its cluster.
+fn cluster_name(access: &ClusterAccess, ca_pem: &str) -> Result<String> {
+    let entry = access.files()?.cluster_entry()?;
+    let name = kubeconfig::cluster_name_of_entry(&entry).map(str::to_owned);
+    Ok(name.unwrap_or_else(|| kubeconfig::default_cluster_name(ca_pem)))
 }
 
 /// A master that starts writes the kubeconfig first, so it is read for each attempt.
@@ -235,7 +243,11 @@ async fn create(args: &CreateArgs) -> Result<()> {
     }
     let server = args.server.clone().unwrap_or(access.read()?.server);
     let mut config: Value = serde_json::from_str(&kubeconfig::with_identity(
-        "kontiki", &server, &cas, user, &identity,
+        &cluster_name(access, &cas)?,
+        &server,
+        &cas,
+        user,
+        &identity,
     ))?;
     if let Some(namespace) = &args.namespace {
         config["contexts"][0]["context"]["namespace"] = namespace.as_str().into();

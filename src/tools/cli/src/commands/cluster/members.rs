@@ -81,9 +81,7 @@ async fn run(args: &MembersCommand) -> Result<()> {
 #[serde(rename_all = "camelCase")]
 struct MemberList {
     members: Vec<MemberView>,
-    /// Earlier releases do not say.
-    has_quorum: Option<bool>,
-    #[serde(default)]
+    has_quorum: bool,
     problems: Vec<String>,
 }
 
@@ -119,7 +117,7 @@ pub(crate) async fn summarize(client: &RestClient) -> Result<MembersSummary> {
     Ok(MembersSummary {
         state,
         problems: list.problems,
-        has_lost_quorum: list.has_quorum == Some(false),
+        has_lost_quorum: !list.has_quorum,
     })
 }
 
@@ -250,7 +248,7 @@ mod tests {
     #[test]
     fn the_table_has_role_and_lag() {
         let list: MemberList = serde_json::from_str(
-            r#"{"clusterId": "c", "members": [
+            r#"{"clusterId": "c", "hasQuorum": true, "problems": [], "members": [
                 {"id": "00000000000000aa", "name": "m1", "address": "192.0.2.1:2380", "role": "voter", "leader": true,
                  "lagEntries": 0, "lastContactMs": 0, "healthy": true},
                 {"id": "00000000000000ab", "name": "master-2", "address": "192.0.2.2:2380", "role": "learner", "leader": false,

@@ -203,10 +203,16 @@ async fn read_cluster_config(api: &Client, out: &mut Lines) -> Option<String> {
                 "health"
             }
             ("Healthy", _) => "health",
+            ("VolumesIntact", "DataLost") => {
+                problem = Some(field("message").to_owned());
+                "volumes"
+            }
             ("UpToDate", _) => "rollout",
             ("OptionsAgree", _) => "options",
+            ("AddonsApplied", _) => "addons",
             ("Restored", _) => "restore",
-            ("BackedUp", "Failing" | "Outdated") => "backups",
+            ("BackedUp", "NoSnapshotYet" | "Disabled") => continue,
+            ("BackedUp", _) => "backups",
             _ => continue,
         };
         if field("status") != "True" {
@@ -231,6 +237,15 @@ async fn check_nodes(api: &Client, out: &mut Lines) -> Result<()> {
             node.metadata.name, info.kubelet_version, info.container_runtime_version
         );
         out.push(("node", clean_text(line.trim_end())));
+        let mut conditions = node.status.conditions.iter();
+        if let Some(c) =
+            conditions.find(|c| c.kind == kontiki_reconcile::sites::UNENCRYPTED_CONDITION)
+        {
+            out.push((
+                "unencrypted",
+                clean_text(&format!("{}: {}", node.metadata.name, c.message)),
+            ));
+        }
         if !is_ready {
             not_ready.push(format!("{}: {why}", node.metadata.name));
         }

@@ -13,12 +13,13 @@ use kontiki_api::{Reason, names};
 use kontiki_client::RestClient;
 use kontiki_config::parse_duration;
 use kontiki_json::{Value, json};
+use kontiki_membership::server_token::{LIMIT_ANNOTATION, MASTERS_MAX, TokenLimit};
 use kontiki_model::core_v1::Secret;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kontiki_reconcile::sites::{self, Location};
 use kontiki_reconcile::views::EndpointSliceView;
-use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, if_exists};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind, if_exists};
 
 use crate::cluster_access::{ClusterAccess, ReportArgs};
 use crate::output;
@@ -27,10 +28,6 @@ use crate::raw::api_client;
 use crate::report::OutputFormat;
 
 const CREATE_ATTEMPTS_MAX: usize = 5;
-
-/// The lifetime of the initial tokens. It is limited because they are stored in machine configs and
-/// cloud user data.
-pub const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// Manages the bootstrap tokens that machines join with
 #[derive(Debug, clap::Parser)]
@@ -59,9 +56,13 @@ pub(crate) struct TokenCreateArgs {
     /// command for a master that also runs pods
     #[arg(long, value_parser = ["server", "worker", "server,worker"], default_value = "worker")]
     role: String,
-    /// How long the token is valid, such as 24h or 90m; 0 for no expiry
-    #[arg(long, value_name = "DURATION", default_value = "24h")]
-    ttl: String,
+    /// How long the token is valid, such as 24h or 90m; 0 for no expiry [default: 1h for servers,
+    /// 2h for workers]
+    #[arg(long, value_name = "DURATION")]
+    ttl: Option<String>,
+    /// How many masters a server token admits; it ends when they have joined [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(MASTERS_MAX)))]
+    masters: Option<u8>,
     /// A description for `kontiki token list`
     #[arg(long, value_name = "TEXT", default_value = "")]
     description: String,
@@ -79,6 +80,7 @@ impl Command for TokenCommand {
     const EXAMPLES: &str = "
         kontiki token create --print-join-command  # The command for a new worker
         kontiki token create --print-join-command --site home  # For one in another network
+        kontiki token create --print-join-command --role server --masters 2  # For two new masters
         kontiki token create -o json  # For a script: the token, the CA's hash and the command
         kontiki token list  # With their expiry
         kontiki token delete abcdef  # By its id";
@@ -92,13 +94,19 @@ async fn run(command: &TokenCommand) -> Result<()> {
     let out = &mut output::stdout();
     match command {
         TokenCommand::Create(create) => {
+            let role = match create.role.starts_with("server") {
+                true => JoinRole::Server,
+                false => JoinRole::Worker,
+            };
+            if role == JoinRole::Worker && create.masters.is_some() {
+                bail!("--masters needs --role server");
+            }
+            let ttl = create.ttl.as_deref();
+            let ttl = ttl.map_or(Ok(Some(role.default_ttl())), parse_ttl);
             let spec = TokenSpec {
-                role: if create.role.starts_with("server") {
-                    JoinRole::Server
-                } else {
-                    JoinRole::Worker
-                },
-                ttl: parse_ttl(&create.ttl).map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
+                role,
+                ttl: ttl.map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
+                limit: TokenLimit::Masters(create.masters.unwrap_or(1)),
                 description: create.description.clone(),
             };
             let client = create.access.connect()?;
@@ -114,6 +122,9 @@ async fn run(command: &TokenCommand) -> Result<()> {
                     bail!("--site {site:?} is not a name such as home: {why}");
                 }
                 public = Some(master_for_site(&client, site).await?);
+                let cluster =
+                    kontiki_join::preflight::read_configuration(&api_client(&client)).await?;
+                cluster.pod_network.check_site(site)?;
                 options = format!("{options} --node-site {site}");
             }
             let now = Timestamp::now();
@@ -144,6 +155,16 @@ pub enum JoinRole {
     Worker,
 }
 
+impl JoinRole {
+    /// A token for masters gives the keys of the cluster, and one for workers those of Ingresses.
+    pub(crate) fn default_ttl(self) -> Duration {
+        match self {
+            JoinRole::Server => Duration::from_hours(1),
+            JoinRole::Worker => Duration::from_hours(2),
+        }
+    }
+}
+
 /// The properties of a new token.
 #[derive(Clone, Debug)]
 pub struct TokenSpec {
@@ -151,11 +172,23 @@ pub struct TokenSpec {
     pub role: JoinRole,
     /// The time to live; `None` for no expiry.
     pub ttl: Option<Duration>,
+    /// How many masters it admits. Workers are not counted.
+    pub limit: TokenLimit,
     /// A free text, which the list of tokens shows.
     pub description: String,
 }
 
 impl TokenSpec {
+    /// A token that the machine configs of a role share.
+    pub fn for_machine_configs(role: JoinRole, description: &str) -> TokenSpec {
+        TokenSpec {
+            role,
+            ttl: Some(role.default_ttl()),
+            limit: TokenLimit::WholeCluster,
+            description: description.to_owned(),
+        }
+    }
+
     /// When a token that is created now expires, in RFC 3339.
     fn expires_at(&self, now: Timestamp) -> Option<String> {
         let ttl = SignedDuration::try_from(self.ttl?).unwrap_or(SignedDuration::MAX);
@@ -262,7 +295,47 @@ pub(crate) async fn replace_token(
     create_secret(&client, &token_secret(token, spec, Timestamp::now())).await
 }
 
-async fn delete_secret(client: &Client, token_id: &str) -> Result<(), CallError> {
+/// Changes how many masters a token admits.
+pub(crate) async fn set_limit(
+    client: &Client,
+    token: &BootstrapToken,
+    limit: TokenLimit,
+) -> Result<(), CallError> {
+    let name = format!("{SECRET_PREFIX}{}", token.id());
+    let patch = json!({"metadata": {"annotations": {LIMIT_ANNOTATION: limit.to_string()}}});
+    let patched = client.patch(
+        known::secrets(),
+        (NAMESPACE, &name),
+        "",
+        PatchKind::Merge,
+        &patch,
+    );
+    patched.await.map(drop)
+}
+
+/// Deletes the tokens that machine configs have for any number of masters.
+pub(crate) async fn delete_tokens_of_master_configs(client: &Client) -> Result<(), CallError> {
+    for secret in list_secrets(client).await? {
+        let limit = kontiki_model::metadata(&secret)
+            .annotations()
+            .entry(LIMIT_ANNOTATION);
+        if limit.get() == TokenLimit::WholeCluster.to_string() {
+            if_exists(delete_secret(client, &secret_value(&secret, "token-id")).await)?;
+        }
+    }
+    Ok(())
+}
+
+async fn list_secrets(client: &Client) -> Result<Vec<Value>, CallError> {
+    let params = ListParams {
+        namespace: NAMESPACE.into(),
+        field_selector: format!("type={SECRET_TYPE}"),
+        ..ListParams::default()
+    };
+    client.list(known::secrets(), params).await
+}
+
+pub(crate) async fn delete_secret(client: &Client, token_id: &str) -> Result<(), CallError> {
     let name = format!("{SECRET_PREFIX}{token_id}");
     let options = DeleteOptions::default();
     client
@@ -299,9 +372,13 @@ pub fn token_secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) ->
     if let Some(end) = spec.expires_at(now) {
         data["expiration"] = end.into();
     }
+    let name = format!("{SECRET_PREFIX}{}", token.id());
+    let mut metadata = json!({"name": name, "namespace": NAMESPACE});
+    if spec.role == JoinRole::Server {
+        metadata["annotations"] = json!({LIMIT_ANNOTATION: spec.limit.to_string()});
+    }
     json!({
-        "apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE,
-        "metadata": {"name": format!("{SECRET_PREFIX}{}", token.id()), "namespace": NAMESPACE},
+        "apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE, "metadata": metadata,
         "stringData": data,
     })
 }
@@ -320,15 +397,8 @@ pub(crate) async fn list(
     format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let params = ListParams {
-        namespace: NAMESPACE.into(),
-        field_selector: format!("type={SECRET_TYPE}"),
-        ..ListParams::default()
-    };
-    let secrets: Vec<Value> = api_client(rest_client)
-        .list(known::secrets(), params)
-        .await
-        .context("the tokens cannot be listed")?;
+    let secrets = list_secrets(&api_client(rest_client)).await;
+    let secrets = secrets.context("the tokens cannot be listed")?;
     let now = Timestamp::now();
     let data = token_rows(&secrets, now).map(|[token, _, expires, role, description]| {
         kontiki_json::json!({"token": token, "expires": expires, "role": role, "description": description})
@@ -487,6 +557,7 @@ mod tests {
         let spec = TokenSpec {
             role: JoinRole::Server,
             ttl: Some(Duration::from_secs(3600)),
+            limit: TokenLimit::Masters(1),
             description: "for m2".into(),
         };
         let secret_object = token_secret(&token(), &spec, now());
@@ -499,6 +570,7 @@ mod tests {
         let unlimited = TokenSpec {
             role: JoinRole::Worker,
             ttl: None,
+            limit: TokenLimit::Masters(1),
             description: String::new(),
         };
         let secret_object = token_secret(&token(), &unlimited, now());

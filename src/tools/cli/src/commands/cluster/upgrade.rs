@@ -78,9 +78,9 @@ pub(crate) enum UpgradeCommand {
 
 impl Command for UpgradeCommand {
     const EXAMPLES: &str = "
-        kontiki upgrade push ./kontiki-0.2.0  # For a cluster that reaches no server with releases
-        kontiki upgrade plan 0.2.0  # What would block it
-        kontiki upgrade apply 0.2.0  # Upgrades, and follows each step
+        kontiki upgrade push ./kontiki-0.3.0  # For a cluster that reaches no server with releases
+        kontiki upgrade plan 0.3.0  # What would block it
+        kontiki upgrade apply 0.3.0  # Upgrades, and follows each step
         kontiki upgrade status --wait  # Follows a change that GitOps has begun
         kontiki upgrade pause  # Stops after the machines that are changing
         kontiki upgrade resume  # Goes on
@@ -97,7 +97,7 @@ impl Command for UpgradeCommand {
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     access: ClusterAccess,
-    /// The version, as in 0.2.0, or the directory of a release, which is pushed first
+    /// The version, as in 0.3.0, or the directory of a release, which is pushed first
     #[arg(value_name = "VERSION|DIR")]
     release: String,
 }
@@ -339,11 +339,8 @@ async fn change_and_follow(
     if asked.metadata.generation == before.metadata.generation
         && matches!(state(&before).0, reason::ROLLED_BACK | reason::BLOCKED)
     {
-        // A leader of an earlier release does not say which try it answers.
-        let deadline = Instant::now() + Duration::from_secs(60);
         let is_answered = |c: &ClusterConfig| {
             c.status.observed_retry.as_ref() == c.metadata.annotations.get(RETRY_ANNOTATION)
-                || Instant::now() > deadline
         };
         watch(access, is_answered, &mut std::io::sink()).await?;
     }

@@ -18,6 +18,9 @@ use kontiki_os::init::{self, ImageNode};
 use kontiki_pki::ClusterTrust;
 use kontiki_updater::{Applied, UpdaterDirs};
 
+use kontiki_config::HostFacts;
+use kontiki_os::api::KeptData;
+
 use crate::program::{Command, Program};
 use crate::raw::{self, api_client};
 
@@ -65,6 +68,12 @@ impl ImageNode for DefaultNode {
 
     async fn terminate_pods(&self) {
         machine_stop::request_pod_termination(&self.0.run).await;
+    }
+
+    async fn kept_data(&self) -> Result<KeptData> {
+        // The directories of the node image are fixed, and its network may be what is broken.
+        let config = KontikiConfig::resolve(&Layers::default(), &HostFacts::fake())?;
+        Ok(crate::kept_data::read(&config))
     }
 }
 

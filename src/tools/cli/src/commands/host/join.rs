@@ -237,7 +237,7 @@ impl JoinTarget {
     fn unknown_token_message(&self, role: &str) -> String {
         let id = self.token.as_ref().map_or("", BootstrapToken::id);
         format!(
-            "the cluster does not know token {id}: it is mistyped, or was deleted, or has expired; create a new one on a master \
+            "the cluster does not know token {id}: it is mistyped, or was deleted or used up, or has expired; create a new one on a master \
              with `kontiki token create{role}`"
         )
     }

@@ -1,16 +1,26 @@
 //! `kontiki leave`: removes a worker from its cluster, and its files from the machine.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::PersistentVolumePhase;
+use kontiki_api::local_volumes::VOLUME_NAME_PREFIX;
 use kontiki_base::error_chain;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_config::flags::show;
-use kontiki_installation::{HostRecord, JoinedWorker, KontikiConfig, RunDirLock, host_facts};
+use kontiki_installation::{
+    HostRecord, JoinedWorker, KontikiConfig, RunDirLock, host_facts, volumes_dir,
+};
 use kontiki_join::drain::{self, DrainOptions};
 use kontiki_membership::DiskState;
+use kontiki_os::api::ResetRequest;
+use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_reconcile::{CallError, Client};
 
-use crate::commands::host::down::{self, KeptFiles};
+use crate::commands::host::down::{self, Teardown};
+use crate::kept_data;
 use crate::node::{self, NodeArgs};
 use crate::output::Confirmation;
 use crate::program::{Command, Program, block_on, require_root};
@@ -32,6 +42,13 @@ pub(crate) struct LeaveCommand {
     /// Leaves even if pods take longer, or are lost because no controller replaces them
     #[arg(long)]
     force: bool,
+    /// Leaves although claims are bound to this worker's volumes. Their data stays on its disk,
+    /// and their pods wait
+    #[arg(long)]
+    abandon_volumes: bool,
+    /// The same, and deletes the local volumes and their snapshots
+    #[arg(long)]
+    delete_volumes: bool,
 }
 
 impl Command for LeaveCommand {
@@ -72,10 +89,24 @@ async fn leave(args: &LeaveCommand, config: &KontikiConfig) -> Result<()> {
             config.node.name
         );
     }
-    args.confirmation
-        .ask("this worker's pods are evicted, and its data is deleted")?;
     let remote = joined.rest_client(ConnectionTimeouts::default())?;
     let client = crate::raw::api_client(&remote);
+    if !args.abandon_volumes && !args.delete_volumes {
+        let claims = bound_claims(&client, config).await;
+        let claims = claims.context("cannot find out whether its volumes are in use")?;
+        ensure!(
+            claims.is_empty(),
+            "this worker has the only copy of the volumes of {}. Move the data and delete these claims first, or add --abandon-volumes",
+            claims.join(", ")
+        );
+    }
+    let deleted = ResetRequest {
+        delete_volumes: args.delete_volumes,
+        ..ResetRequest::default()
+    };
+    let warning = "this evicts the worker's pods, and deletes its state, keys, images and logs";
+    let question = kept_data::question(warning, &kept_data::read(config), deleted);
+    args.confirmation.ask(&question)?;
     let options = DrainOptions {
         timeout,
         force: args.force,
@@ -85,10 +116,10 @@ async fn leave(args: &LeaveCommand, config: &KontikiConfig) -> Result<()> {
         .with_context(|| format!("node {} stays", config.node.name))?;
     // A running kubelet would register the Node again.
     let lock = RunDirLock::stop_holder_and_acquire(config).await?;
-    let deleted = drain::request_deletion(&client, &config.node.name, DELETION_TIMEOUT).await;
-    if !matches!(deleted, Ok(true)) {
+    let is_gone = drain::request_deletion(&client, &config.node.name, DELETION_TIMEOUT).await;
+    if !matches!(is_gone, Ok(true)) {
         tracing::warn!(
-            reason = deleted.err().map_or(
+            reason = is_gone.err().map_or(
                 "it has an administrator's taints or restrictions".into(),
                 |e| error_chain(&e)
             ),
@@ -96,7 +127,55 @@ async fn leave(args: &LeaveCommand, config: &KontikiConfig) -> Result<()> {
             config.node.name
         );
     }
-    down::clean_up_stopped_node(config, KeptFiles::Nothing, lock).await
+    down::clean_up_stopped_node(config, Teardown::Reset(deleted), lock).await?;
+    kept_data::print_leftovers(config)
+}
+
+/// The claims that are bound to volumes on this machine, without those that end with their pod.
+/// A node cannot list volumes, so it finds those of administrators only through its pods.
+async fn bound_claims(client: &Client, config: &KontikiConfig) -> Result<Vec<String>, CallError> {
+    let (resource, node) = (known::persistentvolumeclaims(), &config.node.name);
+    let mut stored = volumes_dir::list(&config.data_dir);
+    stored.retain(|v| v.deleted_at.is_none() && v.name.starts_with(VOLUME_NAME_PREFIX));
+    let mut names = BTreeSet::from_iter(stored.into_iter().map(|volume| volume.name));
+    let provisioned = names.clone();
+    for pod in drain::pods_of(client, node).await? {
+        for name in Vec::from_iter(pod.pvc_names()) {
+            let claim =
+                client.get_opt::<PersistentVolumeClaim>(resource, &pod.metadata.namespace, name);
+            names.extend(
+                claim
+                    .await?
+                    .map(|claim| claim.spec.volume_name)
+                    .filter(|name| !name.is_empty()),
+            );
+        }
+    }
+    let mut claims = Vec::new();
+    for name in &names {
+        let volume = client.get_opt::<PersistentVolume>(known::persistentvolumes(), "", name);
+        let volume = match volume.await {
+            // The directory is a copy of another node's.
+            Err(CallError::Refused(e)) if e.reason() == kontiki_api::Reason::Forbidden => None,
+            read => read?.filter(|v| v.status.phase == PersistentVolumePhase::Bound),
+        };
+        let is_only_here = |v: &PersistentVolume| {
+            provisioned.contains(name)
+                || v.only_host().or(v.only_node(|name| name == node)).is_some()
+        };
+        let Some(claim) = volume
+            .filter(is_only_here)
+            .and_then(|volume| volume.spec.claim_ref)
+        else {
+            continue;
+        };
+        // A node may read only the claims of its pods, which those of ephemeral volumes are.
+        let read = client.get::<PersistentVolumeClaim>(resource, &claim.namespace, &claim.name);
+        if !read.await.is_ok_and(|claim| !claim.is_lasting()) {
+            claims.push(format!("{}/{}", claim.namespace, claim.name));
+        }
+    }
+    Ok(claims)
 }
 
 /// Parses `--timeout`.

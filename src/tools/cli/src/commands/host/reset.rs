@@ -5,15 +5,15 @@ use std::io::Write;
 use anyhow::Result;
 use kontiki_config::flags::show;
 use kontiki_installation::KontikiConfig;
-use kontiki_membership::{MembershipRecord, MembershipStage};
 
-use super::down::{KeptFiles, down, snapshot_files};
+use super::down::{Teardown, down};
+use crate::kept_data::{self, DeletionArgs};
 use crate::node::{self, NodeArgs};
 use crate::output::{self, Confirmation};
 use crate::program::{Command, Program, block_on, require_root};
 
-/// Does what `down` does, and also removes state, keys and logs, except for snapshots and
-/// their key
+/// Does what `down` does, and also removes state, keys, images and logs. It keeps volumes,
+/// snapshots, the recovery file and your own files
 #[derive(Debug, clap::Parser)]
 #[command(mut_args = show(node::locates_runtime))]
 pub(crate) struct ResetCommand {
@@ -21,14 +21,14 @@ pub(crate) struct ResetCommand {
     node: NodeArgs,
     #[command(flatten)]
     confirmation: Confirmation,
-    /// Also deletes the snapshots in the data directory, and the key that reads all snapshots
-    #[arg(long)]
-    delete_snapshots: bool,
+    #[command(flatten)]
+    deleted: DeletionArgs,
 }
 
 impl Command for ResetCommand {
     const EXAMPLES: &str = "
-        kontiki reset --yes  # In a script";
+        kontiki reset --yes  # In a script
+        kontiki reset --delete-volumes --delete-snapshots --delete-recovery-file  # Before you give the machine away";
 
     fn run(self, _: &Program) -> Result<()> {
         require_root("reset")?;
@@ -37,25 +37,9 @@ impl Command for ResetCommand {
 }
 
 async fn reset(args: &ResetCommand, config: &KontikiConfig) -> Result<()> {
-    let record = MembershipRecord::read(&config.data_dir).ok().flatten();
-    if record.is_some_and(|r| r.stage == MembershipStage::Member) {
-        args.confirmation.ask(
-            "this is a master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
-             first with `kontiki members remove`, or the others count it as failed. If it is the copy of a master, remove no member",
-        )?;
-    }
-    let kept = match args.delete_snapshots {
-        true => KeptFiles::Nothing,
-        false => KeptFiles::Snapshots,
-    };
-    down(config, kept).await?;
+    let deleted = args.deleted.into();
+    kept_data::confirm_reset(args.confirmation, &kept_data::read(config), deleted)?;
+    down(config, Teardown::Reset(deleted)).await?;
     writeln!(output::stdout(), "this machine is reset")?;
-    for path in snapshot_files(config) {
-        writeln!(
-            output::stdout(),
-            "kept {}; --delete-snapshots removes it",
-            path.display()
-        )?;
-    }
-    Ok(())
+    kept_data::print_leftovers(config)
 }

@@ -86,6 +86,9 @@ pub(crate) struct SnapshotReadArgs {
     /// The cluster's recovery file [default: pki/recovery.key in the configuration directory]
     #[arg(long, value_name = "FILE")]
     recovery_file: Option<PathBuf>,
+    /// Reads a snapshot from before they were encrypted, although a forgery would not show
+    #[arg(long)]
+    trust_unencrypted: bool,
 }
 
 /// Options of `snapshot restore`.
@@ -188,6 +191,7 @@ async fn run(command: SnapshotCommand) -> Result<()> {
         }
         SnapshotCommand::Restore(restore) => {
             let (options, config) = restore.source.node().config_with_cluster_defaults().await?;
+            kontiki_installation::own_files::check_first_start(&config.updater_dirs())?;
             let _lock = RunDirLock::acquire(&config.run_dir)?;
             restore::restore(&restore, &options, &config).await
         }
@@ -238,7 +242,11 @@ async fn save(args: &SnapshotSaveArgs, config: &KontikiConfig) -> Result<()> {
     // The snapshot is read back and verified before success is reported.
     let chunks = match &args.file {
         Some(file) => SnapshotLocation::of_file(file)?.read().await?,
-        None => destination.read(&name.to_string()).await?,
+        None => {
+            // A scheduled snapshot of the same second and revision has the same name.
+            destination.set_scheduled(&name, false).await?;
+            destination.read(&name.to_string()).await?
+        }
     };
     let verified = transfer::verify_checksum(chunks).await;
     let (bytes, key) = verified.with_context(|| location.clone())?;
@@ -293,11 +301,14 @@ async fn find_snapshot(
         Some(file) => RecoveryKeys::read_existing(file)?,
         None => RecoveryKeys::read(&config.dirs().recovery_file())?,
     };
+    let keys = keys.trusting_unencrypted(args.trust_unencrypted);
     let (location, verified) = if SnapshotLocation::is_name(&args.snapshot) {
-        let (destination, name) = (
-            config.snapshots().open_destination()?,
-            args.snapshot.clone(),
-        );
+        let (snapshots, name) = (config.snapshots(), args.snapshot.clone());
+        let local = snapshots.fallback();
+        let destination = match local.filter(|_| snapshots.local_dir.join(&name).exists()) {
+            Some(local) => local,
+            None => snapshots.open_destination()?,
+        };
         let location = SnapshotLocation { destination, name };
         let verified = location.verify(&keys).await?;
         (location, verified)
@@ -376,7 +387,7 @@ async fn verify(
     let taken = snapshot_name(header).time;
     let data = json!({
         "location": location.to_string(), "cluster": header.cluster, "revision": header.revision, "time": taken, "program": header.program,
-        "keys": summary.records, "bytes": summary.file_bytes, "authenticatedBy": verified.authenticated_by.to_string(),
+        "keys": summary.records, "bytes": summary.file_bytes, "authenticatedBy": verified.authenticated_by.map(|key| key.to_string()),
     });
     let lines = [
         ("cluster", header.cluster.clone()),
@@ -393,7 +404,9 @@ async fn verify(
         ),
         (
             "authenticated",
-            format!("yes, by key {}", verified.authenticated_by),
+            verified
+                .authenticated_by
+                .map_or("no".to_owned(), |key| format!("yes, by key {key}")),
         ),
     ];
     let lines = lines

@@ -29,7 +29,7 @@ pub(crate) enum BundleCommand {
 
 impl Command for BundleCommand {
     const EXAMPLES: &str = "
-        kontiki bundle create --release ./kontiki-0.2.0 app.tar  # Writes kontiki-bundle.tar";
+        kontiki bundle create --release ./kontiki-0.3.0 app.tar  # Writes kontiki-bundle.tar";
 
     fn run(self, _: &Program) -> Result<()> {
         run(&self)

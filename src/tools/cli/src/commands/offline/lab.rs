@@ -153,7 +153,7 @@ impl Command for LabCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct DirArgs {
     /// The directory of the lab
-    #[arg(long, value_name = "DIR", default_value = kontiki_lab::DEFAULT_DIR, env = "KONTIKI_LAB_DIR")]
+    #[arg(long, value_name = "DIR", default_value = kontiki_lab::DEFAULT_DIR, env = "KONTIKI_LAB_DIR", hide_env_values = true)]
     dir: PathBuf,
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum MachineCommand {
     Bootstrap(bootstrap::BootstrapArgs),
     /// Restores a snapshot on one of the masters; those without a store join it
     Restore(bootstrap::RestoreArgs),
-    /// Creates new tokens for the machines that terraform adds or replaces
+    /// Creates new tokens for machines that are added or replaced later
     Renew(renew::RenewArgs),
     /// Waits until so many masters and nodes are ready
     Wait(wait::WaitArgs),
@@ -59,6 +59,7 @@ impl Command for MachineCommand {
         kontiki machine bootstrap --node 192.0.2.11 -f my-cluster/bootstrap.yaml  # Once, on one master
         kontiki machine restore today.snapshot --node 192.0.2.11  # On a master that was installed again
         kontiki machine renew  # Before terraform adds machines
+        kontiki machine renew -f worker.yaml  # Before more machines are installed with this config
         kontiki machine wait --masters 3 --nodes 5  # After machines were added
         kontiki machine validate master-1.yaml worker.yaml  # Several at once
         kontiki machine diff old.yaml new.yaml  # Whether it needs a reboot
@@ -67,7 +68,7 @@ impl Command for MachineCommand {
         kontiki machine config -n 192.0.2.11 > master-1.yaml  # To edit and apply it
         kontiki machine install -n 192.0.2.11 --code z1v1-62ph-sa1h-995j-vbcg -f master-1.yaml  # With the code on its console
         kontiki machine apply -n 192.0.2.11 -f master-1.yaml --dry-run  # What would change
-        kontiki machine upgrade --image ./kontiki-0.2.0 -n 192.0.2.11  # A machine that has not joined
+        kontiki machine upgrade --image ./kontiki-0.3.0 -n 192.0.2.11  # A machine that has not joined
         kontiki machine debug -n 192.0.2.11 --image tools.tar -- ls /host  # Looks at its files
         kontiki machine recovery-key -n 192.0.2.11 > master-1.key  # Keep it apart from the machine
         kontiki machine unlock -n 192.0.2.11 -f master-1.key --code 7k2m-q9x4-0b3d-ht6w-z8c1  # After its TPM was replaced

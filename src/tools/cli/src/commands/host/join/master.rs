@@ -16,7 +16,7 @@ use kontiki_installation::KontikiConfig;
 use kontiki_installation::host_check::check_port_is_free;
 use kontiki_installation::version::VERSION;
 use kontiki_join::retry;
-use kontiki_membership::join_request::{Feature, JoinRequest, JoinResponse};
+use kontiki_membership::join_request::{FEATURES, JoinRequest, JoinResponse};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::{BootstrapToken, ClusterKeys, PeerKey};
 use kontiki_reconcile::CallError;
@@ -81,11 +81,16 @@ pub(crate) async fn join(
             .as_ref()
             .map(|s| format!("{:016x}", s.node_id)),
         settings: options.merged().fixed(),
-        // The features that this version supports. Every master must support those that the
-        // cluster's state uses.
-        features: Feature::all(),
+        features: FEATURES.map(String::from).into(),
     };
-    let response = request_keys(target, &ca_pem, &request).await?;
+    let response = match request_keys(target, &ca_pem, &request).await {
+        // The token ends as soon as this master is a member, which is before it has the state.
+        Err(e) if e.is::<TokenRefused>() && has_begun_join(target, &disk, &config) => {
+            tracing::info!("the token has ended; continuing with the keys of the interrupted join");
+            return Ok(config);
+        }
+        response => response?,
+    };
     let keys = ClusterKeys::from_json(&response.keys.to_string())
         .context("the keys received from the cluster are not usable")?;
     if !keys.trust().knows_any_of(&ca_pem) {
@@ -101,6 +106,17 @@ pub(crate) async fn join(
         "received the cluster's keys; joining as a master"
     );
     Ok(config)
+}
+
+/// The cluster does not accept the token.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct TokenRefused(String);
+
+/// Whether an interrupted join has left the keys of the target cluster.
+fn has_begun_join(target: &JoinTarget, disk: &DiskState, config: &KontikiConfig) -> bool {
+    matches!(disk.stage(), Some(MembershipStage::Joining { .. }))
+        && (disk.pki.as_ref()).is_some_and(|pki| target.matches_ca(pki.ca().cert_pem(), config))
 }
 
 /// Checks that a master which has joined already belongs to the target cluster.
@@ -170,7 +186,12 @@ async fn request_keys(
         {
             // The argument is added to the command that the message suggests for creating a
             // token.
-            bail!(target.unknown_token_message(" --role server"))
+            bail!(TokenRefused(target.unknown_token_message(" --role server")))
+        }
+        Err(CallError::Refused(e)) if e.reason() == Reason::Unauthorized => {
+            bail!(TokenRefused(format!(
+                "the cluster rejected this master: {e}"
+            )))
         }
         Err(e) => Err(e).context("the cluster rejected this master"),
     }

@@ -36,6 +36,9 @@ use super::{JoinCommand, JoinTarget, with_cluster_settings};
 /// nodes automatically.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(300);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Together the minute by which the clocks of masters may differ.
+const SKEW_ATTEMPTS_MAX: usize = 12;
+const SKEW_PAUSE: Duration = Duration::from_secs(5);
 
 /// Joins the cluster, and returns the configuration with the cluster's settings. A worker that has
 /// already joined only learns the addresses, unless it needs a new certificate.
@@ -49,13 +52,16 @@ pub(crate) async fn join(
 ) -> Result<KontikiConfig> {
     let joined = JoinedWorker::read(&config)?;
     if let Some(joined) = &joined {
-        if target.matches_ca(&joined.ca_pem, &config) && joined.has_valid_certificate() {
+        if target.matches_ca(&joined.ca_pem, &config)
+            && joined.has_valid_certificate()
+            && !is_node_deleted(target, &joined.ca_pem, joined.identity.as_ref()).await
+        {
             tracing::info!("this machine has joined already");
             joined_worker::add_masters(&config, &target.masters)?;
             return Ok(config);
         }
         tracing::info!(
-            "the certificate of this worker has expired, is missing or is of another CA"
+            "the certificate of this worker has expired or ended with its Node, is missing, or is of another CA"
         );
     } else {
         check_disk(target, &config)?;
@@ -108,6 +114,10 @@ pub(crate) async fn join(
     }
     let config = with_cluster_settings(options, &settings, &config).await?;
     check_kernel(config.network.built_in_mode())?;
+    // A worker that only renews its certificate is in its site already.
+    if let (Some(site), None) = (&config.node.site, &joined) {
+        settings.pod_network.check_site(site)?;
+    }
     if let Some(master) = unreachable_private_master(target, &ca_pem, &config).await {
         tracing::warn!(
             "the master's private address {master} does not answer, so pods of this node will not reach the API. If this machine is in another network, give the master --node-external-ip, and this machine --node-site NAME"
@@ -115,7 +125,16 @@ pub(crate) async fn join(
     }
     let profile = node_identity(&config).client_profile();
     let timeout = Some(APPROVAL_TIMEOUT);
-    let identity = certificate::request(&client, Purpose::Client, &profile, timeout).await?;
+    let request = || certificate::request(&client, Purpose::Client, &profile, timeout);
+    let mut identity = request().await?;
+    // The clock of the master that has deleted a Node of this name may be ahead of the signer's.
+    for _ in 0..SKEW_ATTEMPTS_MAX {
+        if !is_node_deleted(target, &ca_pem, Some(&identity)).await {
+            break;
+        }
+        tokio::time::sleep(SKEW_PAUSE).await;
+        identity = request().await?;
+    }
     write(&config, &ca_pem, &identity, target, &remote)?;
     tracing::info!(
         node = config.node.name,
@@ -123,6 +142,21 @@ pub(crate) async fn join(
         "this machine has joined the cluster as a worker"
     );
     Ok(config)
+}
+
+/// Whether the masters say that a certificate has ended with its Node. The node image joins at
+/// every boot, so their silence counts as no.
+async fn is_node_deleted(target: &JoinTarget, ca_pem: &str, identity: Option<&Identity>) -> bool {
+    let Ok(remote) = RestClient::new(&RestClientConfig {
+        masters: target.masters.clone(),
+        ca_pem: ca_pem.to_owned(),
+        identity: identity.cloned(),
+        ..RestClientConfig::default()
+    }) else {
+        return false;
+    };
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, crate::raw::get(&remote, "/version")).await;
+    matches!(answer, Ok(Err(e)) if e.is_node_deleted())
 }
 
 /// The address in `cluster-info`, if this machine would use it and cannot.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use jiff::Timestamp;
 use kontiki_backup::BackupDestination;
 use kontiki_client::RestClient;
 use kontiki_config::BackupSettings;
+use kontiki_snapshot::SnapshotConfig;
 use kontiki_snapshot::transfer::format_size;
 use serde::{Deserialize, Serialize};
 
@@ -37,22 +38,42 @@ pub struct ListedSnapshot {
     bytes: u64,
     time: Timestamp,
     revision: u64,
+    /// Whether the retention deletes it.
+    #[serde(default)]
+    scheduled: bool,
     /// The directory or bucket. The directory of another machine is `MASTER:DIR`.
     location: String,
 }
 
 impl ListedSnapshot {
-    /// The snapshots in a destination.
+    /// The snapshots in a master's destination, and those that it has taken on its disk instead.
     ///
     /// # Errors
-    /// It cannot be read.
-    pub async fn read_all(destination: &BackupDestination) -> Result<Vec<ListedSnapshot>> {
+    /// The destination cannot be read. The message names the newest snapshot on the disk.
+    pub async fn of_master(config: &SnapshotConfig) -> Result<Vec<ListedSnapshot>> {
+        let mut all = Vec::new();
+        if let Some(local) = config.fallback() {
+            all = ListedSnapshot::read_all(&local).await.unwrap_or_default();
+        }
+        let read = async { ListedSnapshot::read_all(&config.open_destination()?).await };
+        match (read.await, all.last()) {
+            (Err(e), Some(ListedSnapshot { location, name, .. })) => {
+                bail!("{e:#}; the newest snapshot on the master's disk is {location}/{name}")
+            }
+            (listed, _) => all.extend(listed?),
+        }
+        all.sort_by_key(|snapshot| snapshot.time);
+        Ok(all)
+    }
+
+    async fn read_all(destination: &BackupDestination) -> Result<Vec<ListedSnapshot>> {
         let entries = destination.list().await?.into_iter();
         Ok(Vec::from_iter(entries.map(|entry| ListedSnapshot {
             name: entry.name.to_string(),
             bytes: entry.bytes,
             time: entry.name.time,
             revision: entry.name.revision,
+            scheduled: entry.is_scheduled,
             location: destination.to_string(),
         })))
     }
@@ -72,7 +93,10 @@ pub(super) async fn list(args: &SnapshotListArgs) -> Result<()> {
         let config = args.node.config().await?;
         let destination = super::open_destination(&config, remedy)?;
         let admin_kubeconfig = config.config_dir.join("admin.kubeconfig");
-        let snapshots = ListedSnapshot::read_all(&destination).await?;
+        let snapshots = match has_destination {
+            true => ListedSnapshot::read_all(&destination).await?,
+            false => ListedSnapshot::of_master(&config.snapshots()).await?,
+        };
         if !has_destination && !destination.to_string().contains("://") {
             output::print_error(&format!(
                 "other masters keep their own; list all with --kubeconfig {}",
@@ -92,13 +116,17 @@ pub(super) async fn list(args: &SnapshotListArgs) -> Result<()> {
             format_size(s.bytes),
             age,
             s.revision.to_string(),
+            if s.scheduled { "scheduled" } else { "kept" }.to_owned(),
             s.location.clone(),
         ]
     });
     let text = || match (snapshots.is_empty(), problems.is_empty()) {
         (true, true) => format!("there are no snapshots {place}\n"),
         (true, false) => String::new(),
-        (false, _) => render_table(["NAME", "SIZE", "AGE", "REVISION", "LOCATION"], rows),
+        (false, _) => render_table(
+            ["NAME", "SIZE", "AGE", "REVISION", "KIND", "LOCATION"],
+            rows,
+        ),
     };
     args.format.print(&snapshots, text, &mut output::stdout())?;
     ProblemFound::check(&problems)
@@ -158,6 +186,7 @@ mod tests {
             bytes: 1,
             time: Timestamp::from_second(second).expect("a time"),
             revision: 1,
+            scheduled: true,
             location: location.to_owned(),
         };
         let (snapshots, problems) = merge(BTreeMap::from([

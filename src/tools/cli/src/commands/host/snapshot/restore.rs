@@ -132,7 +132,12 @@ pub(crate) async fn restore(
     if replaces_store {
         writeln!(out, "the former store is kept in {}", kept.display())?;
     }
-    if Some(verified.authenticated_by) != newest_key {
+    if verified.authenticated_by.is_none() {
+        writeln!(
+            out,
+            "later snapshots are encrypted: once the cluster runs, save the output of `kontiki snapshot recovery-file`"
+        )?;
+    } else if verified.authenticated_by != newest_key {
         writeln!(
             out,
             "the snapshot is older than the newest key of the recovery file, which the cluster no longer uses: run `kontiki snapshot recovery-file --replace` again"

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use kontiki_client::RestClient;
 use kontiki_os::api::{ClientError, MachineClient};
+use kontiki_pki::BootstrapToken;
 use kontiki_pki::files::{self, ReadableBy};
 use kontiki_reconcile::CallError;
 use tokio::time::Instant;
@@ -36,8 +37,8 @@ pub(crate) struct BootstrapArgs {
     /// Writes this address into the kubeconfig of `kontiki machine init` first
     #[arg(long, value_name = "HOST:PORT", requires = "kubeconfig")]
     server: Option<String>,
-    /// Waits until a master has booted, and then until so many serve the API. The cluster may
-    /// exist already
+    /// Waits until a master has booted, and then until so many serve the API, with which their
+    /// token ends. The cluster may exist already
     #[arg(long, value_name = "N")]
     wait_for_masters: Option<usize>,
     /// Also waits until so many nodes are Ready
@@ -71,7 +72,10 @@ pub(crate) struct RestoreArgs {
 /// With the configs of `machine init --from-snapshot` this restores their snapshot: the workers of
 /// that cluster would follow an empty one with its CA, and stop their pods.
 pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()> {
-    let (file, access) = (snapshot_beside(&args.filename), SnapshotAccess::default());
+    let (file, access) = (
+        snapshot_beside(&args.filename),
+        SnapshotAccess::to_own_copy(),
+    );
     let name = file.to_string_lossy();
     let snapshot = file.exists().then_some((&*name, &access));
     create_cluster(args, snapshot, false, out).await
@@ -89,12 +93,17 @@ async fn create_cluster(
     out: &mut impl Write,
 ) -> Result<()> {
     let machine_config = super::read_machine_config(&args.filename)?;
-    let init = machine_config.cluster.init.with_context(|| {
+    let mut init = machine_config.cluster.init.with_context(|| {
         format!(
             "{} cannot bootstrap a cluster: there is no `cluster.init`",
             args.filename.display()
         )
     })?;
+    let master_token = init.master_token.as_ref();
+    let master_token = master_token.and_then(|token| BootstrapToken::parse(token.expose()));
+    if args.wait_for_masters == Some(1) {
+        init.master_token = None;
+    }
     let mut kubeconfig = args.access.read()?;
     let identity = super::remote::client_identity(&kubeconfig)?;
     if let Some(server) = &args.server {
@@ -187,13 +196,14 @@ async fn create_cluster(
     }
     let done = if restore.is_some() {
         renew_tokens(&remote, &init).await?;
-        "the cluster is restored. For a day, machines without a store join it automatically; reset masters that have one"
+        "the cluster is restored. For an hour, machines without a store join it automatically; reset masters that have one"
     } else {
         "the cluster is bootstrapped; its other machines join automatically"
     };
     writeln!(out, "{done}")?;
     if let Some(masters) = args.wait_for_masters {
-        wait_for_machines(remote, (masters, args.wait_for_nodes), out).await?;
+        let wanted = (masters, args.wait_for_nodes);
+        wait_for_machines(&remote, wanted, master_token.as_ref(), out).await?;
     }
     if restore.is_some() {
         // A cluster is bootstrapped once, but may be restored again.

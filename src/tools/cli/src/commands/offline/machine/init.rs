@@ -80,7 +80,7 @@ impl Secrets {
         })
     }
 
-    /// The administrator's kubeconfig, in which the cluster has the name `kontiki`.
+    /// The administrator's kubeconfig.
     fn admin_kubeconfig(&self, server: &str) -> Result<String> {
         let user = "kubernetes-admin";
         let identity = self.ca.issue(&CertificateProfile::client(
@@ -89,7 +89,11 @@ impl Secrets {
         ))?;
         let ca = self.ca.cert_pem();
         Ok(kubeconfig::with_identity(
-            "kontiki", server, ca, user, &identity,
+            &kubeconfig::default_cluster_name(ca),
+            server,
+            ca,
+            user,
+            &identity,
         ))
     }
 
@@ -198,7 +202,13 @@ fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<S
     let (ca, recovery_file) = if let Some(found) = snapshot {
         let keys = &found.verified.section.keys;
         let ca = Ca::from_pem(&keys.ca_cert_pem, &keys.ca_key_pem)?;
-        (ca, found.keys.file_text())
+        let mut recovery_keys = found.keys.clone();
+        // A cluster from before the recovery file starts with the key that follows from its CA.
+        if found.verified.authenticated_by.is_none() {
+            recovery_keys =
+                recovery_keys.with_key(EncryptionKey::first_recovery_key(ca.key_pem())?);
+        }
+        (ca, recovery_keys.file_text())
     } else {
         refuse_existing(&snapshot_beside(&args.dir.join(BOOTSTRAP_FILE)))?;
         // The argument is the common name of the CA.

@@ -10,13 +10,14 @@ use futures::TryStreamExt;
 use kontiki_client::Kubeconfig;
 use kontiki_os::api::{
     ClientError, EMERGENCY_GROUP, InstallRequest, LogSource, MachineAction, MachineClient,
-    RecoverRequest, StatusResponse,
+    RecoverRequest, ResetRequest, StatusResponse,
 };
 use kontiki_os::console;
 use kontiki_pki::{Identity, SetupCode};
 use tokio::time::Instant;
 
 use crate::cluster_access::ClusterAccess;
+use crate::kept_data::{self, DeletionArgs};
 use crate::output;
 use crate::report::OutputFormat;
 
@@ -80,7 +81,8 @@ pub(crate) enum RemoteCommand {
     Reboot(MachineTargets),
     /// Shuts machines down
     Shutdown(MachineTargets),
-    /// Stops the node of machines, removes its state, images and keys, and reboots them
+    /// Stops the node of machines, removes its state, images and keys, and reboots them. It keeps
+    /// volumes, snapshots and the recovery file
     Reset(ResetArgs),
 }
 
@@ -97,6 +99,9 @@ pub(crate) struct DebugArgs {
     command: Vec<String>,
 }
 
+const NEEDS_CODE: &str =
+    "pass the code on the machine's console as --code, so that no other machine can read the key";
+
 /// Options of `machine unlock`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnlockArgs {
@@ -105,10 +110,6 @@ pub(crate) struct UnlockArgs {
     /// The file with the output of `kontiki machine recovery-key`
     #[arg(long, short, value_name = "FILE")]
     filename: PathBuf,
-    /// For an earlier version, which shows no code. Any machine of the cluster that answers at the
-    /// address gets the key
-    #[arg(long, conflicts_with = "code")]
-    without_code: bool,
 }
 
 /// Options of `machine recover`.
@@ -131,6 +132,8 @@ pub(crate) struct ResetArgs {
     machines: MachineTargets,
     #[command(flatten)]
     confirmation: output::Confirmation,
+    #[command(flatten)]
+    deleted: DeletionArgs,
 }
 
 /// Options of `machine logs`.
@@ -230,9 +233,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         bail!("this command takes one machine in --nodes");
     }
     let maintenance_code = match command {
-        RemoteCommand::Unlock(u) if machines.code.is_none() && !u.without_code => bail!(
-            "pass the code on the machine's console as --code, so that no other machine can read the key. An earlier version shows none, and needs --without-code"
-        ),
+        RemoteCommand::Unlock(_) if machines.code.is_none() => bail!(NEEDS_CODE),
         RemoteCommand::Unlock(_) => None,
         _ => machines.code.as_ref(),
     };
@@ -354,7 +355,8 @@ async fn run_on(
         RemoteCommand::Unlock(u) => {
             let key = std::fs::read_to_string(&u.filename)
                 .with_context(|| format!("cannot read {}", u.filename.display()))?;
-            machine.unlock(key, u.machines.code.as_ref()).await?;
+            let code = u.machines.code.as_ref().context(NEEDS_CODE)?;
+            machine.unlock(&key, code).await?;
             writeln!(
                 out,
                 "the state disk is open, and the TPM opens it again from now on"
@@ -370,13 +372,21 @@ async fn run_on(
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
         RemoteCommand::Shutdown(_) => machine.start_action(MachineAction::Shutdown).await?,
         RemoteCommand::Reset(r) => {
-            if !r.confirmation.yes && machine.status().await?.role.contains("master") {
-                r.confirmation.ask(
-                    "a reset deletes this master's store, its keys and its snapshots. Save a snapshot first with \
-                     `kontiki snapshot save FILE`, and run `kontiki members remove` if there are others",
-                )?;
+            let deleted = ResetRequest::from(r.deleted);
+            let deletes_all =
+                deleted.delete_volumes && deleted.delete_snapshots && deleted.delete_recovery_file;
+            let data = machine.kept_data().await?;
+            match &data {
+                Some(data) => kept_data::confirm_reset(r.confirmation, data, deleted)?,
+                None if deletes_all => {
+                    r.confirmation.ask("this deletes all data of the machine")?;
+                }
+                None => bail!(
+                    "it runs a release whose reset deletes volumes, snapshots and the recovery file: upgrade it first, or give all three --delete options"
+                ),
             }
-            machine.start_action(MachineAction::Reset).await?;
+            machine.start_action(MachineAction::Reset(deleted)).await?;
+            kept_data::print(&data.unwrap_or_default(), deleted, out)?;
         }
     }
     Ok(())

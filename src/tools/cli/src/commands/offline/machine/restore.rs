@@ -15,7 +15,7 @@ use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
 
-use crate::commands::cluster::token::{self, INITIAL_TOKEN_TTL, JoinRole, TokenSpec};
+use crate::commands::cluster::token::{self, JoinRole, TokenSpec};
 
 const TOKEN_ATTEMPTS_MAX: usize = 60;
 const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -35,6 +35,9 @@ pub(crate) struct SnapshotAccess {
     /// File with the credentials of the bucket [default: those of the environment]
     #[arg(long, value_name = "FILE")]
     backups_s3_credentials_file: Option<PathBuf>,
+    /// Reads a snapshot from before they were encrypted, although a forgery would not show
+    #[arg(long)]
+    trust_unencrypted: bool,
 }
 
 /// A snapshot that is whole.
@@ -45,6 +48,14 @@ pub(super) struct FoundSnapshot {
 }
 
 impl SnapshotAccess {
+    /// For the snapshot that `machine init` has verified, and keeps beside the key of the CA.
+    pub(super) fn to_own_copy() -> SnapshotAccess {
+        SnapshotAccess {
+            trust_unencrypted: true,
+            ..SnapshotAccess::default()
+        }
+    }
+
     /// Refuses these options without a snapshot.
     pub(super) fn ensure_is_unused(&self) -> Result<()> {
         let bucket = self
@@ -53,9 +64,10 @@ impl SnapshotAccess {
             .or(self.backups_s3_region.as_ref());
         ensure!(
             self.recovery_file.is_none()
+                && !self.trust_unencrypted
                 && bucket.is_none()
                 && self.backups_s3_credentials_file.is_none(),
-            "--recovery-file and --backups-s3-… are for reading the snapshot of --from-snapshot"
+            "--recovery-file, --trust-unencrypted and --backups-s3-… are for reading the snapshot of --from-snapshot"
         );
         Ok(())
     }
@@ -63,7 +75,12 @@ impl SnapshotAccess {
     /// Finds and verifies a snapshot. `dir` has the default recovery file.
     pub(super) async fn find(&self, snapshot: &str, dir: &Path) -> Result<FoundSnapshot> {
         let default = dir.join(kontiki_pki::encryption::RECOVERY_FILE);
-        let keys = RecoveryKeys::read_existing(self.recovery_file.as_ref().unwrap_or(&default))?;
+        // The first snapshots need no key; for the others, the error names the file.
+        let keys = match &self.recovery_file {
+            Some(file) => RecoveryKeys::read_existing(file)?,
+            None => RecoveryKeys::read(&default)?,
+        };
+        let keys = keys.trusting_unencrypted(self.trust_unencrypted);
         let bucket = BucketOptions {
             endpoint: self.backups_s3_endpoint.clone(),
             region: self.backups_s3_region.clone(),
@@ -96,6 +113,7 @@ impl PreparedRestore {
         let mut restore = PreparedRestore {
             options: RestoreRequest {
                 replace_store,
+                trust_unencrypted: access.trust_unencrypted,
                 ..RestoreRequest::default()
             },
             location: None,
@@ -113,7 +131,10 @@ impl PreparedRestore {
             "{} is a snapshot of another cluster than that of the kubeconfig and the machines. `kontiki machine init --from-snapshot` writes machine configs for it",
             found.location
         );
-        restore.options.recovery_file = found.keys.file_text();
+        if !found.keys.keys().is_empty() {
+            restore.options.recovery_file = found.keys.file_text();
+        }
+        restore.options.trust_unencrypted = found.verified.authenticated_by.is_none();
         restore.location = Some(found.location);
         Ok(restore)
     }
@@ -156,11 +177,7 @@ pub(super) async fn renew_tokens(remote: &RestClient, init: &InitConfig) -> Resu
         else {
             continue;
         };
-        let spec = TokenSpec {
-            role,
-            ttl: Some(INITIAL_TOKEN_TTL),
-            description: "from a restore".to_owned(),
-        };
+        let spec = TokenSpec::for_machine_configs(role, "from a restore");
         let mut attempts = 1;
         while let Err(error) = token::replace_token(remote, &token, &spec).await {
             ensure!(
