@@ -4,10 +4,11 @@ import { useState } from "preact/hooks";
 import { ApiError, call, ignoring, sleep, withQuery, type KubeObject } from "./api";
 import { Code } from "./Code";
 import { useTask } from "./forms";
-import { editable, parseDocuments, write, type Written } from "./manifests";
+import { editable, write, type Written } from "./manifests";
 import { Badge, Card, counted, ObjectLink, Problem, Table, type Tone } from "./parts";
 import { apiPath, byKind, loadResources } from "./resources";
 import { namespace } from "./router";
+import { parseDocuments } from "./yaml";
 
 const SAMPLE =
   "# Paste one or more objects, separated by ---\napiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: example\ndata:\n  key: value\n";
@@ -30,8 +31,19 @@ interface Step extends Partial<Written> {
   outcome: keyof typeof OUTCOMES;
 }
 
-function objectsIn(text: string): KubeObject[] {
-  const objects = parseDocuments(text).flatMap((document, index) => {
+/** A FileReader follows a byte order mark, as that of PowerShell's UTF-16. */
+async function textOf(file: File): Promise<string> {
+  const reader = new FileReader();
+  reader.readAsText(file);
+  await new Promise((resolve) => (reader.onloadend = resolve));
+  if (reader.error) throw reader.error;
+  const text = reader.result as string;
+  if (text.includes("\ufffd")) throw new Error(`${file.name} has bytes that are not text. Save it as UTF-8.`);
+  return text;
+}
+
+async function objectsIn(text: string): Promise<KubeObject[]> {
+  const objects = (await parseDocuments(text)).flatMap((document, index) => {
     const all = /List$/.test(document.kind) && Array.isArray(document.items) ? document.items : [document];
     for (const object of all) {
       const { name, generateName } = object?.metadata ?? {};
@@ -153,7 +165,7 @@ export default function Create() {
   const count = (...outcomes: Step["outcome"][]) => steps!.filter((step) => outcomes.includes(step.outcome)).length;
   const open = (files: File[]) =>
     task.start(async () => {
-      setText((await Promise.all(files.map((file) => file.text()))).join("\n---\n"));
+      setText((await Promise.all(files.map(textOf))).join("\n---\n"));
       setOpened(opened + 1);
     });
   const back = () => {
@@ -186,7 +198,11 @@ export default function Create() {
           </>
         ) : (
           <>
-            <button class="primary" disabled={task.isBusy} onClick={() => task.start(async () => setSteps(await review(objectsIn(text))))}>
+            <button
+              class="primary"
+              disabled={task.isBusy}
+              onClick={() => task.start(async () => setSteps(await review(await objectsIn(text))))}
+            >
               Review changes
             </button>
             <label class="button">

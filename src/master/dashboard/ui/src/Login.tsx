@@ -1,8 +1,8 @@
 import { loginProblem, setToken } from "./api";
 import { usePoll } from "./live";
+import { isLogoutPending } from "./logout";
 import type { Issuer } from "./oidc";
 import { Problem } from "./parts";
-import { checkSession } from "./session";
 
 export function Login() {
   const issuers = usePoll<Issuer[]>("issuers", 60000).data ?? [];
@@ -11,12 +11,16 @@ export function Login() {
   const submit = (event: Event) => {
     event.preventDefault();
     setToken(String(new FormData(event.target as HTMLFormElement).get("token")).trim());
-    checkSession();
   };
   return (
     <main class="login card">
       <h1>Log in to Kontiki</h1>
       <Problem text={loginProblem.value} />
+      {isLogoutPending.value && (
+        <p class="health warn" role="status">
+          This browser is logged out. The master has not confirmed the end of the session yet; this page goes on asking it.
+        </p>
+      )}
       {issuers.map((issuer) => (
         <button class="primary" onClick={() => logInAt(issuer)}>
           Log in at {new URL(issuer.url).host}

@@ -34,7 +34,7 @@ const TASK_LINKS: Record<string, { to: string; text: string; query?: Record<stri
   Paused: { to: "upgrade", text: "Resume it" },
 };
 /** These reasons describe a choice or a passing state. */
-const HARMLESS = ["TooFewMasters", "NoSnapshotYet", "Disabled", "Progressing"];
+const HARMLESS = ["TooFewMasters", "NoSnapshotYet", "Disabled", "Progressing", "Installing"];
 
 interface Members {
   members: { name: string; address: string; role: string; leader: boolean; lagEntries: number | null; healthy: boolean }[];

@@ -11,6 +11,7 @@ import { qualifiedName } from "./objects";
 import { Filter, Problem } from "./parts";
 import { apiPath, may, objectHref, type Resource } from "./resources";
 import { href, route, namespace, navigate } from "./router";
+import { isSelector } from "./selectors";
 import { amountText, boundsText, MEASURES, Meter, podAmount, podBounds, quantity, useUsage } from "./usage";
 
 /** The height of a row in style.css. */
@@ -33,11 +34,12 @@ interface Field {
 }
 
 /** The columns CPU and Memory of pods and nodes. */
-function useUsageFields(resource: Resource, labelSelector: string, rowCount: number): Field[] {
+function useUsageFields(resource: Resource, selectors: { labelSelector: string; fieldSelector: string }, rowCount: number): Field[] {
+  const { labelSelector } = selectors;
   const of = resource.id === "pods" || resource.id === "nodes" ? resource.id : null;
   const { usage, problem } = useUsage(of, resource.namespaced ? namespace() : "", { labelSelector });
   const hasBounds = of && rowCount > 0 && rowCount <= BOUNDED_ROWS_MAX;
-  const { items } = useList(hasBounds ? apiPath(resource, namespace()) : null, { labelSelector });
+  const { items } = useList(hasBounds ? apiPath(resource, namespace()) : null, selectors);
   return useMemo(() => {
     const objects = new Map(items.map((object) => [object.metadata.uid, object]));
     return (of && !problem ? MEASURES : []).map(([measure, name]) => {
@@ -64,10 +66,11 @@ function useUsageFields(resource: Resource, labelSelector: string, rowCount: num
 }
 
 export function ResourceList({ resource }: { resource: Resource }) {
-  const { q = "", sort = "" } = route.value.query;
-  const isSelector = /^[\w./-]+!?=[\w.-]+(,[\w./-]+!?=[\w.-]+)*$/.test(q);
-  const { items, columns, isLoaded, error } = useList(apiPath(resource, namespace()), { labelSelector: isSelector ? q : "" }, true);
-  const usageFields = useUsageFields(resource, isSelector ? q : "", items.length);
+  // Links select by `labels` and `fields`, which are exact, and the user narrows that by `q`.
+  const { q = "", sort = "", labels = "", fields: fieldSelector = "" } = route.value.query;
+  const labelSelector = [labels, isSelector(q) && q].filter(Boolean).join(",");
+  const { items, columns, isLoaded, error } = useList(apiPath(resource, namespace()), { labelSelector, fieldSelector }, true);
+  const usageFields = useUsageFields(resource, { labelSelector, fieldSelector }, items.length);
   const fields = useMemo(() => {
     const isShown = ({ name, priority }: { name: string; priority: number }) => !priority || (resource.id === "pods" && name === "Node");
     const all = columns.flatMap(({ name, type }, index): Field[] => {
@@ -89,7 +92,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
     return all;
   }, [columns, usageFields]);
   const rows = useMemo(() => {
-    const words = isSelector ? [] : q.toLowerCase().split(" ").filter(Boolean);
+    const words = isSelector(q) ? [] : q.toLowerCase().split(" ").filter(Boolean);
     const matches = (row: KubeObject) => words.every((word) => fields.some((f) => !f.rank && f.text(row).toLowerCase().includes(word)));
     const by = fields.find((f) => f.name === sort.replace(/^-/, ""));
     const sign = sort.startsWith("-") ? -1 : 1;
@@ -145,6 +148,12 @@ export function ResourceList({ resource }: { resource: Resource }) {
         )}
         <Filter value={q} placeholder="Filter by text or app=web" />
       </div>
+      {(labels || fieldSelector) && (
+        <p class="selection">
+          Only those with <code>{[labels, fieldSelector].filter(Boolean).join(",")}</code>.{" "}
+          <a href={href({ query: { labels: "", fields: "" } })}>Show all</a>
+        </p>
+      )}
       <Problem text={error} />
       <div
         class="list card"

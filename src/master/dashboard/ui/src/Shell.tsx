@@ -1,8 +1,8 @@
 // The frame of all pages: header, navigation, keyboard, and the notice of a lost master.
 
 import { useEffect, useState } from "preact/hooks";
-import { token } from "./api";
 import { offeredTasks, TASKS } from "./cluster/pages";
+import { continueAt } from "./failover";
 import { useList } from "./live";
 import { ObjectPage } from "./object/ObjectPage";
 import { Overview } from "./Overview";
@@ -68,7 +68,8 @@ function Navigation() {
 }
 
 function NamespacePicker() {
-  const names = useList(listPath("namespaces"), {}, true).items.map((item) => item.metadata.name);
+  const { items, isLoaded, error } = useList(listPath("namespaces"), {}, true);
+  const names = items.map((item) => item.metadata.name);
   const onChange = (event: Event) => {
     const [id] = route.value.path;
     navigate({ path: id ? [id] : [], query: { ns: (event.target as HTMLInputElement).value.trim() } });
@@ -77,6 +78,9 @@ function NamespacePicker() {
   return (
     <select aria-label="Namespace" value={namespace()} onChange={onChange}>
       <option value="">All namespaces</option>
+      {namespace() && !names.includes(namespace()) && (
+        <option value={namespace()}>{isLoaded && !error ? `${namespace()} (does not exist)` : namespace()}</option>
+      )}
       {names.map((name) => (
         <option value={name}>{name}</option>
       ))}
@@ -127,12 +131,11 @@ function Page() {
 }
 
 function OfflineNotice() {
-  const open = (address: string) => location.assign(`https://${address}${location.pathname}${href({ query: { session: token.value! } })}`);
   return (
     <div class="offline" role="alert">
       The master does not answer, so this page may be out of date. It goes on by itself when a master has this address. Or continue at
       {session.value!.masters.map((address) => (
-        <button onClick={() => open(address)}>{address}</button>
+        <button onClick={() => continueAt(address)}>{address}</button>
       ))}
     </div>
   );

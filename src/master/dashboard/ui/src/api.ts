@@ -41,6 +41,10 @@ export const token = signal(localStorage.getItem("token"));
 /** Why the login page is shown. */
 export const loginProblem = signal("");
 
+// All tabs have one login.
+addEventListener("storage", () => (token.value = localStorage.getItem("token")));
+addEventListener("pageshow", () => (token.value = localStorage.getItem("token")));
+
 export function setToken(value: string | null) {
   if (value) localStorage.setItem("token", value);
   else localStorage.removeItem("token");
@@ -51,15 +55,19 @@ interface Options {
   method?: string;
   /** Sent as JSON. */
   body?: unknown;
+  /** Sent as it is. */
+  text?: string;
+  /** Whether the request goes on when the page is closed. */
+  keepalive?: boolean;
   headers?: Record<string, string>;
   signal?: AbortSignal;
 }
 
 /** Throws an ApiError unless the response is a success. */
-export async function send(path: string, { body, headers, ...options }: Options = {}): Promise<Response> {
+export async function send(path: string, { body, text: plain, headers, ...options }: Options = {}): Promise<Response> {
   const response = await fetch(path, {
     ...options,
-    body: body === undefined ? undefined : JSON.stringify(body),
+    body: body === undefined ? plain : JSON.stringify(body),
     // A certificate in the browser would take precedence over the token.
     credentials: "omit",
     cache: "no-store",

@@ -17,7 +17,11 @@ export function useTask() {
   /** The handler of a form, which passes the trimmed values of its fields. */
   const onSubmit = (work: (values: Record<string, string>) => Promise<unknown>) => (event: Event) => {
     event.preventDefault();
-    const entries = [...new FormData(event.target as HTMLFormElement)];
+    const form = event.target as HTMLFormElement;
+    // A list whose chosen option is gone has no value, which must not count as its default.
+    const unchosen = [...form.querySelectorAll<HTMLSelectElement>("select[name]")].find((select) => select.selectedIndex < 0);
+    if (unchosen) return setState({ error: `The ${unchosen.name} that you chose no longer exists. Choose another.` });
+    const entries = [...new FormData(form)];
     start(() => work(Object.fromEntries(entries.map(([name, value]) => [name, String(value).trim()]))));
   };
   return { ...state, start, onSubmit };

@@ -1,27 +1,30 @@
 import { effect } from "@preact/signals";
 import { render } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { token } from "./api";
 import { Login } from "./Login";
 import { route } from "./router";
-import { checkSession, isOffline, keepSession, logInFromAddress, session } from "./session";
+import { checkSession, isOffline, keepSession, logInFromAddress, logOut, session } from "./session";
 import { Shell } from "./Shell";
 import "./style.css";
 import "./forms.css";
 
 function App() {
   const [isStarted, setStarted] = useState(false);
-  const { link, session: passed } = route.value.query;
+  const hasBegun = useRef(false);
+  const { link, failover } = route.value.query;
   useEffect(() => {
-    if (isStarted && !link && !passed) return;
+    // Taking the link out of the address runs this again, while its login is under way.
+    if (hasBegun.current && !link && !failover) return;
+    hasBegun.current = true;
     logInFromAddress()
       .then(() => (token.value ? checkSession() : undefined))
       .then(() => setStarted(true));
-  }, [link, passed]);
+  }, [link, failover]);
   if (!isStarted) return null;
   if (!token.value) return <Login />;
-  if (session.value) return <Shell key={token.value} />;
-  return <main class="login">{isOffline.value && <h1>The master does not answer</h1>}</main>;
+  if (session.value) return <Shell key={session.value.user} />;
+  return <main class="login">{isOffline.value && [<h1>The master does not answer</h1>, <button onClick={logOut}>Log out</button>]}</main>;
 }
 
 effect(() => {

@@ -1,49 +1,18 @@
-// Reads and writes objects as YAML, and saves the changes that a user has made to one.
+// Shows objects as manifests, and saves the changes that a user has made to one.
 
-import { LineCounter, parseAllDocuments, stringify } from "yaml";
 import { call, send, warningsOf, withQuery, type KubeObject } from "./api";
 import { isEqual, mergePatch } from "./mergePatch";
+import { binaryNotices, withPlainTexts } from "./secrets";
+import { toYaml } from "./yaml";
 
-const OCTAL = {
-  tag: "tag:yaml.org,2002:int",
-  default: true,
-  format: "OCT",
-  test: /^0o[0-7]+$/,
-  resolve: (text: string) => parseInt(text.slice(2), 8),
-};
-/** As the API server reads YAML: `yes`, `0644` and `0o644` are no strings there, and dates and `12:30` are. */
-const YAML = {
-  version: "1.1",
-  lineWidth: 0,
-  aliasDuplicateObjects: false,
-  customTags: (all: any[]) => [...all.filter(({ tag, format }) => !tag.endsWith(":timestamp") && format !== "TIME"), OCTAL],
-} as const;
 /** How often a patch is sent if another write comes between it and its read. */
 const TRIES_MAX = 5;
 const MANAGER = "kontiki-dashboard";
 
-export const toYaml = (value: unknown) => stringify(value, YAML);
-
-/** The documents of a text. Throws with the line of the first mistake. */
-export function parseDocuments(text: string): any[] {
-  const lineCounter = new LineCounter();
-  const reviver = (_: unknown, value: unknown) => {
-    if (Number.isInteger(value) && !Number.isSafeInteger(value))
-      throw new Error(`A browser cannot hold the number near ${value} exactly. Use kubectl for this object.`);
-    return value;
-  };
-  return parseAllDocuments(text, { ...YAML, lineCounter, prettyErrors: false }).flatMap((document) => {
-    const [error] = document.errors;
-    if (error) throw new Error(`Line ${lineCounter.linePos(error.pos[0]).line} is not valid YAML: ${error.message}.`);
-    const value = document.toJS({ reviver });
-    return value === null ? [] : [value];
-  });
-}
-
 /** The object without the fields that the server writes. Its uid tells it from a later object of the same name. */
 export function editable({ apiVersion, kind, metadata, status: _, ...rest }: KubeObject): string {
   const { managedFields, resourceVersion, generation, creationTimestamp, ...own } = metadata as any;
-  return toYaml({ apiVersion, kind, metadata: own, ...rest });
+  return toYaml(withPlainTexts({ apiVersion, kind, metadata: own, ...rest }));
 }
 
 /** The result of a write or of its dry run. */
@@ -75,7 +44,8 @@ export async function write(
   const url = withQuery(path, { fieldManager: MANAGER, fieldValidation: "Strict", dryRun: isDryRun && "All" });
   const response = await send(url, { method, body, headers: { "Content-Type": `application/${type}` } });
   const after = await response.json();
-  return { before, after, notices: [...warningsOf(response), before ? takeoverNotice(before, after) : ""].filter(Boolean) };
+  const notices = [...warningsOf(response), ...binaryNotices(before, after), before ? takeoverNotice(before, after) : ""];
+  return { before, after, notices: notices.filter(Boolean) };
 }
 
 /** Sends only the change from `base` to `edited`, so that other fields keep their values and their managers. */

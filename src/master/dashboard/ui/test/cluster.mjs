@@ -66,6 +66,8 @@ await runAll({
     };
     const as = (line) => kubectl(`--kubeconfig=${dir}/developer.kubeconfig ${line}`);
     const file = await give("edit");
+    const names = (text) => text.match(/cluster"?: "?(kontiki-\w{8})\//)[1];
+    assert.equal(names(String(fs.readFileSync(file))), names(await kontiki("lab exec master-1 -- cat /etc/kontiki/admin.kubeconfig")));
     await as("create configmap mine");
     await kubectl("-n team get configmap mine");
     await assert.rejects(as("-n default get pods"), /Forbidden/);
@@ -203,7 +205,7 @@ await runAll({
     );
   },
 
-  async "a master joins, and its token is deleted"() {
+  async "a master joins, which ends its token"() {
     await go(page, "/");
     await follow("Add a master");
     const command = await createCommand();
@@ -216,14 +218,12 @@ await runAll({
       assert.match(await kontiki("members"), /newcomer/);
     });
     const [, id] = command.match(/--token (\w+)/);
-    await press(page, `Delete the token ${id}`);
-    await press(page.getByRole("dialog"), "Delete");
-    await see(page, "The token has expired or was deleted");
+    await see(page, "The token was used, has expired or was deleted");
     assert.doesNotMatch(await kontiki("token list"), new RegExp(id));
 
     // The command line is the reference for a worker's command and token.
     await page.getByRole("combobox", { name: "Role" }).selectOption("worker");
-    await page.getByLabel("Token expires in").selectOption("24");
+    await page.getByLabel("Token expires in").selectOption("2");
     const parts = async (line) => {
       const [, token] = line.match(/--token (\S+)/);
       const { data } = JSON.parse(await kubectl(`-n kube-system get secret bootstrap-token-${token.slice(0, 6)} -o json`));
@@ -231,7 +231,11 @@ await runAll({
       assert.equal(`${atob(id)}.${atob(secret)}`, token);
       return [line.replace(token, ""), rest, Math.round((Date.parse(atob(expiration)) - Date.now()) / 3600000)];
     };
-    assert.deepEqual(await parts(await createCommand()), await parts(await kontiki("token create --print-join-command")));
+    const forWorker = await createCommand();
+    assert.deepEqual(await parts(forWorker), await parts(await kontiki("token create --print-join-command")));
+    await press(page, `Delete the token ${forWorker.match(/--token (\w+)/)[1]}`);
+    await press(page.getByRole("dialog"), "Delete");
+    await see(page, "The token was used, has expired or was deleted");
   },
 
   async "a user without permissions is told which ones are missing"() {

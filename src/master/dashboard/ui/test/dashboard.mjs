@@ -214,6 +214,25 @@ await runAll({
     await see(page, "No problems found");
   },
 
+  async "the login passes to another master, and is in no address"() {
+    const first = await open(await kontiki("dashboard --no-browser"));
+    await go(first, "/services");
+    await first.getByRole("link", { name: "kubernetes" }).waitFor();
+    const secret = (await first.evaluate(() => localStorage.token)).split(".").at(-1);
+    await first.route("**/api/session", (route) => route.abort());
+    const other = first.locator(".offline button").first();
+    const [second, address] = await Promise.all([first.waitForEvent("popup"), other.innerText(), other.click()]);
+    await second.getByRole("link", { name: "kubernetes" }).waitFor();
+    assert.equal(new URL(second.url()).host, address);
+    const visited = await second.evaluate(() => [performance.getEntriesByType("navigation")[0].name, location.href]);
+    assert.ok(visited[0].includes("failover") && !String(visited).includes(secret), String(visited));
+    await inspect(first, "failover");
+    await press(second, "Log out");
+    await first.unrouteAll();
+    await see(first, "The session has ended");
+    await first.context().close();
+  },
+
   async "it survives the loss of its master"() {
     await go(page, "/");
     await see(page, "The cluster is healthy");

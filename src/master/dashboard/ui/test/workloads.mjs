@@ -219,7 +219,7 @@ await runAll({
         "# nothing\n",
       ].join("---\n");
     await review(`${map("first", "a")}---\nkind: ConfigMap\n\tname: tab`);
-    await see(page, "Line 7 is not valid YAML");
+    await see(page, "Line 6 is not valid YAML");
     await review(`${map("first", "a")}---\napiVersion: v1\nkind: ConfigMap`);
     await see(page, "Document 2 has no metadata.name");
     await review(`${map("first", "a")}---\n${map("first", "b")}`);

@@ -96,6 +96,7 @@ function Form({ pin, onInvited }: { pin: string; onInvited: (invitation: Invitat
           <Field label="Token expires in" hint="Machines that have joined stay.">
             <select name="hours">
               <option value="1">1 hour</option>
+              <option value="2">2 hours</option>
               <option value="24">24 hours</option>
               <option value="168">7 days</option>
             </select>
@@ -198,14 +199,14 @@ function Steps() {
           {isValid ? (
             <Command label="Join command" text={invitation.command} />
           ) : (
-            <p>The token has expired or was deleted. Create another command.</p>
+            <p>The token was used, has expired or was deleted. Create another command.</p>
           )}
           <p>
             The machine needs the <code>kontiki</code> binary {config.status.version}, and containerd if it runs pods. The node image takes
             the same address, token and hash in its machine config.
           </p>
           {invitation.isForMaster && (
-            <p>Keep this token secret: it gives full access to the cluster. Delete it below once the master has joined.</p>
+            <p>Keep this token secret: it gives full access to the cluster. It admits one master, and then ends.</p>
           )}
         </Card>
       )}

@@ -4,13 +4,14 @@ import { useState } from "preact/hooks";
 import type { KubeObject } from "../api";
 import { Confirm, useTask } from "../forms";
 import { usePoll } from "../live";
-import { parseDocuments, toYaml, update } from "../manifests";
+import { update } from "../manifests";
 import { condition } from "../objects";
 import { Badge, Card, counted, Filter, Problem, Prose, sentence, Table, toneOf } from "../parts";
 import { apiPath, byId, may } from "../resources";
 import { navigate, route } from "../router";
+import { parseDocuments, toYaml } from "../yaml";
 import { CHANGE_CONFIG, CONFIG_PATH, Needs, READ_CONFIG, useConfig } from "./common";
-import { Rollout } from "./Rollout";
+import { Rollout, rolloutState } from "./Rollout";
 
 const SCHEMAS_PATH = "/openapi/v3/apis/kontiki.dev/v1";
 const SCHEMA_POLL_MS = 300000;
@@ -62,14 +63,18 @@ function textOf({ form }: Setting, value: any): string {
 }
 
 /** An empty text removes the field, which then has its default. */
-function valueOf({ path, form, schema }: Setting, text: string): unknown {
+async function valueOf({ path, form, schema }: Setting, text: string): Promise<unknown> {
   const word = text.trim();
   if (!word) return undefined;
   if (form === "lines") return word.split(/\s*\n\s*/);
   if (form === "word")
-    return schema.type === "boolean" ? word === "true" : schema.type !== "string" && /^-?[\d.]+$/.test(word) ? Number(word) : word;
+    return schema.type === "boolean"
+      ? word === "true"
+      : schema.type !== "string" && /^-?\d{1,15}(\.\d+)?$/.test(word)
+        ? Number(word)
+        : word;
   try {
-    const [value, ...others] = parseDocuments(text);
+    const [value, ...others] = await parseDocuments(text);
     if (others.length) throw new Error("It has to be one document.");
     return value;
   } catch (error) {
@@ -77,15 +82,24 @@ function valueOf({ path, form, schema }: Setting, text: string): unknown {
   }
 }
 
-function withEdits(base: KubeObject, edits: [Setting, string][]): KubeObject {
+async function withEdits(base: KubeObject, edits: [Setting, string][]): Promise<KubeObject> {
   const edited = structuredClone({ spec: {}, ...base }) as KubeObject;
   for (const [setting, text] of edits) {
     const parent = setting.section ? (edited.spec[setting.section] ??= {}) : edited.spec;
-    const [name, value] = [setting.path.split(".").at(-1)!, valueOf(setting, text)];
+    const [name, value] = [setting.path.split(".").at(-1)!, await valueOf(setting, text)];
     if (value === undefined) delete parent[name];
     else parent[name] = value;
   }
   return edited;
+}
+
+/** What else a change of the ClusterConfig starts, or leaves undone. */
+function pendingNotices(config: KubeObject): string[] {
+  const isUndone = /^Roll(ed|ing)Back$/.test(rolloutState(config).reason);
+  const { version = config.status.version } = config.spec;
+  if (version === config.status.version)
+    return isUndone ? ["the settings that were undone are still in the spec. Unless you correct them here, they are tried again too"] : [];
+  return [isUndone ? `the change to ${version} has failed, and is not tried again` : `the spec also asks for the release ${version}`];
 }
 
 interface RowProps {
@@ -166,11 +180,11 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
   const saved = (setting: Setting) => textOf(setting, valueAt(base.spec, setting.path));
   const current = (setting: Setting) => draft?.texts[setting.path] ?? saved(setting);
   const edited = all.filter((setting) => current(setting).trim() !== saved(setting).trim());
-  const save = (isDryRun: boolean) =>
+  const save = async (isDryRun: boolean) =>
     update(
       path,
       base,
-      withEdits(
+      await withEdits(
         base,
         edited.map((setting) => [setting, current(setting)]),
       ),
@@ -246,7 +260,7 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
             Most settings restart Kontiki on {kind === "Machine" ? "this machine" : "each machine that uses them, one after the other"}.
             Pods keep running. With fewer than three masters, the API is unavailable while one restarts. A change that fails is undone.
           </p>
-          {notices.map((notice) => (
+          {[...notices, ...(kind === "ClusterConfig" ? pendingNotices(object) : [])].map((notice) => (
             <p class="health warn">
               <Prose text={sentence(notice)} />
             </p>

@@ -2,7 +2,9 @@
 // The private key never leaves the browser.
 
 import { call, patch, post, sleep } from "../api";
+import { decodeBase64 } from "../secrets";
 
+export const SIGNER = "kubernetes.io/kube-apiserver-client";
 const REQUESTS_PATH = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const SIGNING_TIMEOUT_MS = 60000;
 const POLL_MS = 200;
@@ -49,11 +51,41 @@ async function generateRequest(user: string): Promise<{ key: string; request: st
   };
 }
 
-/** The first time in a certificate is its start, and the second its end. The cluster may have shortened what was requested. */
-function expiry(certificate: string): string | undefined {
-  const bytes = atob(atob(certificate).split("-----")[2].replace(/\s/g, ""));
-  const [, short, long] = bytes.match(/\x17\x0d\d{12}Z(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z/) ?? [];
-  return (long ?? (short && `20${short}`))?.replace(/(....)(..)(..)(..)(..)(..)/, "$1-$2-$3T$4:$5:$6Z");
+export interface Certificate {
+  user: string;
+  groups?: string[];
+  fingerprint: string;
+  issuedAt?: string;
+  notAfter: string;
+  /** Its last connection to a master. */
+  lastSeen?: string;
+}
+
+/** The tag and the content of each value in DER. */
+function values(bytes: Uint8Array): [number, Uint8Array][] {
+  if (bytes.length < 2) return [];
+  const start = 2 + (bytes[1] & 0x80 ? bytes[1] & 0x7f : 0);
+  const end = start + (start > 2 ? bytes.subarray(2, start).reduce((length, byte) => 256 * length + byte, 0) : bytes[1]);
+  return [[bytes[0], bytes.subarray(start, end)], ...values(bytes.subarray(end))];
+}
+
+/** Reads the first certificate of a PEM file in base64, as in RFC 5280. The cluster may have shortened the time that was requested. */
+export async function summarize(pem: string): Promise<Certificate> {
+  const bytes = decodeBase64(atob(pem).split("-----")[2]);
+  const contents = (der: Uint8Array) => values(der).map(([, content]) => content);
+  const text = (content: Uint8Array) => new TextDecoder().decode(content);
+  const [signed] = contents(contents(bytes)[0]);
+  const [, , validity, subject] = values(signed).flatMap(([tag, content]) => (tag === 0x30 ? [content] : []));
+  const attributes = contents(subject).flatMap(contents).map(contents);
+  const named = (id: number) => attributes.flatMap(([oid, value]) => (String(oid) === String([0x55, 0x04, id]) ? [text(value)] : []));
+  const end = text(contents(validity)[1]).padStart(15, "20");
+  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
+  return {
+    user: named(0x03)[0] ?? "",
+    groups: named(0x0a),
+    fingerprint: Array.from(digest, (byte) => byte.toString(16).padStart(2, "0")).join(""),
+    notAfter: end.replace(/(....)(..)(..)(..)(..)(..)/, "$1-$2-$3T$4:$5:$6"),
+  };
 }
 
 /** Certificate and key are in base64. */
@@ -62,7 +94,7 @@ export async function issue(user: string, expirationSeconds: number): Promise<{ 
   const spec = {
     request,
     expirationSeconds,
-    signerName: "kubernetes.io/kube-apiserver-client",
+    signerName: SIGNER,
     usages: ["digital signature", "client auth"],
   };
   const { metadata } = await post(REQUESTS_PATH, { metadata: { generateName: "csr-" }, spec });
@@ -72,7 +104,7 @@ export async function issue(user: string, expirationSeconds: number): Promise<{ 
     const { certificate, conditions } = (await call(path)).status;
     const refusal = conditions.find((c: { type: string }) => c.type === "Denied" || c.type === "Failed");
     if (refusal) throw new Error(`The cluster refuses the certificate: ${refusal.message}`);
-    if (certificate) return { certificate, key, expires: expiry(certificate) };
+    if (certificate) return { certificate, key, expires: (await summarize(certificate)).notAfter };
   }
   throw new Error(`The request ${metadata.name} was approved, but not signed. Check that the cluster has a leader, and try again.`);
 }

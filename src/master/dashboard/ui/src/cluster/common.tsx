@@ -4,16 +4,16 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { post, type KubeObject } from "../api";
 import { useList, usePoll } from "../live";
-import { parseDocuments } from "../manifests";
 import { Problem } from "../parts";
 import { listPath } from "../resources";
+import { parseDocuments } from "../yaml";
 
 export const CONFIG_PATH = "/apis/kontiki.dev/v1/clusterconfigs/cluster";
 const CLUSTER_INFO_PATH = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
 /** The ClusterConfig, once it has a status. It outlasts the errors of masters that restart. */
-export function useConfig(): KubeObject | undefined {
-  const [found] = useList(listPath("clusterconfigs.kontiki.dev")).items;
+export function useConfig(mayRead = true): KubeObject | undefined {
+  const [found] = useList(mayRead ? listPath("clusterconfigs.kontiki.dev") : null).items;
   const [last, setLast] = useState<KubeObject>();
   useEffect(() => found?.status && setLast(found), [found]);
   return found?.status ? found : last;
@@ -24,8 +24,16 @@ export const useMachines = () => useList(listPath("machines.kontiki.dev"));
 /** The address at which other machines are likely to reach the API, and the cluster's CAs in base64. */
 export function useClusterInfo(): { address?: string; cas?: string; error?: string } {
   const { data, error } = usePoll<KubeObject>(CLUSTER_INFO_PATH, 10000);
-  if (!data) return { error: error && `The cluster's address and CA cannot be read: ${error.message}` };
-  const [{ cluster }] = parseDocuments(data.data.kubeconfig)[0].clusters;
+  const [read, setRead] = useState<{ cluster?: any; error?: Error }>({});
+  useEffect(() => {
+    if (!data) return;
+    parseDocuments(data.data.kubeconfig)
+      .then(([{ clusters }]) => setRead({ cluster: clusters[0].cluster }))
+      .catch((error) => setRead({ error }));
+  }, [data?.data.kubeconfig, read.error && data]);
+  const { cluster } = read;
+  const failure = error ?? read.error;
+  if (!data || !cluster) return { error: failure && `The cluster's address and CA cannot be read: ${failure.message}` };
   const isForwarded = /^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
   const { hostname, port } = isForwarded ? new URL(cluster.server) : location;
   return { address: `${hostname}:${port || 443}`, cas: cluster["certificate-authority-data"] };

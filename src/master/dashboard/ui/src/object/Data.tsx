@@ -6,15 +6,8 @@ import { download } from "../forms";
 import { Card } from "../parts";
 import { may } from "../resources";
 import { href } from "../router";
+import { decodeBase64, textOf } from "../secrets";
 import { bytesText } from "../usage";
-
-function textOf(bytes: Uint8Array): string | undefined {
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
-  } catch {
-    return undefined;
-  }
-}
 
 function Entry({ name, bytes, isSecret }: { name: string; bytes: Uint8Array<ArrayBuffer>; isSecret: boolean }) {
   const [isShown, setShown] = useState(!isSecret);
@@ -52,10 +45,7 @@ export function Data({ object }: { object: KubeObject }) {
   const [plain, encoded] = isSecret ? [{}, object.data] : [object.data, object.binaryData];
   const entries = [
     ...Object.entries<string>(plain ?? {}).map(([name, text]) => ({ name, bytes: new TextEncoder().encode(text) })),
-    ...Object.entries<string>(encoded ?? {}).map(([name, text]) => ({
-      name,
-      bytes: Uint8Array.from(atob(text ?? ""), (c) => c.charCodeAt(0)),
-    })),
+    ...Object.entries<string>(encoded ?? {}).map(([name, text]) => ({ name, bytes: decodeBase64(text) })),
   ];
   const mayEdit = may("patch", isSecret ? "secrets" : "configmaps") && !object.immutable;
   return (

@@ -5,10 +5,10 @@ import { patch, type KubeObject } from "../api";
 import { Code } from "../Code";
 import { ConfirmButton } from "../forms";
 import { useList } from "../live";
-import { toYaml } from "../manifests";
 import { owns } from "../objects";
 import { age, Badge, Card, Problem, Table } from "../parts";
 import { apiPath, byId, may, selectorText, type Resource } from "../resources";
+import { toYaml } from "../yaml";
 
 interface Revision {
   number: number;
@@ -23,6 +23,14 @@ function revisionOf(object: KubeObject): Revision {
   return { object, template, number: object.revision ?? Number(object.metadata.annotations?.["deployment.kubernetes.io/revision"]) };
 }
 
+/** The annotations of a Deployment that its controller does not copy to the ReplicaSet of a revision. */
+const UNCOPIED =
+  /^(kubectl\.kubernetes\.io\/last-applied-configuration|deprecated\.deployment\.rollback\.to|deployment\.kubernetes\.io\/(revision|revision-history|desired-replicas|max-replicas))$/;
+
+function annotationsOf({ metadata }: KubeObject, areCopied: boolean) {
+  return Object.fromEntries(Object.entries(metadata.annotations ?? {}).filter(([key]) => UNCOPIED.test(key) !== areCopied));
+}
+
 export default function History({ resource, workload }: { resource: Resource; workload: KubeObject }) {
   const { namespace, name, uid } = workload.metadata;
   const kept = byId(resource.kind === "Deployment" ? "replicasets.apps" : "controllerrevisions.apps")!;
@@ -34,12 +42,18 @@ export default function History({ resource, workload }: { resource: Resource; wo
   const [chosen, choose] = useState<number>();
   if (!isLoaded || error) return <Problem text={error} />;
   const [current] = revisions;
-  const rollBack = async ({ template }: Revision) => {
+  // As with `kubectl rollout undo`, a Deployment also returns to the annotations of the revision, which would otherwise get its change cause.
+  const isDeployment = resource.kind === "Deployment";
+  const restored = (object: KubeObject, template: unknown) =>
+    toYaml(isDeployment ? { annotations: annotationsOf(object, true), template } : template);
+  const rollBack = async ({ object, template }: Revision) => {
     if (workload.spec.paused) throw new Error("Its rollout is paused. Remove spec.paused first.");
     const steps = [
       { op: "test", path: "/metadata/uid", value: uid },
       { op: "replace", path: "/spec/template", value: template },
     ];
+    const annotations = { ...annotationsOf(workload, false), ...annotationsOf(object, true) };
+    if (isDeployment) steps.push({ op: "add", path: "/metadata/annotations", value: annotations });
     await patch(apiPath(resource, namespace, name), steps, "json");
     choose(undefined);
   };
@@ -52,7 +66,11 @@ export default function History({ resource, workload }: { resource: Resource; wo
         run={() => rollBack(revision)}
       >
         <p>Its pods are replaced, as in a rollout, with these changes:</p>
-        <Code label="Changes of the rollback" original={toYaml(current.template)} text={toYaml(revision.template)} />
+        <Code
+          label="Changes of the rollback"
+          original={restored(workload, current.template)}
+          text={restored(revision.object, revision.template)}
+        />
       </ConfirmButton>
     );
   const index = Math.max(

@@ -43,7 +43,9 @@ export function NodeCards({ node }: { node: KubeObject }) {
   return (
     <>
       <Capacity node={node} pods={pods} />
-      {pods && <PodTable pods={pods} namespace="" filter={metadata.name} />}
+      {pods && (
+        <PodTable pods={pods} namespace="" fieldSelector={`spec.nodeName=${metadata.name},status.phase!=Succeeded,status.phase!=Failed`} />
+      )}
       <Card title="Addresses">
         <Facts
           facts={{ ...Object.fromEntries(addresses.map(({ type }) => [type, ofType(type)])), "Pod CIDR": spec.podCIDRs?.join(", ") }}

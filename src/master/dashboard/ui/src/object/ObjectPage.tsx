@@ -88,7 +88,7 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
       : WORKLOADS.includes(resource.id)
         ? selectorText(spec.selector)
         : "";
-  const podFilter = resource.id === "nodes" ? metadata.name : selector;
+  const pods = { labels: selector, fields: resource.id === "nodes" ? `spec.nodeName=${metadata.name}` : "" };
   const table = useList(apiPath(resource, metadata.namespace), { fieldSelector: nameSelector(metadata.name) }, true);
   const isFact = ({ name, priority }: Column) => !priority && name !== "Name" && name !== "Age";
   const cells = table.columns.flatMap((column, index) =>
@@ -104,7 +104,9 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
     Owner: metadata.ownerReferences?.map((owner) => <ObjectLink to={{ ...owner, namespace: metadata.namespace }} />),
     Node: resource.id === "pods" && spec.nodeName && <a href={objectHref("nodes", { name: spec.nodeName })}>{spec.nodeName}</a>,
     Address: resource.id === "pods" && status?.podIP,
-    Pods: podFilter && <a href={href({ path: ["pods"], query: { q: podFilter, ns: metadata.namespace ?? "" } })}>{podFilter}</a>,
+    Pods: (pods.labels || pods.fields) && (
+      <a href={href({ path: ["pods"], query: { ...pods, ns: metadata.namespace ?? "" } })}>{pods.labels || pods.fields}</a>
+    ),
     Labels:
       metadata.labels &&
       Object.entries(metadata.labels).map(([key, value]) => (

@@ -143,12 +143,12 @@ interface PodTableProps {
   /** Of all pods; empty for those of a node. */
   namespace: string;
   labelSelector?: string;
-  /** The filter with which the list of pods shows them all. */
-  filter: string;
+  /** With the labels, it selects exactly these pods. */
+  fieldSelector?: string;
 }
 
 /** Pods with their usage. Of many, those without a measurement and those that use most memory. */
-export function PodTable({ pods, namespace, labelSelector = "", filter }: PodTableProps) {
+export function PodTable({ pods, namespace, labelSelector = "", fieldSelector = "" }: PodTableProps) {
   const { usage, problem } = useUsage("pods", namespace, { labelSelector });
   const memory = (pod: KubeObject) => usage.get(qualifiedName(pod))?.memory ?? Number.MAX_SAFE_INTEGER;
   const shown = pods.length > PODS_MAX ? [...pods].sort((a, b) => memory(b) - memory(a)).slice(0, PODS_MAX) : pods;
@@ -161,7 +161,9 @@ export function PodTable({ pods, namespace, labelSelector = "", filter }: PodTab
       <BoundedMeter measure={measure} used={usage.get(qualifiedName(pod))?.[measure]} {...podBounds(pod, measure)} />
     )),
   ]);
-  const all = <a href={href({ path: ["pods"], query: { q: filter, ns: namespace } })}>All {pods.length} pods</a>;
+  const all = (
+    <a href={href({ path: ["pods"], query: { labels: labelSelector, fields: fieldSelector, ns: namespace } })}>All {pods.length} pods</a>
+  );
   return (
     <Card wide title="Pods" action={pods.length > PODS_MAX && all}>
       <Table titles={["Name", namespace ? "Node" : "Namespace", "State", "Restarts", "CPU", "Memory"]} rows={rows} />
@@ -172,5 +174,5 @@ export function PodTable({ pods, namespace, labelSelector = "", filter }: PodTab
 
 export function SelectedPods({ namespace, labelSelector }: { namespace: string; labelSelector: string }) {
   const { items, isLoaded, error } = useList(listPath("pods", namespace), { labelSelector });
-  return isLoaded && !error ? <PodTable pods={items} namespace={namespace} labelSelector={labelSelector} filter={labelSelector} /> : null;
+  return isLoaded && !error ? <PodTable pods={items} namespace={namespace} labelSelector={labelSelector} /> : null;
 }

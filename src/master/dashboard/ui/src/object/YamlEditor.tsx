@@ -3,11 +3,13 @@
 import { useState } from "preact/hooks";
 import type { KubeObject } from "../api";
 import { Code } from "../Code";
-import { editable, parseDocuments, toYaml, update, write } from "../manifests";
+import { editable, update, write } from "../manifests";
 import { isEqual } from "../mergePatch";
 import { Problem } from "../parts";
 import { apiPath, byKind, objectHref } from "../resources";
 import { namespace } from "../router";
+import { withEncodedTexts } from "../secrets";
+import { parseDocuments, toYaml } from "../yaml";
 
 interface Change {
   before: string;
@@ -18,7 +20,8 @@ interface Change {
 
 /** `original` is the text that the editor has begun with. */
 async function preview(text: string, original: string): Promise<Change> {
-  const [[base], [body, ...others]] = [original, text].map(parseDocuments);
+  const read = async (yaml: string): Promise<any[]> => (await parseDocuments(yaml)).map(withEncodedTexts);
+  const [[base], [body, ...others]] = await Promise.all([original, text].map(read));
   const resource = byKind(String(body?.apiVersion), body?.kind);
   if (others.length) throw new Error("This editor changes one object. For several documents, use Create.");
   if (!resource || !body.metadata?.name)
@@ -58,6 +61,9 @@ export default function YamlEditor({ object, mayWrite }: { object: KubeObject; m
           <button class="primary" onClick={review}>
             Review changes
           </button>
+        )}
+        {object.kind === "Secret" && !change && (
+          <span class="quiet">Values under stringData are plain text, and those under data base64.</span>
         )}
       </div>
       {change?.notices.map((notice) => (
