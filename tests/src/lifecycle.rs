@@ -84,7 +84,11 @@ impl<'a> Administrator<'a> {
         self.dir.path().join("kubeconfig")
     }
 
-    fn run(&self, program: &Path, arguments: &[&str]) -> Result<String> {
+    /// Runs a program with the administrator's kubeconfig.
+    ///
+    /// # Errors
+    /// It fails; the message has its output.
+    pub fn run(&self, program: &Path, arguments: &[&str]) -> Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
         crate::process::run(
             &program.to_string_lossy(),

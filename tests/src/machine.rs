@@ -152,7 +152,7 @@ impl TestMachine {
     /// The command fails; the message has its output.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         let out = self.command(args).output()?;
-        let text = String::from_utf8_lossy(&out.stderr).into_owned();
+        let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
         if !out.status.success() {
             bail!("kontiki {}: {text}", args.join(" "));
         }

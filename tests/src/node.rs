@@ -29,6 +29,8 @@ pub struct Launch {
     pub wrapper: Vec<String>,
     /// Further options of the node.
     pub options: Vec<String>,
+    /// The size of an ext4 of its own for the data directory, with the default thresholds.
+    pub data_disk_mib: Option<u64>,
 }
 
 /// A running node. Dropping it kills the process and removes everything that it created.
@@ -59,6 +61,9 @@ impl TestNode {
     /// The node does not become ready; the message has the end of its log.
     pub fn start_with(program: &Path, role: Role, launch: Launch) -> Result<TestNode> {
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
+        if let Some(mib) = launch.data_disk_mib {
+            mount_data_disk(dir.path(), mib)?;
+        }
         let start = Instant::now();
         let child = spawn(program, role, &launch, dir.path())?;
         let mut node = TestNode {
@@ -153,6 +158,20 @@ impl TestNode {
         self.wait_ready()
     }
 
+    /// As [`TestNode::restart`], without waiting for a node that cannot be healthy.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub fn spawn_again(&mut self) -> Result<()> {
+        self.child = spawn(&self.program, self.role, &self.launch, self.dir.path())?;
+        Ok(())
+    }
+
+    /// Replaces the further options for the next [`TestNode::restart`].
+    pub fn set_options(&mut self, options: &[&str]) {
+        self.launch.options = options.iter().map(|o| (*o).to_owned()).collect();
+    }
+
     /// Runs kubectl against this node.
     ///
     /// # Errors
@@ -231,7 +250,13 @@ impl Drop for TestNode {
         if std::thread::panicking() {
             report(&self.log_tail());
         }
-        process::check_clean_up(self.kontiki(&process::RESET));
+        process::kill_pods(&self.cgroup_root());
+        let reset = self.kontiki(&process::RESET);
+        if self.launch.data_disk_mib.is_some() {
+            let data = self.path("data").display().to_string();
+            process::check_clean_up(process::run("umount", &["--recursive", &data]));
+        }
+        process::check_clean_up(reset);
     }
 }
 
@@ -247,6 +272,15 @@ fn directories(dir: &Path) -> Vec<String> {
         .collect()
 }
 
+fn mount_data_disk(dir: &Path, mib: u64) -> Result<()> {
+    let [image, data] = ["disk", "data"].map(|name| dir.join(name).display().to_string());
+    File::create(&image)?.set_len(mib << 20)?;
+    std::fs::create_dir(&data)?;
+    process::run("/usr/sbin/mkfs.ext4", &["-q", &image])?;
+    process::run("mount", &["-o", "loop", &image, &data])?;
+    Ok(std::fs::remove_dir(dir.join("data/lost+found"))?)
+}
+
 fn spawn(program: &Path, role: Role, launch: &Launch, dir: &Path) -> Result<Child> {
     let log = File::options()
         .create(true)
@@ -258,6 +292,9 @@ fn spawn(program: &Path, role: Role, launch: &Launch, dir: &Path) -> Result<Chil
     command.args(words);
     match role {
         Role::Server => command.args(["server", "--controllers="]),
+        Role::SingleNode if launch.data_disk_mib.is_some() => {
+            command.arg("up").args(cgroup_root(dir))
+        }
         Role::SingleNode => command
             .arg("up")
             .args(cgroup_root(dir))

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_api::KubernetesVersion;
+use kontiki_host::cgroups::{Cgroups, KernelCgroups};
 
 /// Lines of a log that are shown after a failure.
 const LOG_LINES: usize = 40;
@@ -19,7 +20,15 @@ pub const DIRECTORY_OPTIONS: [(&str, &str); 4] = [
 ];
 
 /// The command that removes everything that a node has created on the machine.
-pub const RESET: [&str; 3] = ["reset", "--yes", "--delete-snapshots"];
+pub const RESET: [&str; 2] = ["reset", "--yes"];
+
+/// Kills the pods below a cgroup, so that a clean-up does not wait for their grace periods.
+pub fn kill_pods(cgroup_root: &str) {
+    let (cgroups, group) = (KernelCgroups::default(), format!("{cgroup_root}/kubepods"));
+    let remove = || Ok(cgroups.remove(&group)?);
+    // The clean-up reports what is left.
+    let _left = crate::wait::until("the pods are killed", Duration::from_secs(10), remove);
+}
 
 /// Fails the test if its clean-up has failed: processes and mounts would stay behind unnoticed.
 ///
@@ -43,7 +52,7 @@ pub fn log_tail(log: &Path) -> String {
 /// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
-/// The program cannot be started, or fails; the message has its standard error.
+/// The program cannot be started, or fails; the message has its output.
 pub fn run(program: &str, args: &[&str]) -> Result<String> {
     let out = output(program, args)?;
     if !out.status.success() {
@@ -51,7 +60,7 @@ pub fn run(program: &str, args: &[&str]) -> Result<String> {
             "{program} {}: {}: {}",
             args.join(" "),
             out.status,
-            String::from_utf8_lossy(&out.stderr).trim()
+            String::from_utf8_lossy(&[out.stderr, out.stdout].concat()).trim()
         );
     }
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())

@@ -93,6 +93,7 @@ impl Drop for TestWorker {
     fn drop(&mut self) {
         // The process may have exited already; its state is removed in any case.
         let _ = self.0.kill();
+        process::kill_pods(&self.cgroup_root());
         process::check_clean_up(self.0.run(&process::RESET));
     }
 }

@@ -3,6 +3,7 @@
 //! objects.
 
 mod boundaries;
+mod cluster_names;
 mod identities;
 mod largest_objects;
 mod request_cost;

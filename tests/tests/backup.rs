@@ -2,6 +2,7 @@
 //! real master processes.
 
 mod earlier_version;
+mod safety;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_json::Value;
@@ -282,8 +283,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     let drill = "kontiki-ffffffffffffffff-20250101T000000Z-r9000000000.snapshot";
     std::fs::copy(dir.join(earlier), dir.join(drill))?;
     let verify = ["snapshot", "verify", replace[5], "--recovery-file", &key];
-    let output = run_admin_command(&new, &address(2), &verify)?;
-    ensure!(output.contains(&format!("{earlier} is whole")), "{output}");
+    let e = expect_refusal(&new, &address(2), &verify)?;
+    ensure!(e.contains(earlier) && e.contains(drill), "{e}");
     new.start(&["server"])?;
     ensure!(
         new.kubectl(&["-n", "shop", "get", "configmap", "after"])
@@ -398,6 +399,9 @@ fn a_master_starts_without_the_credentials_of_its_bucket_and_uses_them_later() -
     std::fs::remove_file(&credentials)?;
     master.start(&arguments)?;
     wait_for(&master, "clusterconfig/cluster", "credentials in")?;
+    wait_for(&master, "clusterconfig/cluster", "snapshots meanwhile")?;
+    let local = master.path("data/snapshots").display().to_string();
+    run_admin_command(&master, &address(1), &["snapshot", "verify", &local])?;
     provide()?;
     kontiki_tests::wait::until("a request to the bucket", deadline, || {
         Ok(bucket.accept().map(drop)?)
@@ -425,17 +429,22 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
         Ok(names.map(str::to_owned).collect())
     };
     let deadline = std::time::Duration::from_secs(60);
-    let first = kontiki_tests::wait::until("two snapshots", deadline, || {
+    let first = kontiki_tests::wait::until("three snapshots", deadline, || {
         let names = names()?;
-        ensure!(names.len() == 2, "{names:?}");
+        ensure!(names.len() >= 3, "{names:?}");
         Ok(names)
     })?;
-    kontiki_tests::wait::until("both to be replaced", deadline, || {
+    let saved = run_admin_command(&master, &address(1), &["snapshot", "save"])?;
+    let is_manual = |name: &String| saved.contains(name.as_str());
+    kontiki_tests::wait::until("the newest to be replaced", deadline, || {
         let names = names()?;
+        // The first of an hour stays, and another hour can begin during the test.
+        let (old, others) = names.split_at(names.len().saturating_sub(2));
         ensure!(
-            names.len() == 2 && names.iter().all(|n| !first.contains(n)),
+            (2..=3).contains(&old.len()) && old[0] == first[0] && old.iter().any(is_manual),
             "{names:?}"
         );
+        ensure!(others.iter().all(|n| !first.contains(n)), "{names:?}");
         Ok(())
     })?;
     let metrics = master.kubectl(&["get", "--raw", "/metrics"])?;

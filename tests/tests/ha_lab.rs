@@ -6,6 +6,7 @@
 
 // Routine edits and mistakes that must not destroy anything.
 mod accidents;
+mod addon_files;
 mod alerts;
 mod clock;
 mod command_line;
@@ -27,6 +28,8 @@ mod pushed_images;
 mod repair;
 // Restores under workers that keep running.
 mod restore;
+// The disks of earlier programs.
+mod stored_data;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

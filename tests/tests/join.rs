@@ -1,11 +1,14 @@
 //! Cluster tests of joining and leaving with the documented `kontiki` commands, and their shared
 //! helpers. Masters and workers are real processes in a network namespace.
 
+mod deleted_nodes;
 mod hosts;
 mod masters;
 mod refusals;
 mod runtimes;
 mod sites;
+mod tokens;
+mod volumes;
 mod workers;
 
 use anyhow::{Result, ensure};

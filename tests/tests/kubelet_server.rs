@@ -35,6 +35,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const NODE_NAME: &str = "node1";
+const POD_UID: &str = "0b1f3c52-7d5e-4f0a-9a51-3f6c1d2e8b47";
 const BUSYBOX: &str = "/bin/busybox";
 /// Small, so that the log is soon rotated.
 const LOG_BYTES_MAX: u64 = 4096;
@@ -130,7 +131,7 @@ impl KubeletServerFixture {
         let pod_labels = HashMap::from([
             (labels::POD_NAMESPACE_LABEL.to_owned(), "default".to_owned()),
             (labels::POD_NAME_LABEL.to_owned(), name.to_owned()),
-            (labels::POD_UID_LABEL.to_owned(), "u1".to_owned()),
+            (labels::POD_UID_LABEL.to_owned(), POD_UID.to_owned()),
         ]);
         let namespaces = cri::NamespaceOption {
             network: cri::NamespaceMode::Node.into(),
@@ -143,19 +144,19 @@ impl KubeletServerFixture {
         let pod = cri::PodSandboxConfig {
             metadata: Some(cri::PodSandboxMetadata {
                 name: name.into(),
-                uid: "u1".into(),
+                uid: POD_UID.into(),
                 namespace: "default".into(),
                 attempt: 0,
             }),
             log_directory: self
                 .dir
                 .path()
-                .join(format!("logs/default_{name}_u1"))
+                .join(format!("logs/default_{name}_{POD_UID}"))
                 .to_string_lossy()
                 .into_owned(),
             labels: pod_labels.clone(),
             linux: Some(cri::LinuxPodSandboxConfig {
-                cgroup_parent: format!("{}/kubepods/podu1", self.cgroup),
+                cgroup_parent: format!("{}/kubepods/pod{POD_UID}", self.cgroup),
                 security_context: Some(security),
                 ..Default::default()
             }),
@@ -192,7 +193,11 @@ impl KubeletServerFixture {
             linux: Some(cri::LinuxContainerConfig::default()),
             ..Default::default()
         };
-        std::fs::create_dir_all(self.dir.path().join(format!("logs/default_{name}_u1/c")))?;
+        std::fs::create_dir_all(
+            self.dir
+                .path()
+                .join(format!("logs/default_{name}_{POD_UID}/c")),
+        )?;
         let request = cri::CreateContainerRequest {
             pod_sandbox_id,
             config: Some(config),
@@ -552,7 +557,7 @@ async fn statistics_have_the_usage_of_containers(node: &KubeletServerFixture) ->
     }
     let pod = &summary["pods"][0];
     ensure!(
-        pod["podRef"] == json!({"name": "web", "namespace": "default", "uid": "u1"}),
+        pod["podRef"] == json!({"name": "web", "namespace": "default", "uid": POD_UID}),
         "{body}"
     );
     ensure!(
@@ -605,7 +610,10 @@ async fn logs_are_followed_across_rotation(node: &KubeletServerFixture) -> Resul
         .request(Some(&node.admin), &format!("{path}?follow=true"))
         .await?
         .into_body();
-    let dir = node.dir.path().join("logs/default_talker_u1/c");
+    let dir = node
+        .dir
+        .path()
+        .join(format!("logs/default_talker_{POD_UID}/c"));
     let rotated = || {
         std::fs::read_dir(&dir).map(|d| {
             d.flatten()

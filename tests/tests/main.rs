@@ -10,6 +10,8 @@ mod ha_lab;
 mod join;
 mod kubelet;
 mod kubelet_server;
+mod make_up;
+mod neighbours;
 mod network;
 mod operator;
 mod pages;

@@ -247,6 +247,7 @@ fn start_masters() -> Result<Vec<TestMaster>> {
         "create",
         "--role",
         "server",
+        "--masters=2",
         "--print-join-command",
     ];
     let line = first.run_kontiki(&line)?;

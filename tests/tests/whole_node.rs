@@ -396,6 +396,8 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
     );
     ensure!(node.kontiki(&["snapshot", "list"])?.contains("REVISION"));
     node.kontiki(&["reset", "--delete-snapshots"])?;
+    ensure!(node.path("config/pki/recovery.key").exists());
+    node.kontiki(&["reset", "--delete-recovery-file"])?;
     let links = process::run("ip", &["-br", "link"])?;
     let names: Vec<&str> = links
         .lines()

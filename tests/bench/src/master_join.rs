@@ -28,6 +28,7 @@ pub fn run(kontiki: &Path, parent_dir: &Path, print: &mut dyn FnMut(&str)) -> Re
         })?;
         learner.push(begun.elapsed());
         masters.wait_ready(1)?;
+        let token = masters.create_join_token()?;
         let begun = Instant::now();
         masters.join(&token)?;
         masters.wait_for_members_seen_by(0, "three masters vote", |members| {

@@ -63,7 +63,7 @@ fn prepare_nodes(lab: &TestLab, image: &str) -> Result<()> {
     }
     // Snapshots of local volumes need reflinks.
     let mount = "cd /var/lib/kontiki; truncate -s 300M xfs; /usr/sbin/mkfs.xfs -q xfs; \
-        mount -o loop xfs kubelet/local-volumes";
+        mount -o loop xfs local-volumes";
     lab.exec_command("worker-1")
         .args(["sh", "-ec", mount])
         .run()
@@ -190,8 +190,7 @@ fn delete_volumes(lab: &TestLab) -> Result<()> {
     })?;
     let on_node = |line: &str| lab.exec_command("worker-1").args(line.split(' ')).read();
     expect(TIMEOUT, "state.json", || on_node("ls /var/lib/hostpath"))?;
-    let local_files =
-        "find /var/lib/kontiki/kubelet/local-volumes -name file -not -path */deleted-*";
+    let local_files = "find /var/lib/kontiki/local-volumes -name file -not -path */deleted-*";
     expect(TIMEOUT, "", || on_node(local_files))?;
     let volumes = "{.status.volumesAttached}{.status.volumesInUse}";
     expect_field(lab, "node/worker-1", volumes, "")?;

@@ -121,3 +121,38 @@ fn each_team_stays_within_its_namespace_quota_limits_and_security_level() -> Res
     blue.kubectl("delete deployment web")?;
     blue.wait_for_quota_pod_count("1")
 }
+
+#[test]
+fn a_team_reaches_no_node_unless_an_administrator_allows_it() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
+    master.start(&["server", "--controllers", "*"])?;
+    let team = Team::create(&master, "blue", "baseline")?;
+    let administer = |line: &str| master.kubectl(&Vec::from_iter(line.split(' ')));
+    administer(&format!("label namespace blue {ENFORCE}-"))?;
+    let refusal = "limited to namespaces: hostPath volumes";
+    let spec = r#"{"spec":{"volumes":[{"name":"keys","hostPath":{"path":"/etc/kontiki"}}]}}"#;
+    let run = format!("run keys --image web --overrides {spec}");
+    let patch = format!(r#"patch deployment web -p {{"spec":{{"template":{spec}}}}}"#);
+    team.expect_refusal(&run, refusal)?;
+    team.kubectl("create deployment web --image web")?;
+    team.expect_refusal(&patch, refusal)?;
+
+    // What an administrator installs there runs, and the team cannot take it over.
+    administer(&format!("-n blue {patch}"))?;
+    wait::until("the pod of the new template", DEADLINE, || {
+        let volumes = team.kubectl("get pods -o jsonpath={..hostPath.path}")?;
+        ensure!(volumes.contains("/etc/kontiki"), "{volumes}");
+        Ok(())
+    })?;
+    team.kubectl("rollout restart deployment web")?;
+    team.expect_refusal("set image deployment/web web=other", refusal)?;
+    administer("-n blue run agent --image web --privileged")?;
+    team.expect_refusal("exec agent -- sh", "limited to namespaces: privileged")?;
+    administer("-n blue create rolebinding owner --clusterrole cluster-admin --group blue")?;
+    let label = format!("label namespace blue {ENFORCE}=privileged");
+    team.expect_refusal(&label, "may change all namespaces")?;
+
+    administer(&label)?;
+    team.kubectl(&run).map(drop)
+}

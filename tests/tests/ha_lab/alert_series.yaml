@@ -28,8 +28,16 @@ KontikiRolloutStuck:
   'kontiki_cluster_condition{type="UpToDate",reason="Blocked"}': '0x30'
 KontikiBackupFails:
   'kontiki_cluster_condition{type="BackedUp",reason="Failing"}': '0x30'
+KontikiNotBackedUp:
+  'kontiki_cluster_condition{type="BackedUp",reason="LocalOnly"}': '0x30'
+KontikiVolumeLost:
+  'kontiki_cluster_condition{type="VolumesIntact",reason="DataLost"}': '0x30'
 KontikiCertificateExpires:
   'kontiki_certificate_expiration_timestamp_seconds{certificate="ca"}': '9000x30'
+KontikiAddonFails:
+  'kontiki_cluster_condition{type="AddonsApplied",reason="Failed"}': '0x30'
+KontikiStaticPodInvalid:
+  'kubelet_node_config_error': '1x30'
 KontikiServiceProxyFails:
   'kubeproxy_sync_proxy_rules_failures_total': '0+1x30'
 KontikiDNSFails:

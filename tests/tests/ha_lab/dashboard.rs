@@ -26,6 +26,11 @@ fn the_cluster_is_administered_in_a_browser() -> Result<()> {
 }
 
 #[test]
+fn the_dashboard_changes_only_what_its_user_meant() -> Result<()> {
+    run_in_browser("intent.mjs", 1)
+}
+
+#[test]
 fn ten_thousand_pods_scroll_and_a_user_logs_in_at_an_issuer() -> Result<()> {
     run_in_browser("long.mjs", 1)
 }

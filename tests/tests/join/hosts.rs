@@ -12,7 +12,7 @@ use super::{as_strs, join_args, start_master};
 
 /// Runs a pod with a local volume, adds a letter to a file in the pod's mount, and deletes the pod.
 /// Returns the content of the file.
-fn append_to_volume(master: &TestMaster, data_dir: &std::path::Path) -> Result<String> {
+pub(super) fn append_to_volume(master: &TestMaster, data_dir: &std::path::Path) -> Result<String> {
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},

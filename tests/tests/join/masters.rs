@@ -111,13 +111,8 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
         assert!(document.contains("example.test"), "{document}");
     }
 
-    // A joined master restarts with the same command even after the token is deleted, or with
+    // A joined master restarts with the same command although its token has ended, or with
     // `server`.
-    let id = option_value(&line, "--token")
-        .split_once('.')
-        .context("a token")?
-        .0;
-    m1.run_kontiki(&["token", "delete", id])?;
     m2.stop()?;
     m2.start(&as_strs(&line))?;
     m1.wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;

@@ -23,6 +23,32 @@ fn a_worker_of_another_site_uses_the_external_address_of_the_master() -> Result<
     process::run("nft", &[&translate])?;
     let mut master = start_master(1, &["--node-external-ip", PUBLIC])?;
     let create = ["token", "create", "--print-join-command", "--site", "home"];
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    let is_refused = |result: Result<String>| {
+        let text = format!("{result:?}");
+        ensure!(text.contains("set network.mode to wireguard"), "{text}");
+        Ok(())
+    };
+    wait::until("VXLAN is refused", DEADLINE, || {
+        is_refused(master.run_kontiki(&create))
+    })?;
+    let line = master.run_kontiki(&create[..3])?;
+    let mut line = Vec::from_iter(line.split_whitespace().skip(1));
+    line.push("--node-site=home");
+    is_refused(worker.run_failing(&line))?;
+
+    // The test machine's kernel may lack WireGuard.
+    let patch = r#"{"spec": {"network": {"unencryptedSites": true}}}"#;
+    wait::until("the ClusterConfig is changed", DEADLINE, || {
+        master.kubectl(&[
+            "patch",
+            "clusterconfig",
+            "cluster",
+            "--type=merge",
+            "-p",
+            patch,
+        ])
+    })?;
     let line = wait::until("the command has the public address", DEADLINE, || {
         let line = master.run_kontiki(&create)?;
         ensure!(
@@ -31,7 +57,6 @@ fn a_worker_of_another_site_uses_the_external_address_of_the_master() -> Result<
         );
         Ok(line)
     })?;
-    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
     let mut line = Vec::from_iter(line.split_whitespace().skip(1));
     line.extend(["--node-external-ip=203.0.113.20", "--proxy-mode=nftables"]);
     worker.start(&line, &master)?;

@@ -102,6 +102,8 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     worker.run(&["leave", "--yes", "--force"])?;
     worker.wait_for_exit()?;
     ensure!(server.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
+    // The administrator's file stays.
+    std::fs::remove_file(worker.path("config/static-pods/idle.yaml"))?;
     ensure!(worker.files().is_empty(), "{:?}", worker.files());
     ensure!(
         links_and_nft_tables()? == before,

@@ -21,7 +21,7 @@ struct XfsMount(PathBuf);
 
 impl XfsMount {
     fn new(node: &TestNode) -> Result<XfsMount> {
-        let (image, mount_point) = (node.path("xfs"), node.path("data/kubelet/local-volumes"));
+        let (image, mount_point) = (node.path("xfs"), node.path("data/local-volumes"));
         std::fs::File::create(&image)?.set_len(300 << 20)?;
         let image = image.display().to_string();
         process::run("/usr/sbin/mkfs.xfs", &["-q", &image])?;
@@ -66,7 +66,7 @@ fn claim_and_pod(name: &str, source: &Value, script: &str) -> [Value; 2] {
 /// The sizes of the files of a claim, in the order in which they are written.
 fn file_sizes(node: &TestNode, claim: &str) -> Result<Vec<u64>> {
     let volume = node.kubectl(&["get", "pvc", claim, "-o", "jsonpath={.spec.volumeName}"])?;
-    let dir = node.path("data/kubelet/local-volumes").join(volume);
+    let dir = node.path("data/local-volumes").join(volume);
     (100..200)
         .map(|n| Ok(std::fs::metadata(dir.join(n.to_string()))?.len()))
         .collect()

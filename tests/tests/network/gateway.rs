@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_json::{Value, json};
 use kontiki_pki::ca::{Ca, CertificateProfile};
 use kontiki_tests::lab::TestLab;
+use kontiki_tests::lifecycle::Administrator;
 use kontiki_tests::sample::SAMPLE_MANIFEST;
 use kontiki_tests::wait;
 use xtask::process::Run;
@@ -202,4 +203,50 @@ fn check_shared_watches(lab: &TestLab) -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[test]
+fn a_restriction_that_is_not_enforced_closes_its_ingress_and_says_why() -> Result<()> {
+    const MIDDLEWARES: &str = "traefik.ingress.kubernetes.io/router.middlewares";
+    const PLUGINS: &str = "konghq.com/plugins";
+    let image = xtask::artefacts::web_image()?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.kontiki(&format!("image push {image}"))?;
+    admin.kubectl(&format!("apply -f {SAMPLE_MANIFEST}"))?;
+    let entry_points = "traefik.ingress.kubernetes.io/router.entrypoints=web";
+    admin.kubectl(&format!(
+        "create ingress open --rule=a.example/*=nginx:80 --annotation={entry_points}"
+    ))?;
+    admin.kubectl(&format!(
+        "create ingress closed --rule=a.example/index.html=nginx:80 --annotation={MIDDLEWARES}=login"
+    ))?;
+    let answers = |path: &str, parts: &[&str]| {
+        wait::until("the gateway answers", DEADLINE, || {
+            let mut curl = lab.exec_command("master-1");
+            curl.args(["curl", "-sSi", "-m5", "--noproxy", "*", "-HHost:a.example"]);
+            let response = curl.arg(format!("http://192.0.2.51{path}")).read()?;
+            ensure!(parts.iter().all(|p| response.contains(p)), "{response}");
+            Ok(())
+        })
+    };
+    let is_explained = |ingress: &str, key: &str| {
+        admin.wait_for("get events --field-selector=reason=AccessDenied", key)?;
+        let why = admin.kubectl(&format!(
+            "get --raw /kontiki/v1/why?object=ingress/{ingress}"
+        ))?;
+        ensure!(why.contains("\"Cause\"") && why.contains(key), "{why}");
+        Ok(())
+    };
+    answers("/", &["200 OK"])?;
+    answers("/index.html", &["503 Service Unavailable", MIDDLEWARES])?;
+    is_explained("closed", MIDDLEWARES)?;
+    admin.kubectl(&format!(
+        "annotate ingress closed kontiki.dev/accept-unenforced={MIDDLEWARES}"
+    ))?;
+    answers("/index.html", &["200 OK"])?;
+
+    admin.kubectl(&format!("annotate service nginx {PLUGINS}=key-auth"))?;
+    answers("/", &["503 Service Unavailable", PLUGINS])?;
+    is_explained("open", PLUGINS)
 }

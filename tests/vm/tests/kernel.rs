@@ -63,6 +63,12 @@ fn project_quotas_limit_directories_on_xfs_and_ext4() -> Result<()> {
 }
 
 #[test]
+fn secrets_are_not_swapped() -> Result<()> {
+    let tests = ["cgroups::swap_guard::in_vm::"];
+    Vm::new(TIMEOUT).run_suites(&[(find_test_binary("src/foundation/host/src/lib.rs")?, &tests)])
+}
+
+#[test]
 fn the_software_watchdog_works() -> Result<()> {
     let tests = ["watchdog::in_vm::"];
     Vm::new(TIMEOUT)

@@ -13,6 +13,8 @@ use xtask::process::{Run, command};
 // Applies the module for AWS to an emulator, and boots its machines.
 mod aws;
 mod libvirt;
+// Plans the modules on the state of those of 0.1.
+mod moved;
 
 /// Where `terraform init` finds providers.
 #[derive(Clone, Copy)]
@@ -151,6 +153,8 @@ fn the_modules_are_formatted_and_valid_and_pass_their_tests() -> Result<()> {
     let modules = Modules::copy()?;
     let format = "fmt -check -diff -recursive";
     modules.terraform("/proc/self/ns/net", ".", format).run()?;
+    modules.init("modules/fixed", Providers::Conda)?;
+    (modules.terraform("/proc/self/ns/net", "modules/fixed", "test")).run()?;
     modules.check("aws", Providers::Conda)?;
     modules.check("google", Providers::Conda)
 }

@@ -219,7 +219,7 @@ impl Databases {
     fn delete_namespace(&self) -> Result<()> {
         self.kubectl(&["delete", "namespace", "databases", "--wait=false"])?;
         self.wait_for_output("get pv,pvc,pods -o name", "")?;
-        let left = r#"cd /var/lib/kubelet && find local-volumes pods -mindepth 1 -maxdepth 1 ! -name 'deleted-*' && ! grep -F " $(pwd -P)/pods/" /proc/mounts"#;
+        let left = r#"cd /var/lib/kubelet && find ../kontiki/local-volumes pods -mindepth 1 -maxdepth 1 ! -name 'deleted-*' && ! grep -F " $(pwd -P)/pods/" /proc/mounts"#;
         for worker in &NODES[1..] {
             self.wait(worker, || {
                 let left = self

@@ -1,6 +1,7 @@
 //! Long cluster tests: upgrades, rollbacks and CA rotations, with kills, bad releases and a worker
 //! that is off.
 
+mod addons;
 mod fencing;
 mod previous_release;
 

@@ -114,7 +114,6 @@ fn the_pods_of_a_dead_worker_leave_their_service_before_the_node_is_not_ready() 
 fn pods_get_new_addresses_when_their_node_has_another_range() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     run_pod(&lab, "one", "worker-1")?;
-    lab.run_subcommand("pause", &["worker-1"])?;
     kubectl(&lab, "delete node worker-1")?;
     let (node, manifest) = (
         r#"{"apiVersion":"v1","kind":"Node","metadata":{"name":"worker-1"},"spec":{"podCIDR":"10.244.77.0/24"}}"#,
@@ -124,7 +123,15 @@ fn pods_get_new_addresses_when_their_node_has_another_range() -> Result<()> {
     std::thread::park_timeout(std::time::Duration::from_secs(1));
     std::fs::write(&manifest, node)?;
     kubectl(&lab, &format!("create -f {}", manifest.display()))?;
-    lab.run_subcommand("resume", &["worker-1"])?;
+    // The certificate has ended with the earlier Node.
+    let run = |node, script: &str| lab.run_subcommand("exec", &[node, "--", "sh", "-c", script]);
+    let read = |file| run("master-1", &format!("cat /etc/kontiki/pki/{file}"));
+    let ca = kontiki_pki::Ca::from_pem(&read("ca.crt")?, &read("ca.key")?)?;
+    let profile = kontiki_pki::CertificateProfile::client("system:node:worker-1", "system:nodes");
+    let pem = ca.issue(&profile)?.to_pem();
+    let write = format!("echo '{pem}' > /etc/kontiki/pki/kubelet-client.pem");
+    run("worker-1", &write)?;
+    lab.run_subcommand("restart", &["worker-1"])?;
     wait_for(&lab, "get pod one -o jsonpath={.status.podIP}", |ip| {
         ip.concat().starts_with("10.244.77.")
     })

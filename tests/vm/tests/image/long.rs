@@ -93,7 +93,10 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     let refused = node
         .machine_command(&["reset"])
         .expect_err("it is a master");
-    assert!(refused.to_string().contains("its snapshots"), "{refused}");
+    assert!(
+        refused.to_string().contains("this is a master"),
+        "{refused}"
+    );
     node.machine_command(&["reset", "--yes"])?;
     node.bootstrap()?;
     node.wait_for_reboot_and_ready()?;

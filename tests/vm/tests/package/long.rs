@@ -1,6 +1,7 @@
 //! The life of a cluster that is installed as docs/install/debian.md says.
 
 mod host_services;
+mod protection;
 mod rpm;
 mod sites;
 
@@ -77,7 +78,8 @@ fn three_hosts_become_a_cluster_and_survive_a_reboot() -> Result<()> {
     let mut machines = install::<3>(&lan)?;
     let [first, others @ ..] = &mut machines;
     show(first, "kontiki up")?;
-    let join = first.run("kontiki token create --print-join-command --role server,worker")?;
+    let join =
+        first.run("kontiki token create --print-join-command --role server,worker --masters 2")?;
     let wrong_pin = join.replace("sha256:", &format!("sha256:{} #", "0".repeat(64)));
     refusal(&others[0], &wrong_pin);
     others[0].run("test ! -e /etc/systemd/system/kontiki.service")?;
@@ -117,7 +119,12 @@ fn a_host_keeps_its_pods_through_restarts_and_is_left_clean() -> Result<()> {
     show(&master, "apt-get remove -y kontiki")?;
     assert_eq!(master.run(HOST_STATE)?, clean_host);
     master.run("test -e /var/lib/kontiki/cluster.json -a -e /etc/kontiki/pki/ca.key")?;
-    master.run("dpkg --purge kontiki; test ! -e /var/lib/kontiki -a ! -e /etc/kontiki")?;
+    master.run("dpkg --purge kontiki")?;
+    let others = "! -type d ! -path '*/snapshots/*' ! -path '*/images/*'";
+    let left = master.run(&format!(
+        "find /var/lib/kontiki /etc/kontiki {others} 2>/dev/null; true"
+    ))?;
+    assert_eq!(left, "/etc/kontiki/pki/recovery.key\n");
     Ok(())
 }
 

@@ -3,8 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Result, ensure};
-use kontiki_api::KubernetesVersion;
+use anyhow::{Context, Result, ensure};
+use kontiki_api::{KubernetesVersion, Quantity};
 use kontiki_json::json;
 use kontiki_machine::release::program_version;
 use kontiki_tests::lab::TestLab;
@@ -29,9 +29,12 @@ fn an_upgrade_from_it_and_a_rollback_lose_no_write_and_restart_no_pod() -> Resul
     })?;
     let mut traffic = Traffic::start(&admin)?;
     admin.apply(include_str!("previous_release.yaml"))?;
+    admin.kubectl("create rolebinding team --clusterrole edit --user jane")?;
+    admin.apply(&fill_the_node(&admin)?)?;
     admin.until("the workloads run", || {
-        admin.kubectl("rollout status statefulset/journal deployment/sized --timeout=3s")
+        admin.kubectl("rollout status statefulset/journal deployment/sized deployment/agent deployment/filler --timeout=3s")
     })?;
+    let manual = lab.run_subcommand("exec", &["master-1", "--", "kontiki", "snapshot", "save"])?;
     let before = admin.kubectl(WORKLOADS)?;
     traffic.report()?;
 
@@ -42,7 +45,6 @@ fn an_upgrade_from_it_and_a_rollback_lose_no_write_and_restart_no_pod() -> Resul
         is_done.store(true, Ordering::Relaxed);
         changed.map(|()| writer.join().expect("no panic"))
     })?;
-    use_the_new_version(&admin)?;
     admin.patch_spec(CONFIG, &json!({"rollout": {"paused": false}}))?;
     admin.until("the worker has caught up", || {
         admin.check_version(program_version())
@@ -61,7 +63,23 @@ fn an_upgrade_from_it_and_a_rollback_lose_no_write_and_restart_no_pod() -> Resul
     ensure!(after == before, "{before}\nhas become\n{after}");
     let journal = lab.kubectl(&["exec", "journal-0", "--", "cat", "/data/journal"])?;
     ensure!(journal == "started\n", "{journal}");
-    Ok(())
+    let (file, _) = manual.split_once(':').context("no file name")?;
+    let listed = admin.kontiki("snapshot list")?;
+    let name = file.rsplit('/').next().unwrap_or_default();
+    ensure!(listed.contains(name), "{listed}");
+    replace_the_pods(&lab, &admin)
+}
+
+/// A Deployment that requests the memory that `worker-1` has left.
+fn fill_the_node(admin: &Administrator<'_>) -> Result<String> {
+    let memory = admin.kubectl("get node worker-1 -o jsonpath={.status.allocatable.memory}")?;
+    let bytes = memory.parse::<Quantity>()?.to_int_rounded_up() - (64 << 20);
+    let container =
+        json!({"name": "c", "image": "nginx:stable", "resources": {"requests": {"memory": bytes}}});
+    let labels = json!({"app": "filler"});
+    let pod = json!({"metadata": {"labels": labels}, "spec": {"nodeSelector": {"kubernetes.io/hostname": "worker-1"}, "containers": [container]}});
+    let spec = json!({"selector": {"matchLabels": labels}, "template": pod});
+    Ok(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "filler"}, "spec": spec}).to_string())
 }
 
 /// Creates custom resources until the flag is set, and returns `/NAME` of those that were
@@ -155,38 +173,32 @@ fn check_served(
     })
 }
 
-/// The worker that stayed behind starts ordinary pods, and gets none that it cannot run.
-fn use_the_new_version(admin: &Administrator<'_>) -> Result<()> {
-    let pod = |name: &str, node: &str, source| {
-        let mounts = json!([{"name": "trust", "mountPath": "/trust"}]);
-        let command = json!(["sh", "-c", "cat /trust/ca.crt"]);
-        let container = json!({"name": "c", "image": "nginx:stable", "command": command, "volumeMounts": mounts});
-        let spec = json!({
-            "nodeSelector": {"kubernetes.io/hostname": node}, "restartPolicy": "Never",
-            "containers": [container], "volumes": [{"name": "trust", "projected": {"sources": [source]}}],
-        });
-        let metadata = json!({"name": name, "labels": {"app": "new"}});
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
-        admin.apply(&pod.to_string())
-    };
-    let signer = "kubernetes.io/kube-apiserver-serving";
-    let bundle = json!({"clusterTrustBundle": {"signerName": signer, "labelSelector": {}, "path": "ca.crt"}});
-    pod(
-        "ordinary",
-        "worker-2",
-        json!({"configMap": {"name": "kube-root-ca.crt"}}),
-    )?;
-    pod("bundle", "worker-1", bundle.clone())?;
-    pod("too-new", "worker-2", bundle)?;
-    admin.wait_for("logs ordinary", "BEGIN CERTIFICATE")?;
-    admin.wait_for("logs bundle", "BEGIN CERTIFICATE")?;
+/// The new defaults are in force, and the successors of the pods start with their data.
+fn replace_the_pods(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {
     admin.wait_for(
-        "get pod too-new -o jsonpath={.status.conditions[*].reason}",
-        "Unschedulable",
+        "get pv -o jsonpath={..annotations}",
+        r#"local-volume-state":"Used""#,
     )?;
-    admin
-        .until("the pods are gone", || {
-            admin.kubectl("delete pods -l app=new")
-        })
-        .map(drop)
+    // The administrator still has the earlier command, which lacks this one.
+    let volumes = admin.run(&kontiki_path()?, &["volume", "list"])?;
+    ensure!(volumes.contains("data-journal-0  Bound"), "{volumes}");
+    refused(
+        admin.kubectl("--as jane set image deployment/agent web=other"),
+        "limited to namespaces",
+    )?;
+    lab.kubectl(&[
+        "delete",
+        "pods",
+        "-l",
+        "app in (journal,agent,filler)",
+        "--grace-period=1",
+    ])?;
+    admin.until("the workloads run again", || {
+        admin.kubectl(
+            "rollout status statefulset/journal deployment/agent deployment/filler --timeout=3s",
+        )?;
+        let journal = lab.kubectl(&["exec", "journal-0", "--", "cat", "/data/journal"])?;
+        ensure!(journal == "started\nstarted\n", "{journal}");
+        Ok(())
+    })
 }

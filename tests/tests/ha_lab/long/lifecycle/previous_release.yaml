@@ -24,7 +24,7 @@ spec:
       containers:
       - name: journal
         image: nginx:stable
-        command: [sh, -c, "echo started >> /data/journal; exec sleep 86400"]
+        command: [sh, -c, "echo started >> /data/journal; head -c 20000000 /dev/zero > /data/beyond-the-claim; exec sleep 86400"]
         volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
   - metadata: {name: data}
@@ -45,3 +45,20 @@ spec:
       - name: web
         image: nginx:stable
         resources: {limits: {memory: 32Mi}}
+---
+# Users of the namespace could create this, and now only an administrator can.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: agent}
+spec:
+  selector: {matchLabels: {app: agent}}
+  template:
+    metadata: {labels: {app: agent}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: worker-1}
+      volumes: [{name: logs, hostPath: {path: /var/log}}]
+      containers:
+      - name: web
+        image: nginx:stable
+        ports: [{containerPort: 80, hostPort: 8080}]
+        volumeMounts: [{name: logs, mountPath: /logs}]

@@ -214,7 +214,7 @@ fn a_server_has_a_bond_a_proxy_further_disks_iscsi_snapshots_and_user_namespaces
     )?;
     for want in [
         "/host/var/mnt/data type xfs",
-        "kubelet/local-volumes type xfs",
+        "kontiki/local-volumes type xfs",
         "| 7  | bond0",
         "Slave Interface: eth1",
         "active-backup",
