@@ -66,11 +66,31 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations: {summary: "The cluster has no recent snapshot that is proven: {{ $labels.reason }}."}
+  - alert: KontikiNotBackedUp
+    expr: min by (reason) (kontiki_cluster_condition{type="BackedUp", reason=~"LocalOnly|RecoveryFileNotSaved|VolumesNotBackedUp"}) == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations: {summary: "The loss of one machine could not be undone: {{ $labels.reason }}."}
+  - alert: KontikiVolumeLost
+    expr: min(kontiki_cluster_condition{type="VolumesIntact"}) == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations: {summary: "A local volume has lost its data or its node."}
   - alert: KontikiCertificateExpires
     expr: min by (certificate, machine) (kontiki_certificate_expiration_timestamp_seconds) - time() < 7 * 86400
     for: 15m
     labels: {severity: warning}
     annotations: {summary: "A certificate expires within a week."}
+  - alert: KontikiAddonFails
+    expr: min(kontiki_cluster_condition{type="AddonsApplied", reason!="SkippedFile"}) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations: {summary: "An Addon or a file in the directory addons is not applied."}
+  - alert: KontikiStaticPodInvalid
+    expr: kubelet_node_config_error == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations: {summary: "A manifest of a static pod on {{ $labels.instance }} is not valid."}
   - alert: KontikiServiceProxyFails
     expr: increase(kubeproxy_sync_proxy_rules_failures_total[5m]) > 0
     for: 10m
