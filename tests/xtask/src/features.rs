@@ -79,10 +79,14 @@ fn finding(unit: &Unit, features: &str) -> String {
 /// workspace does.
 fn differing_in_any_selection() -> Result<Features> {
     let tree = |selection: &str| parse(&command("cargo", &format!("{TREE} {selection}")).read()?);
-    let whole = tree("--workspace")?;
+    // A crate of macros is built for the host, and only its own tests select it.
+    let whole = tree("--workspace --exclude kontiki-view")?;
     let mut found = Features::new();
     // `cargo xtask` has a profile of its own, and must not wait for the libraries of the others.
-    for member in whole.keys().filter(|u| u.is_member && u.name != "xtask") {
+    for member in whole
+        .keys()
+        .filter(|u| u.is_member && !["xtask", "kontiki-view"].contains(&&*u.name))
+    {
         for edges in ["normal,build", "normal,build,dev"] {
             let part = tree(&format!("--package {} --edges {edges}", member.name))?;
             found.extend(differing(part, &whole));

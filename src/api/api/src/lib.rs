@@ -2,7 +2,8 @@
 //! metadata, names, quantities, selectors, field errors, and the `Status` of error responses.
 //!
 //! Entry points: [`catalogue`] for the built-in resources, [`ApiError`] for error responses,
-//! [`field::Path`] for validation, [`macro@view`] and [`OpenEnum`] for views of objects.
+//! [`field::Path`] for validation, [`macro@view`] and [`OpenEnum`] for views of objects, and
+//! [`model!`] to write them.
 //!
 //! Invariants: everything here is a pure function over plain data. This crate knows of no server,
 //! no store and no transport, and it never decodes an object into a typed struct that would drop
@@ -45,6 +46,38 @@ extern crate self as kontiki_api;
 
 pub use catalogue::{GroupVersion, Resource};
 pub use enums::*;
+/// ```
+/// use kontiki_api::core_v1::PodPhase;
+///
+/// let patch = kontiki_api::model!(core_v1::Pod, {"status": {"phase": PodPhase::Failed}});
+/// assert_eq!(patch.to_string(), r#"{"status":{"phase":"Failed"}}"#);
+/// ```
+///
+/// A misspelt field does not compile:
+///
+/// ```compile_fail
+/// kontiki_api::model!(core_v1::Pod, {"status": {"mesage": "evicted"}});
+/// ```
+///
+/// Nor does a misspelt constant:
+///
+/// ```compile_fail,E0277
+/// kontiki_api::model!(core_v1::Pod, {"status": {"phase": "Faild"}});
+/// ```
+///
+/// Nor a wrong type:
+///
+/// ```compile_fail,E0277
+/// kontiki_api::model!(core_v1::Pod, {"status": {"message": 3}});
+/// ```
+///
+/// Nor a list in place of a struct:
+///
+/// ```compile_fail
+/// kontiki_api::model!(core_v1::Pod, {"status": []});
+/// ```
+///
+pub use kontiki_view::model;
 pub use kontiki_view::view;
 pub use kubernetes_version::{Feature, KubernetesVersion, ServedVersion};
 pub use meta::{ObjectMeta, OwnerReference};

@@ -3,12 +3,15 @@
 //! The types here have no values. They stand for the types of the model that are not generated, and
 //! `str`, `i64`, `bool` and [`Quantity`] for themselves.
 
-use std::collections::{BTreeMap, HashMap};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use kontiki_json::Value;
+use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
@@ -31,8 +34,9 @@ pub enum IntOrString {}
 /// Any JSON value.
 pub enum Json {}
 
-/// A type that a field of the model's type `M` is decoded into. `#[view(of = M)]` implements it,
-/// and requires it of each field. A type with its own `Deserialize` implements it by hand.
+/// A type that a field of the model's type `M` is decoded into or written from. `#[view(of = M)]`
+/// implements it, and requires it of each field, as `model!` does of each expression. A type with
+/// its own `Deserialize` or `Serialize` implements it by hand.
 ///
 /// ```
 /// use kontiki_api::core_v1::PodPhase;
@@ -90,14 +94,30 @@ pub trait ViewOf<M: ?Sized> {}
 #[doc(hidden)]
 pub fn check<T: ViewOf<M>, M: ?Sized>() {}
 
+/// The code that `model!` generates calls this for each expression.
+#[doc(hidden)]
+#[inline(always)]
+pub fn write<T: ViewOf<M> + Serialize + ?Sized, M: ?Sized>(value: &T) -> Value {
+    Value::serialized(value)
+}
+
 impl<M: ?Sized> ViewOf<M> for Value {}
+impl<M: ?Sized> ViewOf<M> for kontiki_json::Map {}
 impl<M: ?Sized> ViewOf<M> for RawValue {}
 impl<M: ?Sized> ViewOf<M> for IgnoredAny {}
 impl<M: ?Sized, T: ViewOf<M>> ViewOf<M> for Option<T> {}
+impl<M: ?Sized, T: ViewOf<M> + ?Sized> ViewOf<M> for &T {}
+impl<M: ?Sized, T: ViewOf<M> + ?Sized> ViewOf<M> for &mut T {}
 impl<M: ?Sized, T: ViewOf<M> + ?Sized> ViewOf<M> for Box<T> {}
+impl<M: ?Sized, T: ViewOf<M> + ?Sized> ViewOf<M> for Arc<T> {}
+impl<M: ?Sized, T: ViewOf<M> + ToOwned + ?Sized> ViewOf<M> for Cow<'_, T> {}
 impl<M: ?Sized, T: ViewOf<M>> ViewOf<List<M>> for Vec<T> {}
-impl<M: ?Sized, T: ViewOf<M>> ViewOf<Map<M>> for BTreeMap<String, T> {}
-impl<M: ?Sized, T: ViewOf<M>> ViewOf<Map<M>> for HashMap<String, T> {}
+impl<M: ?Sized, T: ViewOf<M>> ViewOf<List<M>> for [T] {}
+impl<M: ?Sized, T: ViewOf<M>, const N: usize> ViewOf<List<M>> for [T; N] {}
+impl<M: ?Sized, T: ViewOf<M>> ViewOf<List<M>> for BTreeSet<T> {}
+impl<M: ?Sized, K, T: ViewOf<M>> ViewOf<Map<M>> for BTreeMap<K, T> {}
+impl<M: ?Sized, K, T: ViewOf<M>> ViewOf<Map<M>> for HashMap<K, T> {}
+impl<M: ?Sized> ViewOf<M> for str where String: ViewOf<M> {}
 impl<E: Constants> ViewOf<E> for OpenEnum<E> {}
 
 macro_rules! holds {
@@ -110,7 +130,6 @@ holds! {
     i64: i64;
     String: str, Bytes, Time, Quantity;
     PathBuf: str;
-    kontiki_json::Map: Json;
 
     // These refuse some values of the model's type, and so need a field that the API validates.
     u16: i64;
@@ -118,6 +137,7 @@ holds! {
     u64: i64;
     usize: i64;
     IpAddr: str;
+    std::net::Ipv4Addr: str;
     ipnet::IpNet: str;
     jiff::Timestamp: Time;
 

@@ -6,34 +6,45 @@ use crate::facts::suggestion;
 /// The first words of lines that declare no field.
 const KEYWORDS: &str = "# rule list-rule with column wide-column annotation label";
 
-/// The definitions of the crate that is being compiled, which also includes the file, so that cargo
-/// notices a change. The error is a message for the author of the view.
+/// The file of the crate that is being compiled. A crate that writes the kinds of another one has a
+/// link to that crate's file.
+pub(crate) fn path() -> String {
+    std::env::var("CARGO_MANIFEST_DIR").unwrap_or_default() + "/definitions.txt"
+}
+
+/// The error is a message for the author of the code, as are the others here.
 pub(crate) fn read() -> Result<String, String> {
-    let root = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_default();
-    std::fs::read_to_string(format!("{root}/definitions.txt"))
+    std::fs::read_to_string(path())
         .map_err(|e| format!("a path needs `definitions.txt` beside Cargo.toml: {e}"))
 }
 
-/// Checks that one of the objects at `paths` has a field. A path starts with a kind or a group, and
-/// passes through lists. The error is a message for the author of the view.
-pub(crate) fn check_field(text: &str, paths: &[String], name: &str) -> Result<(), String> {
+/// The fields of the object at a path, which starts with a kind or a group, and passes through
+/// lists.
+pub(crate) fn field_names<'a>(text: &'a str, path: &str) -> Result<Vec<&'a str>, String> {
     let is_used = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let all = Vec::from_iter(text.lines().filter(is_used));
     let mut names = Vec::new();
+    let mut steps = path.split('.');
+    let root = steps.next().unwrap_or_default();
+    let mut body = top_level(&all, "group", root);
+    if body.is_none() {
+        body = top_level(&all, "resource", root);
+        names.extend((root == path).then_some("metadata"));
+    }
+    for step in steps {
+        let mut inner = body.into_iter().flat_map(|body| fields(&all, body));
+        body = inner.find(|field| field.0 == step).map(|field| field.1);
+    }
+    let body = body.ok_or_else(|| format!("definitions.txt has no `{path}`"))?;
+    names.extend(fields(&all, body).iter().map(|field| field.0));
+    Ok(names)
+}
+
+/// Checks that one of the objects at `paths` has a field.
+pub(crate) fn check_field(text: &str, paths: &[String], name: &str) -> Result<(), String> {
+    let mut names = Vec::new();
     for path in paths {
-        let mut steps = path.split('.');
-        let root = steps.next().unwrap_or_default();
-        let mut body = top_level(&all, "group", root);
-        if body.is_none() {
-            body = top_level(&all, "resource", root);
-            names.extend((root == path).then_some("metadata"));
-        }
-        for step in steps {
-            let mut inner = body.into_iter().flat_map(|body| fields(&all, body));
-            body = inner.find(|field| field.0 == step).map(|field| field.1);
-        }
-        let body = body.ok_or_else(|| format!("definitions.txt has no `{path}`"))?;
-        names.extend(fields(&all, body).iter().map(|field| field.0));
+        names.extend(field_names(text, path)?);
     }
     if names.contains(&name) {
         return Ok(());
@@ -42,23 +53,23 @@ pub(crate) fn check_field(text: &str, paths: &[String], name: &str) -> Result<()
     Err(format!("there is no field `{name}` in `{paths}`{hint}"))
 }
 
-type Lines<'a> = &'a [&'a str];
+type Lines<'a, 't> = &'a [&'t str];
 
 /// The lines with the smallest indentation, each with the lines below it.
-fn sections(lines: Lines<'_>) -> impl Iterator<Item = (&str, Lines<'_>)> {
+fn sections<'a, 't>(lines: Lines<'a, 't>) -> impl Iterator<Item = (&'t str, Lines<'a, 't>)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let least = lines.first().map_or(0, |line| indent(line));
     let sections = lines.chunk_by(move |_, next| indent(next) > least);
     sections.map(|section| (section[0].trim_start(), &section[1..]))
 }
 
-fn top_level<'a>(all: Lines<'a>, keyword: &str, name: &str) -> Option<Lines<'a>> {
+fn top_level<'a, 't>(all: Lines<'a, 't>, keyword: &str, name: &str) -> Option<Lines<'a, 't>> {
     let found = sections(all).find(|(head, _)| head.split(' ').take(2).eq([keyword, name]));
     found.map(|(_, body)| body)
 }
 
 /// The fields of an object in all versions, each with the lines below it.
-fn fields<'a>(all: Lines<'a>, object: Lines<'a>) -> Vec<(&'a str, Lines<'a>)> {
+fn fields<'a, 't>(all: Lines<'a, 't>, object: Lines<'a, 't>) -> Vec<(&'t str, Lines<'a, 't>)> {
     let mut out = Vec::new();
     for (head, body) in sections(object) {
         let name = head.split([' ', '!', '[', '{']).next().unwrap_or(head);

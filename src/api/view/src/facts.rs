@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::LazyLock;
 
+use proc_macro2::TokenStream;
+use quote::ToTokens;
+
 /// The rows of a table without their first column, by that column.
 type Table = BTreeMap<&'static str, Vec<&'static str>>;
 
 /// A row has the name and the type of a field. An inlined struct has no name.
 static STRUCTS: LazyLock<Table> = LazyLock::new(|| table(include_str!("../facts/fields.tsv")));
+/// A row is a constant.
+static ENUMS: LazyLock<Table> = LazyLock::new(|| table(include_str!("../facts/enums.tsv")));
 
 fn table(text: &'static str) -> Table {
     let mut table = Table::new();
@@ -69,14 +74,45 @@ pub(crate) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -
     }
 }
 
-/// The Rust type for a type of the table, such as `List<core_v1::Volume>`.
-pub(crate) fn rust_type(ty: &str) -> String {
-    match ty.strip_suffix('>').and_then(|ty| ty.split_once('<')) {
-        Some((outer, inner)) => format!("{}<{}>", rust_type(outer), rust_type(inner)),
-        None if matches!(ty, "str" | "i64" | "bool") => ty.to_owned(),
-        None if ty.contains("::") || ty == "Quantity" => format!("::kontiki_api::{ty}"),
-        None => format!("::kontiki_api::view_of::{ty}"),
+/// A type in code, as the tables write it.
+pub(crate) fn name_of(ty: &impl ToTokens) -> String {
+    ty.to_token_stream().to_string().replace(' ', "")
+}
+
+/// The `T` of `List<T>` or `Map<T>`, whichever `container` names.
+pub(crate) fn element_type<'a>(ty: &'a str, container: &str) -> Option<&'a str> {
+    let inner = ty.strip_prefix(container)?.strip_prefix('<')?;
+    inner.strip_suffix('>')
+}
+
+/// Checks the struct or enum in a type. The compiler checks the other names.
+pub(crate) fn check_type(ty: &str) -> Result<(), String> {
+    match element_type(ty, "List").or_else(|| element_type(ty, "Map")) {
+        Some(inner) => check_type(inner),
+        None if ty.contains("::") && !ENUMS.contains_key(ty) => check_struct(ty),
+        None => Ok(()),
     }
+}
+
+pub(crate) fn has_constant(ty: &str, text: &str) -> bool {
+    ENUMS.get(ty).is_some_and(|all| all.contains(&text))
+}
+
+/// The Rust type for a type of the table, such as `List<core_v1::Volume>`.
+pub(crate) fn rust_type(ty: &str) -> TokenStream {
+    fn code(ty: &str) -> String {
+        match ty.strip_suffix('>').and_then(|ty| ty.split_once('<')) {
+            Some((outer, inner)) => format!("{}<{}>", code(outer), code(inner)),
+            None if matches!(ty, "str" | "i64" | "bool") => ty.to_owned(),
+            None if ty.contains("::") || ty == "Quantity" => format!("::kontiki_api::{ty}"),
+            None => format!("::kontiki_api::view_of::{ty}"),
+        }
+    }
+    tokens(&code(ty))
+}
+
+pub(crate) fn tokens(code: &str) -> TokenStream {
+    code.parse().expect("the generated code is valid")
 }
 
 /// `kubernetes.io/tls` becomes `KubernetesIoTls`.
@@ -98,7 +134,7 @@ pub(crate) fn modules() -> String {
     for (module, name) in STRUCTS.keys().copied().map(split) {
         let _ = write!(modules.entry(module).or_default(), "pub enum {name} {{}}");
     }
-    for (full_name, values) in table(include_str!("../facts/enums.tsv")) {
+    for (full_name, values) in &*ENUMS {
         let (module, name) = split(full_name);
         let variants = values.iter().map(|v| format!("{} {v:?}", variant_name(v)));
         let variants = Vec::from_iter(variants).join(", ");
