@@ -1,16 +1,11 @@
 //! The commands, and the command line that they form.
-//!
-//! Each line `pub(crate) mod foo_bar;` in the three groups is the command `kontiki foo-bar`, whose
-//! file declares `FooBarCommand`. The help lists them in the order of these lines.
-
-pub(crate) mod host;
 
 pub(crate) mod cluster;
-
+pub(crate) mod host;
 pub(crate) mod offline;
 
 use anyhow::Result;
-use clap::{ArgMatches, Command};
+use clap::{Command, Subcommand};
 use kontiki_installation::version::VERSION;
 
 use crate::program::{self, Program};
@@ -22,72 +17,106 @@ const EXIT_CODES: &str = "Exit codes:
   3  the command has worked, and has found a problem
   4  no master answers";
 
-/// A command, without its type.
-pub(crate) struct Entry {
-    pub(crate) name: &'static str,
-    arguments: fn() -> Command,
-    examples: &'static str,
-    pub(crate) run: fn(&ArgMatches, &Program) -> Result<()>,
-}
-
-impl Entry {
-    const fn of<C: program::Command>(name: &'static str) -> Entry {
-        Entry {
-            name,
-            arguments: C::command,
-            examples: C::EXAMPLES,
-            run: |matches, program| C::from_arg_matches(matches)?.run(program),
+/// Declares the enum of the commands, and what it forwards to each of them.
+macro_rules! commands {
+    ($($(#[$($attribute:tt)*])? $name:ident($arguments:ty),)*) => {
+        #[derive(Subcommand)]
+        pub(crate) enum Commands {
+            $($(#[$($attribute)*])? $name($arguments),)*
         }
-    }
+
+        const EXAMPLES: &[&str] = &[$(<$arguments as program::Command>::EXAMPLES),*];
+
+        impl Commands {
+            pub(crate) fn run(self, program: &Program) -> Result<()> {
+                match self {
+                    $(Commands::$name(command) => program::Command::run(command, program),)*
+                }
+            }
+        }
+    };
 }
 
-/// `build.rs` writes an entry for each module of the groups.
-const ALL: &[Entry] = &include!(concat!(env!("OUT_DIR"), "/commands.rs"));
-
-/// The command of this name.
-pub(crate) fn find(name: &str) -> Option<&'static Entry> {
-    ALL.iter().find(|entry| entry.name == name)
+// In the order of the help.
+commands! {
+    Up(host::up::UpCommand),
+    Server(host::server::ServerCommand),
+    Join(host::join::JoinCommand),
+    Agent(host::agent::AgentCommand),
+    Down(host::down::DownCommand),
+    Leave(host::leave::LeaveCommand),
+    Recover(host::recover::RecoverCommand),
+    Reset(host::reset::ResetCommand),
+    #[command(subcommand)] Config(host::config::ConfigCommand),
+    Doctor(host::doctor::DoctorCommand),
+    #[command(subcommand)] Image(host::image::ImageCommand),
+    #[command(subcommand)] Snapshot(host::snapshot::SnapshotCommand),
+    GatewayProxy(host::gateway_proxy::GatewayProxyCommand),
+    Init(host::init::InitCommand),
+    Status(cluster::status::StatusCommand),
+    Why(cluster::why::WhyCommand),
+    Dashboard(cluster::dashboard::DashboardCommand),
+    #[command(subcommand)] Certs(cluster::certs::CertsCommand),
+    #[command(subcommand)] Kubeconfig(cluster::kubeconfig::KubeconfigCommand),
+    Members(cluster::members::MembersCommand),
+    #[command(subcommand)] Secrets(cluster::secrets::SecretsCommand),
+    #[command(subcommand)] ServiceAccounts(cluster::service_accounts::ServiceAccountsCommand),
+    #[command(subcommand)] Token(cluster::token::TokenCommand),
+    #[command(subcommand)] Upgrade(cluster::upgrade::UpgradeCommand),
+    #[command(subcommand)] Volume(cluster::volume::VolumeCommand),
+    Apply(cluster::apply::ApplyCommand),
+    Get(cluster::get::GetCommand),
+    SupportBundle(cluster::support_bundle::SupportBundleCommand),
+    #[command(subcommand)] Bundle(offline::bundle::BundleCommand),
+    CheckIngress(offline::check_ingress::CheckIngressCommand),
+    Envtest(offline::envtest::EnvtestCommand),
+    #[command(subcommand)] Lab(offline::lab::LabCommand),
+    #[command(subcommand)] Machine(offline::machine::MachineCommand),
+    Completion(offline::completion::CompletionCommand),
+    Version(offline::version::VersionCommand),
 }
 
 /// The examples of the command at a path such as `snapshot list`: comments with command lines.
-fn examples(all: &'static str, path: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+fn examples(path: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let is_own = move |line: &str| {
         let rest = line
             .strip_prefix("kontiki ")
             .and_then(|rest| rest.strip_prefix(path));
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     };
-    let all = all
-        .lines()
+    let all = EXAMPLES
+        .iter()
+        .flat_map(|examples| examples.lines())
         .filter_map(|line| line.trim_start().split_once("  # "));
     all.filter(move |(line, _)| is_own(line))
         .map(|(line, comment)| (comment, line))
 }
 
-fn with_examples(mut command: Command, all: &'static str, path: &str) -> Command {
-    let own = examples(all, path).map(|(comment, line)| format!("\n  # {comment}\n  {line}"));
+fn with_examples(mut command: Command, path: &str) -> Command {
+    let own = examples(path).map(|(comment, line)| format!("\n  # {comment}\n  {line}"));
     let own: String = own.collect();
     if !own.is_empty() {
         command = command.after_help(format!("Examples:{own}"));
     }
     command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
-        with_examples(subcommand, all, &path)
+        with_examples(subcommand, &path)
     })
 }
 
-/// The command line of the program, with all commands or only one.
-pub(crate) fn command_line(only: Option<&Entry>) -> Command {
-    let entries = only.map_or(ALL, std::slice::from_ref).iter();
-    let commands = entries.map(|e| with_examples((e.arguments)().name(e.name), e.examples, e.name));
-    Command::new("kontiki")
+/// The command line of the program.
+pub(crate) fn command_line() -> Command {
+    Commands::augment_subcommands(Command::new("kontiki"))
+        .mut_subcommands(|command| {
+            let name = command.get_name().to_owned();
+            with_examples(command, &name)
+        })
         .bin_name("kontiki")
         .about("Kubernetes on a raft: a whole cluster in one binary")
         .version(*VERSION)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .after_help(EXIT_CODES)
-        .subcommands(commands)
 }
 
 #[cfg(test)]
@@ -108,23 +137,17 @@ mod tests {
 
     #[test]
     fn each_command_has_a_valid_example_and_only_its_own_options() {
-        command_line(None).debug_assert();
-        for (path, leaf) in leaves(&command_line(None), "") {
-            let name = path.split(' ').next();
-            let all = ALL
-                .iter()
-                .find(|entry| Some(entry.name) == name)
-                .expect("listed")
-                .examples;
+        command_line().debug_assert();
+        for (path, leaf) in leaves(&command_line(), "") {
             assert!(
-                path == "init" || examples(all, &path).next().is_some(),
+                path == "init" || examples(&path).next().is_some(),
                 "{path} has no example"
             );
-            for (_, line) in examples(all, &path) {
+            for (_, line) in examples(&path) {
                 let words = line
                     .split(' ')
                     .take_while(|word| !matches!(*word, ">" | "|"));
-                command_line(None)
+                command_line()
                     .try_get_matches_from(words)
                     .unwrap_or_else(|e| panic!("{line}: {e}"));
             }
@@ -156,7 +179,7 @@ mod tests {
             "{}{MARKER}\n```text\n{EXIT_CODES}\n```\n",
             old.split_once(MARKER).expect("the marker").0
         );
-        let mut program = command_line(None);
+        let mut program = command_line();
         program.build();
         for (path, mut leaf) in leaves(&program, "") {
             // The options of a node stand once, at `up`.
@@ -210,7 +233,7 @@ mod tests {
             r"(?m)(?:`|^|\$ )kontiki ([a-z][a-z-]*)(?: ([a-z][a-z-]*(?:\\\|[a-z][a-z-]*)*)\b)?",
         )
         .expect("a regular expression");
-        let (program, mut found) = (command_line(None), 0);
+        let (program, mut found) = (command_line(), 0);
         for page in pages {
             let text = std::fs::read_to_string(&page).expect("a page");
             for line in commands.captures_iter(&text) {

@@ -23,6 +23,7 @@ mod start;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::FromArgMatches;
 use kontiki_api::Reason;
 use kontiki_reconcile::CallError;
 
@@ -32,19 +33,17 @@ pub use commands::cluster::token::{JoinRole, TokenSpec, token_secret};
 pub use commands::host::snapshot::list::ListedSnapshot;
 pub use program::Program;
 
+use commands::Commands;
 use output::print_error;
 use report::ProblemFound;
 
 /// Runs the command that the arguments of the process name, and prints its error.
 pub fn main(program: &Program) -> ExitCode {
-    // Only that command's arguments are built.
     let arguments = with_command_first(std::env::args_os().collect());
-    let named = arguments.get(1);
-    let named = named.and_then(|name| commands::find(name.to_str()?));
-    let matches = commands::command_line(named).try_get_matches_from(arguments);
-    let matches = matches.unwrap_or_else(|e| kontiki_config::flags::suggest(e).exit());
-    let (name, matches) = matches.subcommand().expect("a command is required");
-    match (commands::find(name).expect("it is listed").run)(matches, program) {
+    let matches = commands::command_line().try_get_matches_from(arguments);
+    let command = matches.and_then(|matches| Commands::from_arg_matches(&matches));
+    let command = command.unwrap_or_else(|e| kontiki_config::flags::suggest(e).exit());
+    match command.run(program) {
         Ok(()) => ExitCode::SUCCESS,
         // The exit code of a process that SIGPIPE has terminated.
         Err(e) if output::is_broken_pipe(&e) => ExitCode::from(141),

@@ -16,7 +16,7 @@ pub struct Program {
 }
 
 /// A command. Its doc comments are its help.
-pub(crate) trait Command: clap::Parser {
+pub(crate) trait Command {
     /// Lines of the form `kontiki … # Comment`, with two spaces before the `#`. Each subcommand has
     /// at least one.
     const EXAMPLES: &str;

@@ -2,9 +2,8 @@
 
 pub(crate) mod bundle;
 pub(crate) mod check_ingress;
+pub(crate) mod completion;
 pub(crate) mod envtest;
 pub(crate) mod lab;
 pub(crate) mod machine;
-
-pub(crate) mod completion;
 pub(crate) mod version;

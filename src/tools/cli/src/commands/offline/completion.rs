@@ -20,7 +20,7 @@ impl Command for CompletionCommand {
         kontiki completion bash > /etc/bash_completion.d/kontiki  # For all users";
 
     fn run(self, _: &Program) -> Result<()> {
-        let (mut command, mut script) = (crate::commands::command_line(None), Vec::new());
+        let (mut command, mut script) = (crate::commands::command_line(), Vec::new());
         clap_complete::generate(self.shell, &mut command, "kontiki", &mut script);
         Ok(output::stdout().write_all(&script)?)
     }

@@ -12,7 +12,7 @@ use crate::report::printable;
 pub(super) const LEFT_OUT: &str = "(left out)";
 /// The rest of a longer message is left out.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 << 10;
-const SOURCE_WORDS: &str = include_str!(concat!(env!("OUT_DIR"), "/words.txt"));
+const PUBLIC_WORDS: &str = include_str!("public_words.txt");
 const ERRNO_MAX: i32 = 133;
 /// Enough for ports, codes and counts.
 const DIGITS_MAX: usize = 5;
@@ -64,10 +64,12 @@ fn host_of(url: &str) -> Option<&str> {
 pub(super) struct Vocabulary(HashSet<String>);
 
 impl Default for Vocabulary {
-    /// The words of Kontiki's sources and of the errors of Linux.
+    /// The listed words, and those of the errors of Linux.
     fn default() -> Vocabulary {
         let mut vocabulary = Vocabulary(HashSet::new());
-        vocabulary.add(SOURCE_WORDS);
+        for line in PUBLIC_WORDS.lines().filter(|line| !line.starts_with('#')) {
+            vocabulary.add(line);
+        }
         for code in 1..=ERRNO_MAX {
             vocabulary.add(&std::io::Error::from_raw_os_error(code).to_string());
         }
