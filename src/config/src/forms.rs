@@ -130,6 +130,13 @@ pub fn host_of(endpoint: &str) -> Option<&str> {
     is_host(host).then_some(host)
 }
 
+pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+    match host_of(text) {
+        Some(_) => Ok(text.to_owned()),
+        None => Err("must be HOST:PORT, such as collector.example.com:4317".into()),
+    }
+}
+
 /// Whether the text is a DNS name or an IP address.
 pub(crate) fn is_host(text: &str) -> bool {
     text.parse::<std::net::IpAddr>().is_ok() || names::dns1123_subdomain_errors(text).is_empty()

@@ -82,6 +82,7 @@ crate::settings! {
         pub kubelet: KubeletSettings,
         pub fencing: FencingSettings,
         pub log: LogSettings,
+        pub tracing: TracingSettings,
     }
 }
 

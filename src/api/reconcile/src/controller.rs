@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use kontiki_base::{LogSpan, Tasks, error_chain};
+use kontiki_base::logging::clipped;
+use kontiki_base::{Tasks, error_chain};
+use tracing::{Instrument, Span};
 
 use crate::api::CallError;
 use crate::work_queue::WorkQueue;
@@ -67,13 +69,13 @@ pub fn run<K>(
                     };
                     // A panic delays only its key. A restart of the worker would delay all others.
                     let reconciling = AssertUnwindSafe(reconciler.reconcile(&key)).catch_unwind();
-                    let span = span(controller, key.clone());
+                    let span = span(controller, &key_text(&key));
                     // Reconciliation can be interrupted at any point. Waiting for a call to an
                     // unreachable API would delay stopping the controllers, as when another master
                     // takes them over.
                     let result = tokio::select! {
                         () = token.cancelled() => return,
-                        result = span.clone().instrument(reconciling) => result,
+                        result = reconciling.instrument(span.clone()) => result,
                     };
                     queue.done(&key);
                     // A long queue of keys that need no call would keep the thread from other
@@ -105,13 +107,8 @@ pub fn run<K>(
     }
 }
 
-fn span(controller: &'static str, key: impl Any + Debug + Send + Sync) -> LogSpan {
-    LogSpan::new("reconcile", move || {
-        vec![
-            ("controller", controller.to_owned()),
-            ("key", key_text(&key)),
-        ]
-    })
+fn span(controller: &str, key: &str) -> Span {
+    tracing::info_span!("reconcile", controller, key = clipped(key))
 }
 
 /// Most keys are a name, or a namespace and a name.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::{Backoff, LogSpan, Tasks, error_chain};
+use kontiki_base::logging::clipped;
+use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
     API_VERSION, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
@@ -23,6 +24,7 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::{Instrument, Span};
 
 use crate::addon_files::Unapplied;
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL};
@@ -247,12 +249,12 @@ impl Agent {
                 }
                 AgentAction::CheckTrial => {
                     let span = self.span("trial", program_version(), &running.profile.id);
-                    span.instrument(self.check_trial(&running, memory)).await?;
+                    self.check_trial(&running, memory).instrument(span).await?;
                 }
                 AgentAction::Consider(assigned) => {
                     let span = self.span("accept", &assigned.version, &assigned.profile);
                     let accept = self.accept(assigned, &machine, memory);
-                    if let Err(why) = span.clone().instrument(accept).await? {
+                    if let Err(why) = accept.instrument(span.clone()).await? {
                         span.in_scope(|| tracing::error!("this machine refuses a change: {why}"));
                         memory.planner.refuse(assigned, &why);
                     }
@@ -263,15 +265,15 @@ impl Agent {
     }
 
     /// The span of a step towards this release and profile.
-    fn span(&self, step: &str, version: &str, profile: &str) -> LogSpan {
-        let fields = [
-            ("step", step),
-            ("machine", &self.updater.name),
-            ("version", version),
-            ("profile", profile),
-        ];
-        let fields = fields.map(|(name, value)| (name, value.to_owned()));
-        LogSpan::new("rollout", move || fields.to_vec())
+    fn span(&self, step: &str, version: &str, profile: &str) -> Span {
+        let (version, profile) = (clipped(version), clipped(profile));
+        tracing::info_span!(
+            "rollout",
+            step,
+            machine = self.updater.name,
+            version,
+            profile
+        )
     }
 
     async fn check_trial(&self, running: &Applied, memory: &mut Memory) -> Result<(), CallError> {
@@ -474,7 +476,7 @@ impl Agent {
                 let span = self.span("stage", &request.version, "");
                 let stage =
                     releases::stage(&state.dirs, masters, &request.version, *eviction_bytes);
-                match span.clone().instrument(stage).await {
+                match stage.instrument(span.clone()).await {
                     Ok(()) => span.in_scope(|| tracing::info!("a release is staged")),
                     Err(StageError::Refused(message)) => {
                         failure = Some(StageFailure {

@@ -1,4 +1,4 @@
-//! The machine: its identity, its cloud, its container runtime and its log.
+//! The machine: its identity, its cloud, its container runtime, its log and its traces.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -177,6 +177,20 @@ crate::settings! {
         /// Log format
         #[setting(Machine, Restart, set_by_image)]
         pub format: LogFormat = "text",
+    }
+}
+
+crate::settings! {
+    /// The export of traces to an OpenTelemetry collector.
+    #[section("tracing", All)]
+    pub struct TracingSettings {
+        /// Collector that gets the spans of requests, reconciliations, pods and rollouts, by OTLP
+        /// over gRPC without TLS
+        #[setting(Machine, Restart, form(forms::endpoint), shown_as("HOST:PORT"))]
+        pub endpoint: Option<String>,
+        /// Share of the traces that are exported. A client's `traceparent` decides for its request
+        #[setting(Machine, Restart, range(0, 1_000_000))]
+        pub sampling_rate_per_million: u32 = "1000000",
     }
 }
 

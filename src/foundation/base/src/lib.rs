@@ -30,7 +30,6 @@ pub use clock::{Clock, FakeClock, SystemClock};
 pub use cpu_bound::run_cpu_bound;
 pub use error_chain::error_chain;
 pub use ip::{DualStack, HasIpFamily, IpFamily};
-pub use logging::LogSpan;
 pub use metrics::Metrics;
 pub use tasks::Tasks;
 pub use tokio_util::sync::CancellationToken;

@@ -13,12 +13,13 @@ use futures::StreamExt;
 use http::{Method, StatusCode};
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason, Resource, UserInfo};
-use kontiki_base::LogSpan;
+use kontiki_base::logging::clipped;
 use kontiki_raft::ObserverRegistration;
 use kontiki_reconcile::{
     Api, CallError, ExtensionResources, ListPage, ListParams, Request, Verb, WatchEvent,
     WatchParams, WatchStream,
 };
+use tracing::{Instrument, Span};
 
 use crate::audit::{ObjectReference, RequestAudit, RequestMetadata};
 use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest, method_not_allowed};
@@ -163,13 +164,9 @@ impl InProcessApi {
     }
 }
 
-fn request_span(method: Method, path: Arc<ResourcePath>) -> LogSpan {
-    LogSpan::new("request", move || {
-        vec![
-            ("method", method.to_string()),
-            ("path", path.uri(&RequestQuery::default())),
-        ]
-    })
+fn request_span(method: &Method, path: &ResourcePath) -> Span {
+    let path = path.uri(&RequestQuery::default());
+    tracing::info_span!("request", method = method.as_str(), path = clipped(&path))
 }
 
 fn collection_path(resource: &Resource, namespace: String) -> ResourcePath {
@@ -297,10 +294,10 @@ impl Api for InProcessApi {
             return response.await;
         }
         let path = Arc::new(path);
-        let span = request_span(method.clone(), path.clone());
+        let span = request_span(&method, &path);
         let dispatch =
             std::pin::pin!(self.dispatch(&method, &path, &query, content_type, request.body));
-        let (reply, _) = span.instrument(dispatch).await?;
+        let (reply, _) = dispatch.instrument(span).await?;
         match reply {
             Reply::Object(_, kind, object) => Ok(kind.encode_in_served_version(object)),
             Reply::Value(_, v) => Ok(v.to_string().into()),

@@ -30,6 +30,7 @@ use kontiki_reconcile::{
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument;
 
 use crate::backups::BackupFacts;
 use crate::ca_rotation::{self, CaFacts};
@@ -254,12 +255,13 @@ impl ClusterController {
             let plan = self.planner.plan(&inventory);
             for action in plan.actions {
                 let span = executor::action_span(&action, &record);
-                span.instrument(self.execute(action, &inventory)).await?;
+                self.execute(action, &inventory).instrument(span).await?;
             }
             match plan.next {
                 Next::Run(task) => {
                     let span = executor::task_span(&task, &record);
-                    span.instrument(self.run_task(task, &mut inventory, &mut downloads))
+                    self.run_task(task, &mut inventory, &mut downloads)
+                        .instrument(span)
                         .await?;
                 }
                 Next::NewPass => {

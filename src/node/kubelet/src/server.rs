@@ -30,6 +30,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
+use tracing::Instrument;
 
 use crate::config::{Diagnostics, KubeletConfig};
 use crate::node::host_stats::HostStats;
@@ -185,10 +186,9 @@ pub async fn serve(
         let state = state.clone();
         move |request| {
             let (state, peer, connection) = (state.clone(), peer.clone(), connection.clone());
-            let span = router::request_span(&request);
-            span.instrument(
-                async move { Ok(router::handle(&state, &peer, &connection, request).await) },
-            )
+            let span = kontiki_traces::request_span(&request, request.uri().path());
+            async move { Ok(router::handle(&state, &peer, &connection, request).await) }
+                .instrument(span)
         }
     });
     tasks.spawn("kubelet server", served);

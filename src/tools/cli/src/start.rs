@@ -15,7 +15,7 @@ use kontiki_api::KubernetesVersion;
 use kontiki_base::Architecture;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_config::machine::MachineRole;
-use kontiki_config::{KubeletSettings, Layers, Settings};
+use kontiki_config::{KubeletSettings, Layers, NodeSettings, Settings, TracingSettings};
 use kontiki_installation::certificates::ADMIN_KUBECONFIG;
 use kontiki_installation::service::{self, InstalledService, ServiceState};
 use kontiki_installation::{
@@ -23,6 +23,7 @@ use kontiki_installation::{
     own_files,
 };
 use kontiki_membership::MembershipRecord;
+use kontiki_traces::TraceExporter;
 use kontiki_updater::{Applied, UpdaterDirs, launcher};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
@@ -79,7 +80,7 @@ impl StartArgs {
             return container::run_init(role, &dirs.run, cgroup_root.trim_end_matches('/'));
         }
         let assigned = Applied::read(&dirs).map(|applied| applied.layers(&local, &dirs));
-        config::start_logging(assigned.as_ref().unwrap_or(&local))?;
+        let _traces = start_logging_and_tracing(assigned.as_ref().unwrap_or(&local))?;
         let start = NodeStart {
             role,
             join,
@@ -92,6 +93,29 @@ impl StartArgs {
         let stopped = runtime.block_on(Box::pin(start.run()));
         stopped.inspect_err(program.restart_if_it_helps)
     }
+}
+
+/// Returns the exporter, if the settings name a collector.
+fn start_logging_and_tracing(layers: &Layers) -> Result<Option<TraceExporter>> {
+    let start = |endpoint: String| {
+        let rate = layers.get(TracingSettings::sampling_rate_per_million);
+        let mut name = layers.get(NodeSettings::name);
+        if name.is_empty() {
+            name = rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .to_lowercase();
+        }
+        TraceExporter::start(&endpoint, rate, &name)
+    };
+    let exporter = layers
+        .get(TracingSettings::endpoint)
+        .map(start)
+        .transpose()?;
+    let log = config::log_settings(layers);
+    let layer = exporter.as_ref().map(TraceExporter::layer);
+    kontiki_base::logging::init_with(&log.filter(), log.format, layer)?;
+    Ok(exporter)
 }
 
 struct NodeStart<'a> {

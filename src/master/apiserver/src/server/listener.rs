@@ -1,11 +1,12 @@
 //! Connects the listener to the router: verifies the certificate of each client, and tells the
 //! listener which clients have authenticated.
 
+use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
 
 use kontiki_auth::authenticator::ClientCertificate;
-use kontiki_base::{LogSpan, Metrics};
+use kontiki_base::Metrics;
 use kontiki_listener::{
     FiniteBody, HttpListener, HttpPeer, HttpRequest, HttpTransport, RequestHandler,
 };
@@ -13,6 +14,7 @@ use kontiki_pki::CertificateSummary;
 use kontiki_pki::rotation::Validity;
 use rustls::ServerConfig;
 use tokio::sync::watch;
+use tracing::Instrument;
 
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::server::connection::ClientConnection;
@@ -91,8 +93,10 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
         let connection = connection.clone();
         async move {
             let (router, client, peer) = &*connection;
-            let span = request_span(&request);
-            let mut response = span.instrument(pin!(router.serve(client, request))).await;
+            let span = kontiki_traces::request_span(&request, &logged_path(request.uri().path()));
+            let serving = pin!(router.serve(client, request));
+            let mut response = serving.instrument(span.clone()).await;
+            kontiki_traces::record_status(&span, response.status());
             if let Some(Authenticated(user)) = response.extensions().get() {
                 peer.set_user(user);
             }
@@ -106,22 +110,16 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
     }
 }
 
-fn request_span(request: &HttpRequest) -> LogSpan {
-    let (method, uri) = (request.method().clone(), request.uri().clone());
-    LogSpan::new("request", move || {
-        vec![
-            ("method", method.to_string()),
-            ("path", logged_path(uri.path())),
-        ]
-    })
-}
-
 /// Leaves out the rest of a proxied path, which belongs to an application and may have its secrets.
-fn logged_path(path: &str) -> String {
+fn logged_path(path: &str) -> Cow<'_, str> {
+    // This runs for each request, and few need to be parsed.
+    if !path.contains("/proxy") && !path.contains('%') {
+        return path.into();
+    }
     match ResourcePath::parse(path) {
-        Ok(Some(resource)) => resource.uri(&RequestQuery::default()),
-        Ok(None) => path.to_owned(),
-        Err(_) => String::new(),
+        Ok(Some(resource)) => resource.uri(&RequestQuery::default()).into(),
+        Ok(None) => path.into(),
+        Err(_) => "".into(),
     }
 }
 

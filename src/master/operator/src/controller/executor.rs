@@ -1,7 +1,8 @@
 //! Executes the actions and tasks of a plan. It decides nothing.
 
 use kontiki_api::catalogue::known;
-use kontiki_base::{LogSpan, error_chain};
+use kontiki_base::error_chain;
+use kontiki_base::logging::clipped;
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::DrainState;
 use kontiki_cluster::{CLUSTER_NAME, cluster_configs, machines, revocations};
@@ -9,6 +10,7 @@ use kontiki_join::drain;
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef, PatchKind};
 use kontiki_snapshot::schedule::Lifetime;
+use tracing::Span;
 
 use super::ClusterController;
 use crate::ca_rotation;
@@ -18,7 +20,7 @@ use crate::planner::upgrade::Upgrade;
 use crate::record::{Record, internal};
 use crate::upgrade::RemoteRelease;
 
-pub(super) fn action_span(action: &Action<'_>, record: &Record) -> LogSpan {
+pub(super) fn action_span(action: &Action<'_>, record: &Record) -> Span {
     match action {
         Action::Machine(machine, _) => step_span("update", &machine.name, record),
         Action::SaveNewKeys => step_span("save keys", "", record),
@@ -28,7 +30,7 @@ pub(super) fn action_span(action: &Action<'_>, record: &Record) -> LogSpan {
     }
 }
 
-pub(super) fn task_span(task: &Task<'_>, record: &Record) -> LogSpan {
+pub(super) fn task_span(task: &Task<'_>, record: &Record) -> Span {
     let (step, machine) = match task {
         Task::ReplaceEncryptionKeys | Task::ReplaceTokenKeys { .. } => ("replace keys", ""),
         Task::PrepareCas { .. } => ("prepare CAs", ""),
@@ -42,14 +44,9 @@ pub(super) fn task_span(task: &Task<'_>, record: &Record) -> LogSpan {
 }
 
 /// `machine` is empty for a step of the whole cluster.
-fn step_span(step: &str, machine: &str, record: &Record) -> LogSpan {
-    let fields = [
-        ("step", step),
-        ("machine", machine),
-        ("version", &record.target().version),
-    ];
-    let fields = fields.map(|(name, value)| (name, value.to_owned()));
-    LogSpan::new("rollout", move || fields.to_vec())
+fn step_span(step: &str, machine: &str, record: &Record) -> Span {
+    let version = clipped(&record.target().version);
+    tracing::info_span!("rollout", step, machine = clipped(machine), version)
 }
 
 impl ClusterController {

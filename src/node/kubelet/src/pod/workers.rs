@@ -17,9 +17,10 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_base::{LogSpan, error_chain};
+use kontiki_base::error_chain;
 use kontiki_reconcile::{Action, Api, CallError, InformerEvent, Reconciler, Selection, WorkQueue};
 use parking_lot::Mutex;
+use tracing::Instrument;
 
 use crate::pod::crash_backoff::saturating_add;
 use crate::pod::plan::{self, PlanInput, PodCommand, PodWorkerPlan};
@@ -358,9 +359,8 @@ impl PodWorkers {
             return Action::AwaitChange;
         };
         let pod = state.lock().pod.clone();
-        let named = pod.clone();
-        let span = LogSpan::new("sync", move || vec![("pod", named.metadata.key())]);
-        span.instrument(self.sync_pod(state, pod)).await
+        let span = tracing::info_span!("sync", pod = pod.metadata.key());
+        self.sync_pod(state, pod).instrument(span).await
     }
 
     async fn sync_pod(&self, state: SharedPodState, pod: Arc<Pod>) -> Action {
@@ -519,11 +519,12 @@ impl PodWorkers {
             queue: self.context.queue.clone(),
         };
         let (executor, state, pod) = (self.executor.clone(), state.clone(), pod.clone());
-        let task = LogSpan::inherit(async move {
+        let task = async move {
             executor.execute(&state, &pod, command).await;
             drop(guard);
-        });
-        self.context.tasks.spawn_transient(name, task);
+        };
+        let tasks = &self.context.tasks;
+        tasks.spawn_transient(name, task.in_current_span());
     }
 }
 

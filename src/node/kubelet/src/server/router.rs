@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::{LogSpan, Metrics, metrics};
+use kontiki_base::{Metrics, metrics};
 use kontiki_listener::{HttpPeer, HttpRequest};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -128,16 +128,6 @@ impl<'a> KubeletRoute<'a> {
             _ => [Method::GET, Method::HEAD].contains(method),
         }
     }
-}
-
-pub(super) fn request_span(req: &HttpRequest) -> LogSpan {
-    let (method, uri) = (req.method().clone(), req.uri().clone());
-    LogSpan::new("request", move || {
-        vec![
-            ("method", method.to_string()),
-            ("path", uri.path().to_owned()),
-        ]
-    })
 }
 
 /// Handles a request. The connection of an authorized client is exempt

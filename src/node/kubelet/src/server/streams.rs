@@ -16,6 +16,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_util::codec::Framed;
+use tracing::Instrument;
 
 use super::ServerState;
 use super::channel_protocol::{self, ChannelProtocol};
@@ -353,7 +354,7 @@ pub(super) async fn handle(
     };
     state
         .tasks
-        .spawn_transient("kubelet stream", kontiki_base::LogSpan::inherit(stream));
+        .spawn_transient("kubelet stream", stream.in_current_span());
     Ok(response)
 }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_base::{Backoff, LogSpan, error_chain};
+use kontiki_base::{Backoff, error_chain};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{self, PodPhase};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize as _;
+use tracing::Instrument;
 
 use super::context::WorkerContext;
 use crate::images::reference::is_pull_failure;
@@ -274,7 +275,7 @@ impl StatusWriter {
         };
         self.context
             .tasks
-            .spawn_transient(task, LogSpan::inherit(write));
+            .spawn_transient(task, write.in_current_span());
     }
 
     /// Stores the status of a static pod, which is then copied to its mirror pod.
