@@ -13,19 +13,21 @@ mod table;
 
 use std::path::Path;
 
+use facts::{Facts, Version};
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=build");
     println!("cargo::rerun-if-changed=facts");
     let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");
-    let facts = facts::Facts::load();
-    let definitions = definitions::load();
-    let table = table::write(&definitions, &facts);
+    let versions = [Version::Earlier, Version::Newest];
+    let versions = versions.map(|version| (definitions::load(version), Facts::load(version)));
+    let table = table::write(&versions);
     for (name, text) in [
         ("index.tsv", &table.index),
         ("schemas.tsv", &table.schemas),
         ("descriptions.txt", &table.descriptions),
-        ("protobuf.tsv", &protobuf::table(&definitions)),
+        ("protobuf.tsv", &protobuf::table(&versions[1].0)),
     ] {
         let path = Path::new(&out).join(name);
         std::fs::write(&path, text)

@@ -22,6 +22,9 @@ use versions::ServedMinors;
 const RESOURCES: &str = "src/api/api/resources.tsv";
 const FEATURE_GATES: &str = "src/api/api/feature-gates.tsv";
 const GO_FIELDS: &str = "src/api/schema/facts/go-fields.tsv";
+const DEFINITIONS: &str = "src/api/schema/facts/definitions.tsv";
+const LIST_FACTS: &str = "src/api/schema/facts/list-facts.tsv";
+const COLUMNS: &str = "src/api/registry/columns.tsv";
 
 pub(crate) fn run(tree: &str) -> Result<()> {
     let source = Source::read(Path::new(tree))?;
@@ -33,6 +36,17 @@ pub(crate) fn run(tree: &str) -> Result<()> {
     let gates = feature_gates::updated_page(&source.root, served.newest())?;
     let gate_rows = served.gate_rows(&feature_gates::of_page(&gates.1), &read(FEATURE_GATES)?);
     let schema = schema::tables(&source, &served.gates_not_always_on(&gate_rows))?;
+    for (path, rows, columns) in [
+        (DEFINITIONS, &definitions, usize::MAX),
+        // Without the gates, which have a table of their own for all versions.
+        (GO_FIELDS, &schema.fields, 7),
+        (LIST_FACTS, &schema.lists, usize::MAX),
+        (COLUMNS, &columns, usize::MAX),
+    ] {
+        let earlier_path = path.replace(".tsv", ".earlier.tsv");
+        let earlier = served.earlier_rows(rows, columns, &read(path)?, &read(&earlier_path)?);
+        std::fs::write(&earlier_path, earlier).context(earlier_path)?;
+    }
     write_table(FEATURE_GATES, "gate on_in_minors", 1, &gate_rows)?;
     write_table(
         RESOURCES,
@@ -48,7 +62,7 @@ pub(crate) fn run(tree: &str) -> Result<()> {
     )?;
     write_table("src/api/view/facts/enums.tsv", "enum value", 2, &enums)?;
     write_table(
-        "src/api/schema/facts/definitions.tsv",
+        DEFINITIONS,
         "definition property type description",
         2,
         &definitions,
@@ -60,7 +74,7 @@ pub(crate) fn run(tree: &str) -> Result<()> {
         &served.with_since(&schema.fields, &read(GO_FIELDS)?, 2),
     )?;
     write_table(
-        "src/api/schema/facts/list-facts.tsv",
+        LIST_FACTS,
         "definition property list_or_map_type list_map_keys patch_strategy patch_merge_key",
         2,
         &schema.lists,
@@ -78,7 +92,7 @@ pub(crate) fn run(tree: &str) -> Result<()> {
         &protobuf,
     )?;
     write_table(
-        "src/api/registry/columns.tsv",
+        COLUMNS,
         "kind name type format priority description",
         2,
         &columns,
@@ -86,8 +100,8 @@ pub(crate) fn run(tree: &str) -> Result<()> {
     replace(feature_gates::PAGE, &gates.0, &gates.1, ('|', 2))
 }
 
-fn read(path: &'static str) -> Result<String> {
-    std::fs::read_to_string(path).context(path)
+fn read(path: &str) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))
 }
 
 /// Writes a TSV file of the repository. So many `key_columns` identify a row.

@@ -21,6 +21,7 @@ mod kinds;
 mod pod_spec;
 mod printers;
 mod strategy;
+mod table;
 #[cfg(test)]
 mod testing;
 // Fields that the API accepts but that have no effect yet.
@@ -157,4 +158,5 @@ pub use strategy::{
     Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy, WarningRecorder,
     WritableMetadata,
 };
+pub use table::Printer;
 pub use unsupported::Unsupported;

@@ -29,9 +29,15 @@ pub struct Column {
 }
 
 /// The columns by kind, which `cargo xtask upstream` writes. The empty kind has the default.
-static COLUMNS: Lazy<HashMap<&str, Vec<Column>>> = Lazy::new(|| {
+static COLUMNS: Lazy<HashMap<&str, Vec<Column>>> =
+    Lazy::new(|| parse_columns(include_str!("../columns.tsv")));
+/// Those that the earlier of the served versions describes differently.
+pub(crate) static EARLIER_COLUMNS: Lazy<HashMap<&str, Vec<Column>>> =
+    Lazy::new(|| parse_columns(include_str!("../columns.earlier.tsv")));
+
+fn parse_columns(table: &'static str) -> HashMap<&'static str, Vec<Column>> {
     let mut all = HashMap::<_, Vec<_>>::new();
-    for line in include_str!("../columns.tsv").lines().skip(1) {
+    for line in table.lines().skip(1) {
         let mut fields = line.split('\t');
         let mut next = || fields.next().expect("a row has six fields");
         all.entry(next()).or_default().push(Column {
@@ -43,7 +49,7 @@ static COLUMNS: Lazy<HashMap<&str, Vec<Column>>> = Lazy::new(|| {
         });
     }
     all
-});
+}
 
 /// The columns of a built-in kind.
 pub(crate) fn columns(kind: &str) -> &'static [Column] {

@@ -307,6 +307,11 @@ pub trait Strategy: Send + Sync + 'static {
         printers::columns(kind)
     }
 
+    /// The first minor version of Kubernetes in which the table has more than the default columns.
+    fn own_columns_since_minor(&self) -> u32 {
+        0
+    }
+
     /// The conditions of an object's table row, such as `Completed`.
     fn row_conditions(&self, _object: &Value) -> Vec<Value> {
         Vec::new()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::facts::rows;
+use crate::facts::Version;
 
 /// A definition, or a property of one.
 #[derive(Default)]
@@ -14,9 +14,9 @@ pub(crate) struct SchemaFact {
 }
 
 /// All definitions by their upstream names.
-pub(crate) fn load() -> BTreeMap<String, SchemaFact> {
+pub(crate) fn load(version: Version) -> BTreeMap<String, SchemaFact> {
     let mut definitions = BTreeMap::<String, SchemaFact>::new();
-    for row in rows("facts/definitions.tsv") {
+    for row in version.rows("definitions") {
         let mut schema = definitions.entry(row[0].clone()).or_default();
         if !row[1].is_empty() {
             schema = schema.properties.entry(row[1].clone()).or_default();

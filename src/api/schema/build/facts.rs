@@ -23,7 +23,8 @@ pub(crate) struct GoFact {
     pub(crate) is_required: bool,
     pub(crate) default: String,
     pub(crate) enum_values: String,
-    /// The feature gates that it needs and that some served version has off, between commas.
+    /// The feature gates that it needs and that some served version has off, between commas; `-` if
+    /// the newest version has removed it.
     pub(crate) gates: String,
     /// The minor number of the first version that has it, or empty if all served ones do.
     pub(crate) since: String,
@@ -48,9 +49,27 @@ pub(crate) fn rows(path: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
+/// One of the two served versions of Kubernetes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Version {
+    Earlier,
+    Newest,
+}
+
+impl Version {
+    /// The rows of a table, followed by those that replace them in this version.
+    pub(crate) fn rows(self, table: &str) -> Vec<Vec<String>> {
+        let mut all = rows(&format!("facts/{table}.tsv"));
+        if self == Version::Earlier {
+            all.extend(rows(&format!("facts/{table}.earlier.tsv")));
+        }
+        all
+    }
+}
+
 impl Facts {
-    pub(crate) fn load() -> Facts {
-        let lists = rows("facts/list-facts.tsv").into_iter().map(|r| {
+    pub(crate) fn load(version: Version) -> Facts {
+        let lists = version.rows("list-facts").into_iter().map(|r| {
             let fact = ListFact {
                 list_type: r[2].clone(),
                 map_keys: r[3].clone(),
@@ -59,18 +78,26 @@ impl Facts {
             };
             ((r[0].clone(), r[1].clone()), fact)
         });
-        let go = rows("facts/go-fields.tsv").into_iter().map(|r| {
+        let mut go = HashMap::<_, GoFact>::new();
+        for r in version.rows("go-fields") {
+            let key = (r[0].clone(), r[1].clone());
+            // A row of the earlier version ends before these columns.
+            let (gates, since) = match (&r[7..], go.remove(&key)) {
+                ([gates, since], _) => (gates.clone(), since.clone()),
+                (_, Some(newest)) => (newest.gates, newest.since),
+                (_, None) => ("-".into(), String::new()),
+            };
             let fact = GoFact {
                 omit: r[2].clone(),
                 empty: r[3].clone(),
                 is_required: !r[4].is_empty(),
                 default: r[5].clone(),
                 enum_values: r[6].clone(),
-                gates: r[7].clone(),
-                since: r[8].clone(),
+                gates,
+                since,
             };
-            ((r[0].clone(), r[1].clone()), fact)
-        });
+            go.insert(key, fact);
+        }
         let unions = rows("facts/unions.tsv")
             .into_iter()
             .map(|r| (r[0].clone(), format!("{};{}", r[1], r[2])));
@@ -80,7 +107,7 @@ impl Facts {
             .map(|(i, r)| ((r[0].clone(), r[1].to_lowercase()), i));
         Facts {
             lists: lists.collect(),
-            go_field_facts: go.collect(),
+            go_field_facts: go,
             unions: unions.collect(),
             field_order: order.collect(),
         }

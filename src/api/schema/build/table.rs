@@ -1,7 +1,8 @@
 //! Generates the table of definitions, which the crate parses lazily: a block for each, with a line
 //! for each property.
 //!
-//! The index has `name, start, end` of each block. A block's first line is
+//! The index has the name of each definition, and `start, end` of its block in the earlier and in
+//! the newest version. A block's first line is
 //! `type, map type, union, description`; a property's line is
 //! `since, name, type, flags, default, empty, values, map type, patch strategy, merge key,
 //! description, gates`; `gates` is `*` if only fields within it have some. A description is
@@ -31,27 +32,40 @@ struct SchemaTableWriter<'a> {
     description_offsets: BTreeMap<String, usize>,
 }
 
-/// Generates the table.
-pub(crate) fn write(all: &BTreeMap<String, SchemaFact>, facts: &Facts) -> SchemaTableFiles {
-    let numbers = all
-        .keys()
-        .enumerate()
-        .map(|(i, n)| (n.as_str(), i))
-        .collect();
+/// Generates the table from the definitions and facts of each version. The first has all names.
+pub(crate) fn write(versions: &[(BTreeMap<String, SchemaFact>, Facts); 2]) -> SchemaTableFiles {
+    let (all, facts) = &versions[0];
+    let numbers = all.keys().enumerate().map(|(i, n)| (n.as_str(), i));
     let mut w = SchemaTableWriter {
-        definition_indices: numbers,
+        definition_indices: numbers.collect(),
         facts,
-        with_gated_fields: with_gated_fields(all, facts),
+        with_gated_fields: BTreeSet::new(),
         descriptions: String::new(),
         description_offsets: BTreeMap::new(),
     };
     let mut table = SchemaTableFiles::default();
-    for (name, definition) in all {
-        let start = table.schemas.len();
-        w.definition(name, definition, &mut table.schemas);
-        writeln!(table.index, "{name}\t{start}\t{}", table.schemas.len())
-            .expect("writing to a string succeeds");
+    let mut lines = Vec::from_iter(all.keys().cloned());
+    let mut offsets = BTreeMap::new();
+    for (definitions, facts) in versions {
+        w.facts = facts;
+        w.with_gated_fields = with_gated_fields(definitions, facts);
+        for (name, line) in all.keys().zip(&mut lines) {
+            let mut block = String::new();
+            // Nothing refers to a definition that is gone.
+            let gone = SchemaFact {
+                ty: "object".into(),
+                ..SchemaFact::default()
+            };
+            w.definition(name, definitions.get(name).unwrap_or(&gone), &mut block);
+            let length = block.len();
+            let start = *offsets.entry(block).or_insert_with_key(|block| {
+                table.schemas.push_str(block);
+                table.schemas.len() - length
+            });
+            write!(line, "\t{start}\t{}", start + length).expect("writing to a string succeeds");
+        }
     }
+    table.index = lines.join("\n");
     table.descriptions = w.descriptions;
     table
 }

@@ -31,21 +31,21 @@ pub struct Schemas {
 }
 
 impl Schemas {
-    /// The schemas of the newest version, which has the fields of all others.
+    /// The schemas of the newest version, which has all fields that can be stored.
     pub fn builtin() -> &'static Schemas {
         Schemas::of(KubernetesVersion::newest())
     }
 
-    /// The schemas without the fields of later versions. The first call parses the index; each
+    /// The schemas as this version has them. The first call parses the index; each
     /// definition is parsed on first use.
     pub fn of(version: KubernetesVersion) -> &'static Schemas {
         let definition = |line: &'static str| {
             let mut f = line.split('\t');
-            let (name, from, to) = (
-                next_column(&mut f),
-                number(next_column(&mut f)),
-                number(next_column(&mut f)),
-            );
+            let name = next_column(&mut f);
+            if version == KubernetesVersion::newest() {
+                f.nth(1);
+            }
+            let (from, to) = (number(next_column(&mut f)), number(next_column(&mut f)));
             SchemaDefinition::new(name, &SCHEMAS[from..to], version, parse)
         };
         BUILTIN[version.index()].get_or_init(|| Schemas {
@@ -195,6 +195,7 @@ fn property(line: &'static str, version: KubernetesVersion) -> Option<Property> 
     let gating = match next_column(&mut columns) {
         "" => Gating::None,
         "*" => Gating::Within,
+        "-" => Gating::Disabled { is_on_later: false },
         gates if are_on(gates, version) => Gating::Within,
         gates => Gating::Disabled {
             is_on_later: are_on(gates, KubernetesVersion::newest()),

@@ -1,7 +1,7 @@
 //! What differs between the served versions of Kubernetes. A source tree describes only the newest;
 //! the others keep what the tables have said about them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, Result};
 
@@ -41,6 +41,31 @@ impl ServedMinors {
             .collect()
     }
 
+    /// The new `NAME.earlier.tsv`: the minor number of the earlier version, and those of its rows
+    /// about stable APIs that the newest version has changed or removed. Two columns identify a
+    /// row, and so many `columns` count. `old` and `old_earlier` are the files before this run.
+    pub(super) fn earlier_rows(
+        &self,
+        newest: &[String],
+        columns: usize,
+        old: &str,
+        old_earlier: &str,
+    ) -> String {
+        let start = |row: &str, n| Vec::from_iter(row.split('\t').take(n)).join("\t");
+        let minor = self.0[0].to_string();
+        // After the first run for a version, `old` is of the newest version already.
+        let is_repeated = old_earlier.lines().next() == Some(&minor);
+        let overrides = old_earlier.lines().skip(1).filter(|_| is_repeated);
+        let rows = old.lines().skip(1).chain(overrides);
+        let rows = BTreeMap::from_iter(rows.map(|row| (start(row, 2), start(row, columns))));
+        let newest = HashSet::<_>::from_iter(newest.iter().map(|row| start(row, columns)));
+        let is_stable = |row: &str| !["alpha", "beta"].iter().any(|s| start(row, 1).contains(s));
+        let differing = rows.into_values();
+        let differing = differing.filter(|row| is_stable(row) && !newest.contains(row));
+        let lines = [minor].into_iter().chain(differing);
+        lines.map(|line| line + "\n").collect()
+    }
+
     /// The rows of `feature-gates.tsv`: each gate of the newest version, with the served versions
     /// that have it on.
     pub(super) fn gate_rows(&self, newest: &[(String, bool)], old: &str) -> Vec<String> {
@@ -76,6 +101,17 @@ mod tests {
         let old = "a\ty\t\nb\tx\t37\nc\tx\t38";
         let found = ServedMinors(vec![37, 38, 39]).with_since(&rows, old, 1);
         assert_eq!(found, ["a\tx\t", "b\tx\t", "c\tx\t38", "d\tx\t39"]);
+    }
+
+    #[test]
+    fn the_earlier_version_keeps_its_rows_also_in_a_second_run() {
+        let served = ServedMinors(vec![37, 38]);
+        let old = "head\nA\tchanged\t1\nA\tgone\t1\nA\tsame\t1\nv1beta1.A\tgone\t1";
+        let newest = ["A\tchanged\t2", "A\tnew\t2", "A\tsame\t1"].map(String::from);
+        let first = served.earlier_rows(&newest, 3, old, "36\nA\tsame\t0");
+        assert_eq!(first, "37\nA\tchanged\t1\nA\tgone\t1\n");
+        let rewritten = format!("head\n{}", newest.join("\n"));
+        assert_eq!(served.earlier_rows(&newest, 3, &rewritten, &first), first);
     }
 
     #[test]

@@ -91,6 +91,10 @@ impl Strategy for CustomResourceDefinition {
         &COLUMNS
     }
 
+    fn own_columns_since_minor(&self) -> u32 {
+        37
+    }
+
     fn row(&self, _kind: &str, object: &Value, _now: Timestamp) -> Vec<Value> {
         let (meta, spec) = (
             Definition::of(object).metadata(),

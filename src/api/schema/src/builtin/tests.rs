@@ -27,6 +27,28 @@ fn every_kind_of_the_catalogue_has_a_schema() {
 }
 
 #[test]
+fn the_earlier_version_has_its_own_required_fields_enums_and_removed_fields() {
+    let versions = [KubernetesVersion::OLDEST, KubernetesVersion::newest()].map(Schemas::of);
+    let property = |kind: &str, name: &str| {
+        versions.map(|all| {
+            all.definition(&format!("io.k8s.api.{kind}"))?
+                .schema()
+                .property(name)
+        })
+    };
+    let spec = property("apps.v1.Deployment", "spec").map(|p| p?.index_in_required_list);
+    assert_eq!(spec, [None, Some(0)]);
+    let strategy = property("apps.v1.StatefulSetUpdateStrategy", "type");
+    assert_eq!(strategy.map(|p| p.unwrap().enum_values.len()), [2, 3]);
+    let removed = property("resource.v1.Device", "nodeAllocatableResourceMappings");
+    let dropped = Gating::Disabled { is_on_later: false };
+    assert_eq!(removed.map(|p| p.map(|p| p.gating)), [Some(dropped), None]);
+    for definition in versions[0].definitions() {
+        definition.schema();
+    }
+}
+
+#[test]
 fn every_definition_parses_and_is_sorted() {
     for d in Schemas::builtin().definitions() {
         let s = d.schema();

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use kontiki_api::KubernetesVersion;
 use kontiki_cost::Lazy;
 
 use crate::builtin::Schemas;
@@ -123,6 +124,7 @@ fn mark_encoded_when_empty(messages: &mut [MessageDescriptor]) {
     }
     for (index, message) in messages.iter_mut().enumerate() {
         let schema = described.get(&index).map(|d| d.schema());
+        let earlier = Schemas::of(KubernetesVersion::OLDEST).definition(message.name);
         for field in message
             .fields
             .iter_mut()
@@ -132,6 +134,13 @@ fn mark_encoded_when_empty(messages: &mut [MessageDescriptor]) {
             // Messages without a definition are options and lists, whose scalar fields are not
             // pointers.
             field.encoded_when_empty = match property {
+                // An object has such a struct only in the versions that know it.
+                Some(_)
+                    if matches!(field.kind, FieldType::Message(_))
+                        && earlier.is_some_and(|d| d.schema().property(field.name).is_none()) =>
+                {
+                    false
+                }
                 Some(property) => is_encoded_when_empty(property, field.kind),
                 None => matches!(field.kind, FieldType::String | FieldType::Bool),
             };

@@ -89,12 +89,13 @@ impl AuthorizedOperation<'_> {
     /// A scale in the requested representation.
     fn scale_reply(&self, scale: Value) -> Reply {
         let now = self.engine.now();
-        let scale = table::in_requested_representation(
-            ("Scale", &kontiki_registry::Scale),
-            scale,
-            &self.accepted_media_type,
-            now,
-        );
+        let printer = kontiki_registry::Printer {
+            kind: "Scale",
+            strategy: &kontiki_registry::Scale,
+            version: kontiki_api::KubernetesVersion::newest(),
+        };
+        let scale =
+            table::in_requested_representation(printer, scale, &self.accepted_media_type, now);
         Reply::Value(StatusCode::OK, scale)
     }
 

@@ -121,8 +121,12 @@ impl Kind {
     }
 
     /// What makes its tables.
-    pub(crate) fn printer(&self) -> (&str, &dyn Strategy) {
-        (self.resource.kind, &*self.strategy)
+    pub(crate) fn printer(&self) -> kontiki_registry::Printer<'_> {
+        kontiki_registry::Printer {
+            kind: self.resource.kind,
+            strategy: &*self.strategy,
+            version: self.kubernetes,
+        }
     }
 
     /// Converts an object of the engine to the version that is served.

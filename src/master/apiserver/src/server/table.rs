@@ -3,13 +3,10 @@
 
 use kontiki_api::object;
 use kontiki_json::{Map, Value, json};
-use kontiki_registry::Strategy;
+use kontiki_registry::{Printer, Strategy};
 
 use crate::kinds::kind::Kind;
 use crate::server::negotiate::{AcceptedMediaType, IncludeObject, Transform};
-
-/// The kind, as in `Pod`, and the strategy that makes its tables.
-pub(crate) type Printer<'a> = (&'a str, &'a dyn Strategy);
 
 /// Whether a table describes its columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +36,7 @@ fn without_rows(
     column_definitions: ColumnDefinitions,
 ) -> Value {
     let column_definitions = match column_definitions {
-        ColumnDefinitions::Included => json!(printer.1.columns(printer.0)),
+        ColumnDefinitions::Included => json!(printer.columns()),
         ColumnDefinitions::Omitted => Value::Null,
     };
     json!({
@@ -62,8 +59,8 @@ fn row(
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
-    let (kind, strategy) = printer;
-    let cells = strategy.row(kind, &object, now);
+    let strategy = printer.strategy;
+    let cells = printer.row(&object, now);
     let mut row = with_field(json!({}), "cells", cells.into());
     let conditions = strategy.row_conditions(&object);
     if !conditions.is_empty() {
@@ -117,7 +114,7 @@ pub(crate) fn in_requested_representation(
         Transform::None => value,
         Transform::Reduced(reduction) => reduction.apply(&value),
         Transform::PartialMetadata | Transform::PartialMetadataList => {
-            partial_metadata(printer.1, value, accepted)
+            partial_metadata(printer.strategy, value, accepted)
         }
         Transform::Table => {
             let revision = object::text(&value, &["metadata", "resourceVersion"]);

@@ -32,7 +32,11 @@ enum MeasuredResource {
 /// The table columns of NodeMetrics and PodMetrics.
 struct MetricsTable;
 
-const PRINTER: table::Printer<'_> = ("", &MetricsTable);
+const PRINTER: kontiki_registry::Printer<'_> = kontiki_registry::Printer {
+    kind: "",
+    strategy: &MetricsTable,
+    version: kontiki_api::KubernetesVersion::OLDEST,
+};
 
 static COLUMNS: Lazy<[Column; 4]> = Lazy::new(|| {
     let column = |name, format, description| Column {
