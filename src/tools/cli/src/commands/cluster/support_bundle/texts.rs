@@ -100,9 +100,13 @@ impl Vocabulary {
     fn filter_terms(&self, text: &str) -> String {
         let is_delimiter = |c: char| "\"'`=,;()[]{}\\".contains(c);
         let mut kept = String::new();
+        // In `password=secret`, the value says more than its words.
+        let mut has_unknown_key = false;
         for part in text.split_inclusive(is_delimiter) {
             let term = part.trim_end_matches(is_delimiter);
-            kept.push_str(if self.allows(term) { term } else { LEFT_OUT });
+            let is_kept = term.is_empty() || self.allows(term) && !has_unknown_key;
+            has_unknown_key |= !is_kept && part.ends_with('=');
+            kept.push_str(if is_kept { term } else { LEFT_OUT });
             kept.push_str(&part[term.len()..]);
         }
         kept
@@ -176,6 +180,16 @@ mod tests {
     }
 
     #[test]
+    fn common_passwords_and_users_are_left_out() {
+        let vocabulary = Vocabulary::default();
+        let common = "password Passw0rd admin root guest test changeme letmein welcome qwerty \
+                      postgres mysql redis example dragon login ubuntu";
+        for word in common.split(' ') {
+            assert_eq!(vocabulary.filter(word), LEFT_OUT, "{word}");
+        }
+    }
+
+    #[test]
     fn output_urls_and_unknown_words_are_left_out() {
         let vocabulary = Vocabulary::default();
         for (message, kept) in [
@@ -188,6 +202,7 @@ mod tests {
             ("https://a:1/b@host", "https://"),
             ("denied: the-xq7zk/word", "denied: "),
             ("pin=12345678", "pin="),
+            ("password=secret", "(left out)="),
         ] {
             assert_eq!(vocabulary.filter(message), format!("{kept}{LEFT_OUT}"));
         }
