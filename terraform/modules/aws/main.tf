@@ -183,26 +183,6 @@ module "bootstrap" {
   ]
 }
 
-output "endpoint" {
-  description = "The address of the API"
-  value       = "${local.api}:6443"
-
-  precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
-  }
-
-  precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
-  }
-}
-
-output "kubeconfig" {
-  description = "The path of the administrator's kubeconfig"
-  value       = module.bootstrap.kubeconfig
-}
-
 output "master_addresses" {
   description = "The ports of the load balancer that lead to each master, for `kontiki machine`"
   value       = [for port in local.machine_ports : "${local.api}:${port}"]
@@ -211,9 +191,4 @@ output "master_addresses" {
 output "worker_group" {
   description = "The name of the instance group, which lists the workers and their addresses"
   value       = aws_autoscaling_group.workers.name
-}
-
-output "addons" {
-  description = "The module's Addons, for `kubectl apply` after a change"
-  value       = module.master[0].addons
 }

@@ -1,60 +1,13 @@
-variable "name" {
-  description = "The name of the cluster, and the prefix of its resources"
-  type        = string
-  default     = "kontiki"
-}
-
-variable "secrets" {
-  description = "The secrets of the cluster, as written by `kontiki machine init --terraform`"
-  type        = any
-  sensitive   = true
-}
-
-variable "release" {
-  description = "The directory of a release, whose node image the module uploads"
-  type        = string
-  default     = null
-}
-
 variable "image" {
   description = "In place of `release`, a node image that exists: the id of an AMI"
   type        = string
   default     = null
 }
 
-variable "bootstrap" {
-  description = "The `directory` in which `kontiki machine init --terraform` has run, and the path of the `program` kontiki"
-  type        = any
-  default     = {}
-}
-
-variable "masters" {
-  description = "The number of masters: 1, 3 or 5"
-  type        = number
-  default     = 3
-
-  validation {
-    condition     = contains([1, 3, 5], var.masters)
-    error_message = "A cluster has 1, 3 or 5 masters: an even number survives no more losses than one less."
-  }
-}
-
-variable "workers" {
-  description = "The number of workers; without any, the masters run pods"
-  type        = number
-  default     = 2
-}
-
 variable "workers_max" {
   description = "The number of workers up to which an autoscaler may grow the group; `workers` is then the minimum"
   type        = number
   default     = 0
-}
-
-variable "config" {
-  description = "Further fields of all machine configs, as in docs/reference/machine-config.md"
-  type        = any
-  default     = {}
 }
 
 variable "backup_bucket" {
@@ -75,22 +28,6 @@ variable "disk_gib" {
   default     = 20
 }
 
-variable "api_clients" {
-  description = "Address ranges with access to the API; they have to include the machine that bootstraps the cluster"
-  type        = list(string)
-
-  validation {
-    condition     = length(var.api_clients) > 0 && alltrue([for range in var.api_clients : can(cidrhost(range, 0))])
-    error_message = "Name at least one address range, such as 198.51.100.7/32, or 0.0.0.0/0 for everywhere."
-  }
-}
-
-variable "admin_clients" {
-  description = "Address ranges with access to the machine API; by default those of `api_clients`"
-  type        = list(string)
-  default     = null
-}
-
 variable "master_type" {
   description = "The type of masters; by default t3.medium, and t4g.medium for arm64"
   type        = string
@@ -101,29 +38,6 @@ variable "worker_type" {
   description = "The type of workers; by default t3.medium, and t4g.medium for arm64"
   type        = string
   default     = null
-}
-
-variable "architecture" {
-  description = "The architecture of all machines: amd64 or arm64"
-  type        = string
-  default     = "amd64"
-
-  validation {
-    condition     = contains(["amd64", "arm64"], var.architecture)
-    error_message = "The architecture is amd64 or arm64."
-  }
-}
-
-variable "ingress_clients" {
-  description = "Address ranges with access to the load balancer for ports 80 and 443; without any, there is none"
-  type        = list(string)
-  default     = ["0.0.0.0/0"]
-}
-
-variable "node_port_clients" {
-  description = "Address ranges with access to the node ports of Services, at the addresses of the machines"
-  type        = list(string)
-  default     = []
 }
 
 variable "zones" {
@@ -160,12 +74,6 @@ variable "block_volumes" {
   description = "Installs the driver of EBS, for the default StorageClass `block`"
   type        = bool
   default     = true
-}
-
-variable "nfs" {
-  description = "An export of NFS 4.1 for the StorageClass `nfs`, whose volumes outlive the workers"
-  type        = object({ server = string, path = string })
-  default     = null
 }
 
 variable "tags" {

@@ -219,26 +219,6 @@ module "bootstrap" {
   ]
 }
 
-output "endpoint" {
-  description = "The address of the API"
-  value       = "${local.api}:6443"
-
-  precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
-  }
-
-  precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
-  }
-}
-
-output "kubeconfig" {
-  description = "The path of the administrator's kubeconfig"
-  value       = module.bootstrap.kubeconfig
-}
-
 output "master_addresses" {
   description = "The addresses of the masters, for `kontiki machine`"
   value       = var.public_addresses ? flatten(google_compute_instance.master[*].network_interface[*].access_config[*].nat_ip) : local.addresses
@@ -247,9 +227,4 @@ output "master_addresses" {
 output "worker_group" {
   description = "The name of the instance group, which lists the workers and their addresses"
   value       = google_compute_region_instance_group_manager.workers.name
-}
-
-output "addons" {
-  description = "The module's Addons, for `kubectl apply` after a change"
-  value       = module.master[0].addons
 }

@@ -188,11 +188,6 @@ output "endpoint" {
   }
 }
 
-output "kubeconfig" {
-  description = "The path of the administrator's kubeconfig"
-  value       = module.bootstrap.kubeconfig
-}
-
 output "master_addresses" {
   description = "The addresses of the masters, for `kontiki machine`"
   value       = var.public_addresses ? hcloud_server.master[*].ipv4_address : local.masters

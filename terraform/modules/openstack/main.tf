@@ -198,26 +198,6 @@ module "bootstrap" {
   ]
 }
 
-output "endpoint" {
-  description = "The address of the API"
-  value       = "${local.api}:6443"
-
-  precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
-  }
-
-  precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
-  }
-}
-
-output "kubeconfig" {
-  description = "The path of the administrator's kubeconfig"
-  value       = module.bootstrap.kubeconfig
-}
-
 output "master_addresses" {
   description = "The ports of the load balancer that lead to each master, for `kontiki machine`"
   value       = [for port in local.machine_ports : "${local.api}:${port}"]
@@ -226,9 +206,4 @@ output "master_addresses" {
 output "worker_addresses" {
   description = "The addresses of the workers, for `kontiki machine`"
   value       = local.workers
-}
-
-output "addons" {
-  description = "The module's Addons, for `kubectl apply` after a change"
-  value       = module.master[0].addons
 }

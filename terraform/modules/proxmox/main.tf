@@ -257,11 +257,6 @@ output "ingress_address" {
   value       = module.lan.addresses.ingress
 }
 
-output "kubeconfig" {
-  description = "The path of the administrator's kubeconfig"
-  value       = module.bootstrap.kubeconfig
-}
-
 output "master_addresses" {
   description = "The addresses of the masters, for `kontiki machine`"
   value       = module.lan.addresses.masters

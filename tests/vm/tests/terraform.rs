@@ -153,6 +153,16 @@ fn the_modules_are_formatted_and_valid_and_pass_their_tests() -> Result<()> {
     let modules = Modules::copy()?;
     let format = "fmt -check -diff -recursive";
     modules.terraform("/proc/self/ns/net", ".", format).run()?;
+    let unused = "--only=terraform_unused_declarations --call-module-type=none --no-color";
+    for dir in ["modules", "examples"].map(|kind| std::fs::read_dir(modules.path(kind))) {
+        for module in dir?.flatten().filter(|entry| entry.path().is_dir()) {
+            let mut tflint = Command::new(modules.tools.join("bin/tflint"));
+            tflint
+                .args(unused.split(' '))
+                .current_dir(module.path())
+                .run()?;
+        }
+    }
     modules.init("modules/fixed", Providers::Conda)?;
     (modules.terraform("/proc/self/ns/net", "modules/fixed", "test")).run()?;
     modules.check("aws", Providers::Conda)?;

@@ -7,9 +7,12 @@ use anyhow::Result;
 use crate::cache_dir;
 use crate::process::{Run, command};
 
-/// A directory with `bin/terraform`, and with the providers of AWS and Google Cloud in `plugins`.
+/// A directory with `bin/terraform` and `bin/tflint`, and with the providers of AWS and Google
+/// Cloud in `plugins`.
 pub fn terraform() -> Result<PathBuf> {
-    install("terraform=1.15.5 terraform-provider-aws=6.46.0 terraform-provider-google=7.33.0")
+    install(
+        "terraform=1.15.5 terraform-provider-aws=6.46.0 terraform-provider-google=7.33.0 tflint=0.62.1",
+    )
 }
 
 /// A directory with `bin/moto_server` and its `bin/python`.

@@ -1,49 +1,27 @@
 //! Checks the text of the terraform modules, without terraform.
 //! `tests/vm` runs terraform itself.
 
-// Parses a terraform module, and checks its declarations and references.
-mod module;
-
-use std::path::PathBuf;
-
-use module::Module;
-
-fn terraform_directory(name: &str) -> PathBuf {
-    let top = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../terraform");
-    top.join(name).canonicalize().expect(name)
-}
-
-fn terraform_subdirectories(kind: &str) -> Vec<PathBuf> {
-    let dirs = std::fs::read_dir(terraform_directory(kind)).expect("modules");
-    let mut dirs: Vec<PathBuf> = dirs.map(|d| d.expect("a directory").path()).collect();
-    dirs.sort();
-    dirs
-}
-
-#[test]
-fn all_references_resolve_and_all_declarations_are_used() {
-    let (modules, examples) = (
-        terraform_subdirectories("modules"),
-        terraform_subdirectories("examples"),
-    );
-    assert!(modules.len() >= 12 && examples.len() >= 7);
-    let problems: Vec<String> = modules
-        .iter()
-        .chain(&examples)
-        .flat_map(|dir| Module::read(dir).problems())
-        .collect();
-    assert!(problems.is_empty(), "{}", problems.join("\n"));
-}
+use std::path::Path;
 
 /// Templates of instance groups and the temporary files of libvirt are exempt: they apply to
 /// new machines only.
 #[test]
 fn a_new_image_or_token_replaces_no_machine() {
-    for dir in terraform_subdirectories("modules") {
+    let modules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../terraform/modules");
+    let mut checked = 0;
+    for dir in std::fs::read_dir(modules).expect("modules") {
+        let dir = dir.expect("a directory").path();
+        if dir.is_file() {
+            continue;
+        }
         let text = std::fs::read_to_string(dir.join("main.tf")).expect("read");
-        let body = hcl::parse(&text).expect("valid");
-        for block in body.blocks().filter(|b| b.identifier() == "resource") {
-            let text = hcl::format::to_string(block).expect("formatted");
+        // `terraform fmt` has laid out the blocks.
+        for block in text.split("\nresource ").skip(1) {
+            let lines = block.lines().take_while(|line| *line != "}");
+            let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
+            let lines = lines.map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
+            let text = Vec::from_iter(lines).join("\n");
+            let labels = Vec::from_iter(text.split('"').skip(1).step_by(2).take(2));
             let (arguments, ignored) = text.split_once("ignore_changes").unwrap_or((&text, ""));
             let ignored = ignored
                 .split("replace_triggered_by")
@@ -55,9 +33,8 @@ fn a_new_image_or_token_replaces_no_machine() {
                     || l.contains("url = ")
                     || l.contains(".user_data")
             });
-            let kind = block.labels[0].as_str();
-            let is_temporary =
-                kind == "libvirt_cloudinit_disk" || block.labels[1].as_str() == "private_directory";
+            let kind = labels[0];
+            let is_temporary = kind == "libvirt_cloudinit_disk" || labels[1] == "private_directory";
             let is_exempt = kind.ends_with("_template") || is_temporary;
             for line in uses.filter(|_| !is_exempt) {
                 let name = line.split_whitespace().next().expect("a name");
@@ -68,7 +45,9 @@ fn a_new_image_or_token_replaces_no_machine() {
                     || name == "image" && ignored.contains("initialize_params")
                     || name.contains("user-data") && ignored.contains("metadata");
                 assert!(is_ignored, "{}: {text}", dir.display());
+                checked += 1;
             }
         }
     }
+    assert!(checked >= 10, "only {checked} arguments were found");
 }
