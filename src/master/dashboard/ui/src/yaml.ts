@@ -1,9 +1,9 @@
 // Writes YAML, and has the master read it, so that a text means the same here as for kubectl.
 
-import { send } from "./api";
+import { type KubeObject, send } from "./api";
 
 /** The documents of a text, without the empty ones. Throws with the line of the first mistake. */
-export async function parseDocuments(text: string): Promise<any[]> {
+export async function parseDocuments(text: string): Promise<(KubeObject & { apiVersion: string; kind: string })[]> {
   const response = await send("api/yaml", { method: "POST", text, headers: { "Content-Type": "application/yaml" } });
   return JSON.parse(await response.text(), (_, value) => {
     if (Number.isInteger(value) && !Number.isSafeInteger(value))
@@ -28,7 +28,7 @@ const isBlock = (value: unknown): value is string =>
   typeof value === "string" && /^\S.*\n/.test(value) && !/\n\s*\n$|\n[ \t]+$/.test(value) && value.search(UNPRINTABLE) < 0;
 
 /** The lines of a list or a map that has entries. */
-function entryLines(value: any): string[] {
+function entryLines(value: unknown): string[] {
   if (typeof value !== "object" || value === null) return [];
   const isList = Array.isArray(value);
   const indented = (lines: string[]) => lines.map((line) => line && `  ${line}`);

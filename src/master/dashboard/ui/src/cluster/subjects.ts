@@ -28,9 +28,11 @@ export interface User extends Subject {
   lastSeen?: string;
 }
 
+type BoundSubject = { kind: string; name: string };
+
 export const bindingId = (namespace?: string) => `${namespace ? "rolebindings" : "clusterrolebindings"}.${RBAC}`;
 export const binds = (binding: KubeObject, kind: string, name: string) =>
-  binding.subjects?.some((s: any) => s.kind === kind && s.name === name);
+  binding.subjects?.some((s: BoundSubject) => s.kind === kind && s.name === name);
 
 /** As at the API server, a revocation covers the whole second of its creation. */
 function covers({ spec, metadata }: KubeObject, { user, fingerprint, issuedAt }: Certificate): boolean {
@@ -62,7 +64,7 @@ export function useSubjects(): { users: User[]; groups: Subject[]; error?: strin
   const seen: Certificate[] = useMachines().items.flatMap((machine) => (machine.status?.raft && machine.status.observed?.clients) || []);
   const all = [...seen, ...useIssued().filter(({ fingerprint }) => !seen.some((other) => other.fingerprint === fingerprint))];
   const bound = (kind: string): string[] =>
-    bindings.flatMap(({ subjects }) => (subjects ?? []).flatMap((s: any) => (s.kind === kind ? [s.name] : [])));
+    bindings.flatMap(({ subjects }) => (subjects ?? []).flatMap((s: BoundSubject) => (s.kind === kind ? [s.name] : [])));
   const latest = (times: (string | undefined)[]) => times.filter(Boolean).sort().at(-1);
   const user = (name: string): User => {
     const own = all.filter((certificate) => certificate.user === name);
