@@ -27,6 +27,7 @@ static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator(mima
 
 fn main() -> ExitCode {
     kontiki_host::malloc::limit_retained_memory();
+    kontiki_host::malloc::allow_huge_pages();
     version::BUILD.get_or_init(|| BuildInfo {
         commit: env!("KONTIKI_COMMIT"),
         tree_state: env!("KONTIKI_TREE_STATE"),

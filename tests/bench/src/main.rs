@@ -68,6 +68,7 @@ struct Options {
 }
 
 fn main() -> Result<()> {
+    kontiki_host::malloc::allow_huge_pages();
     let mut args = std::env::args().skip(1).peekable();
     if args.next_if_eq(CHILD_FLAG).is_some() {
         let kind = args.next().context("the child's kind")?;

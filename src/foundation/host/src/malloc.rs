@@ -15,6 +15,13 @@ pub fn limit_retained_memory() {
     }
 }
 
+/// Undoes what mimalloc does when it starts: it turns huge pages off for the process, which all
+/// children would inherit, and so all pods. It still asks for none.
+pub fn allow_huge_pages() {
+    // Only a kernel that lacks the flag refuses this.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
+}
+
 /// Unmaps the code and the constants of the program, and marks their pages as inactive. They stay
 /// in the page cache, from where those that are still used are mapped again.
 ///
