@@ -30,7 +30,6 @@ pub const COMPOSE_TEXT: &str = include_str!("dist/compose.yaml");
 /// The packages with files that a node in a container needs, beside [`recipe::RUNTIME`].
 const PACKAGES: [&str; 10] = [
     "ca-certificates",
-    "conntrack",
     "e2fsprogs",
     "iptables",
     "kmod",

@@ -27,10 +27,9 @@ const PRERM: &str = include_str!("dist/prerm");
 const POSTRM: &str = include_str!("dist/postrm");
 /// The programs of a node that runs pods. Docker's package `containerd.io` provides the first two.
 const DEBIAN_DEPENDENCIES: &str =
-    "containerd, runc, containernetworking-plugins, nftables, conntrack, iproute2, ca-certificates";
+    "containerd, runc, containernetworking-plugins, nftables, iproute2, ca-certificates";
 /// Red Hat's distributions have no containerd, so the rpm brings the container runtime.
-const RPM_DEPENDENCIES: &str =
-    "nftables, conntrack-tools, (iproute or iproute2), kmod, ca-certificates";
+const RPM_DEPENDENCIES: &str = "nftables, (iproute or iproute2), kmod, ca-certificates";
 
 /// The script that purges the Debian package, with the files that a node creates.
 fn postrm() -> String {

@@ -100,9 +100,8 @@ pub const RUNTIME: [Package; 3] = [
     ),
 ];
 
-const SYSTEM: [Package; 23] = [
+const SYSTEM: [Package; 22] = [
     package("nftables", &["/usr/sbin/nft"]),
-    package("conntrack", &["/usr/sbin/conntrack"]),
     // Used by the CNI plugin `portmap`.
     package("iptables", &["/usr/sbin/xtables-nft-multi", "LIB/xtables/"]),
     package("kmod", &["/usr/bin/kmod", "/usr/lib/modprobe.d/"]),

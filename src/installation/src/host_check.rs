@@ -84,7 +84,6 @@ fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
         ("runc", runtime.is_externally_managed || has("runc")),
         ("containernetworking-plugins", has_plugins),
         ("nftables", has("nft")),
-        ("conntrack", has("conntrack")),
     ];
     let missing = packages.into_iter().filter(|(_, is_present)| !is_present);
     missing.map(|(package, _)| package).collect()

@@ -15,7 +15,7 @@ fn main() -> Result<ExitCode> {
     let all: Vec<String> = std::env::args().skip(1).collect();
     let (program, arguments) = all.split_first().context("a program is missing")?;
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let mut vm = Vm::new(TIMEOUT).with_programs(&["ip", "nft", "nsenter", "conntrack", "bird"]);
+    let mut vm = Vm::new(TIMEOUT).with_programs(&["ip", "nft", "nsenter", "bird"]);
     for (name, value) in std::env::vars().filter(|(name, _)| name.starts_with("KONTIKI_")) {
         vm = vm.with_env(&name, &value);
     }

@@ -14,7 +14,7 @@ const PROXY: &str = "src/network/proxy/src/lib.rs";
 
 fn ipvs_vm() -> Vm {
     Vm::new(TIMEOUT)
-        .with_programs(&["ip", "nft", "nsenter", "conntrack", "bird"])
+        .with_programs(&["ip", "nft", "nsenter", "bird"])
         .with_env("KONTIKI_PROXY_MODE", "ipvs")
         // The proxy's large tests run at a tenth of their size, because the virtual machine is
         // slow.

@@ -17,6 +17,7 @@ const ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)), 80);
 /// The upper limit for the head of a response.
 const HEADER_BYTES_MAX: usize = 64 << 10;
+const HEADERS_MAX: usize = 64;
 /// The timeout for connecting and for reading.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -238,19 +239,24 @@ fn send_request(
     let mut response = Vec::new();
     let limit = (HEADER_BYTES_MAX + DOCUMENT_BYTES_MAX) as u64;
     stream.take(limit).read_to_end(&mut response)?;
-    let end = response.windows(4).position(|w| w == b"\r\n\r\n");
-    let code = response
-        .split(|b| *b == b' ')
-        .nth(1)
-        .filter(|_| response.starts_with(b"HTTP/"));
-    match (code, end) {
-        (Some(b"200"), Some(end)) => Ok(Some(response.split_off(end + 4))),
-        (Some(b"204" | b"404"), _) => Ok(None),
-        (code, _) => {
-            let code = String::from_utf8_lossy(code.unwrap_or(b"no status"));
-            let message = format!("{path} returned {code}");
-            Err(io::Error::new(io::ErrorKind::InvalidData, message))
+    let invalid = |why: &dyn std::fmt::Display| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{path} returned {why}"))
+    };
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut headers);
+    let Ok(httparse::Status::Complete(start)) = head.parse(&response) else {
+        return Err(invalid(&"no status"));
+    };
+    let body = &response[start..];
+    let mut lengths =
+        (head.headers.iter()).filter(|h| h.name.eq_ignore_ascii_case("content-length"));
+    match head.code.unwrap_or_default() {
+        200 if lengths.all(|length| length.value == body.len().to_string().as_bytes()) => {
+            Ok(Some(body.to_vec()))
         }
+        200 => Err(invalid(&"a body of another length than it has announced")),
+        204 | 404 => Ok(None),
+        code => Err(invalid(&code)),
     }
 }
 
@@ -380,7 +386,13 @@ mod tests {
         let hetzner = detect("Hetzner", "").expect("known");
         let (found, _) = fetch(hetzner, &["HTTP/1.1 404 Not Found\r\n\r\nno"]);
         assert_eq!(found.expect("answered"), None);
-        for broken in ["", "HTTP/1.1 503 Busy\r\n\r\n", "SSH-2.0-x 200 \r\n\r\n"] {
+        let cut = "HTTP/1.0 200 OK\r\ncontent-length: 9\r\n\r\nkind:";
+        for broken in [
+            cut,
+            "",
+            "HTTP/1.1 503 Busy\r\n\r\n",
+            "SSH-2.0-x 200 \r\n\r\n",
+        ] {
             let (found, _) = fetch(hetzner, &[broken]);
             let e = found.expect_err(broken).to_string();
             assert!(e.contains("/hetzner/v1/userdata returned"), "{e}");

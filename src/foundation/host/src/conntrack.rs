@@ -1,27 +1,21 @@
-//! Lists and deletes the kernel's conntrack entries for UDP flows whose endpoint no longer exists,
-//! by running `conntrack`.
+//! Lists and deletes the kernel's conntrack entries for UDP flows whose endpoint no longer exists.
 //!
 //! A UDP client that keeps its port keeps its conntrack entry alive, and with it the translation to
 //! a removed endpoint. TCP connections fail and reconnect instead, unless the endpoint is silent.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
 use kontiki_base::{HasIpFamily, IpFamily};
 use parking_lot::Mutex;
 
-use crate::command::{CommandError, HostProgram};
+use table::{Entry, TCP, UDP};
 
 mod challenge;
 pub mod sockets;
-
-const CONNTRACK: HostProgram = HostProgram {
-    name: "conntrack",
-    package: "conntrack",
-};
-/// The maximum number of attempts of a deletion while entries expire concurrently.
-const DELETE_ATTEMPTS_MAX: u32 = 10;
+mod table;
 
 /// Selects UDP flows by destination and endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,40 +34,37 @@ pub struct UdpFlow {
 #[async_trait]
 pub trait Conntrack: Send + Sync + 'static {
     /// Deletes all matching flows. It is no error if there are none.
-    async fn delete_udp_flow(&self, flow: &UdpFlow) -> Result<(), CommandError>;
+    async fn delete_udp_flow(&self, flow: &UdpFlow) -> io::Result<()>;
 
     /// Deletes the TCP connections to a Service address that are translated to an endpoint. Each
     /// client is made to send a packet, which goes to another endpoint, and that resets it.
-    async fn delete_tcp_connections(
-        &self,
-        service: SocketAddr,
-        endpoint: IpAddr,
-    ) -> Result<(), CommandError>;
+    async fn delete_tcp_connections(&self, service: SocketAddr, endpoint: IpAddr)
+    -> io::Result<()>;
 
     /// The flows of a family with a translated destination, each with its address and endpoint.
-    async fn udp_flows(&self, family: IpFamily) -> Result<BTreeSet<UdpFlow>, CommandError>;
+    async fn udp_flows(&self, family: IpFamily) -> io::Result<BTreeSet<UdpFlow>>;
 }
 
-/// The kernel's table, accessed with the `conntrack` program.
+/// The kernel's table, in the network namespace of the calling thread.
 #[derive(Clone, Copy, Debug)]
-pub struct ConntrackProgram;
+pub struct NetlinkConntrack;
 
 #[async_trait]
-impl Conntrack for ConntrackProgram {
-    async fn delete_udp_flow(&self, flow: &UdpFlow) -> Result<(), CommandError> {
-        delete("udp", flow).await.map(drop)
+impl Conntrack for NetlinkConntrack {
+    async fn delete_udp_flow(&self, flow: &UdpFlow) -> io::Result<()> {
+        let flow = flow.clone();
+        let deleted = table::delete(flow.family, move |e| e.protocol == UDP && flow.selects(e));
+        deleted.await.map(drop)
     }
 
     async fn delete_tcp_connections(
         &self,
         service: SocketAddr,
         endpoint: IpAddr,
-    ) -> Result<(), CommandError> {
-        let deleted = delete("tcp", &flow_between(service, endpoint)).await?;
-        for client in String::from_utf8_lossy(&deleted)
-            .lines()
-            .filter_map(parse_client)
-        {
+    ) -> io::Result<()> {
+        let flow = flow_between(service, endpoint);
+        let deleted = table::delete(flow.family, move |e| e.protocol == TCP && flow.selects(e));
+        for Entry { client, .. } in deleted.await? {
             if let Err(error) = challenge::send(service, client) {
                 tracing::warn!(%client, %error, "a connection is reset only when its client writes");
             }
@@ -81,55 +72,18 @@ impl Conntrack for ConntrackProgram {
         Ok(())
     }
 
-    async fn udp_flows(&self, family: IpFamily) -> Result<BTreeSet<UdpFlow>, CommandError> {
-        let listing = CONNTRACK
-            .run(
-                &["-L", "-f", family_name(family), "-p", "udp", "--dst-nat"],
-                b"",
-            )
-            .await?;
-        Ok(String::from_utf8_lossy(&listing)
-            .lines()
-            .filter_map(parse_flow)
-            .collect())
+    async fn udp_flows(&self, family: IpFamily) -> io::Result<BTreeSet<UdpFlow>> {
+        let translated = table::list(family, |e| e.protocol == UDP && e.server != e.destination);
+        let flow = |entry: &Entry| flow_between(entry.destination, entry.server.ip());
+        Ok(translated.await?.iter().map(flow).collect())
     }
 }
 
-/// Returns the deleted entries, one in each line.
-async fn delete(protocol: &str, flow: &UdpFlow) -> Result<Vec<u8>, CommandError> {
-    let port = flow.port.to_string();
-    let (address, endpoint) = (
-        flow.address.map(|a| a.to_string()),
-        flow.endpoint.map(|e| e.to_string()),
-    );
-    let family = family_name(flow.family);
-    let mut args = vec!["-D", "-f", family, "-p", protocol, "--orig-port-dst", &port];
-    if let Some(e) = &endpoint {
-        // `--dst-nat` would misread the colons of an IPv6 address as the start of a port.
-        args.extend(["--reply-src", e]);
-    }
-    if let Some(a) = &address {
-        args.extend(["--orig-dst", a]);
-    }
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        // The second argument is the standard input.
-        return match CONNTRACK.run(&args, b"").await {
-            // The program fails if no entry matches.
-            Err(CommandError::Failed { stderr, .. }) if stderr.contains("0 flow entries") => {
-                Ok(Vec::new())
-            }
-            // An entry expired after the program listed it. The program then skips the
-            // remaining entries, so the call is repeated.
-            Err(CommandError::Failed { stderr, .. })
-                if stderr.contains("such conntrack doesn't exist")
-                    && attempts < DELETE_ATTEMPTS_MAX =>
-            {
-                continue;
-            }
-            other => other,
-        };
+impl UdpFlow {
+    fn selects(&self, entry: &Entry) -> bool {
+        entry.destination.port() == self.port
+            && self.address.is_none_or(|ip| ip == entry.destination.ip())
+            && self.endpoint.is_none_or(|ip| ip == entry.server.ip())
     }
 }
 
@@ -140,40 +94,6 @@ fn flow_between(service: SocketAddr, endpoint: IpAddr) -> UdpFlow {
         port: service.port(),
         endpoint: Some(endpoint),
     }
-}
-
-fn family_name(family: IpFamily) -> &'static str {
-    match family {
-        IpFamily::V4 => "ipv4",
-        IpFamily::V6 => "ipv6",
-    }
-}
-
-/// Parses a line such as `udp 17 29 src=A dst=B sport=1 dport=2 [UNREPLIED] src=C dst=D sport=3
-/// dport=4 …`. The first half is the original direction, the second the expected reply.
-fn parse_flow(line: &str) -> Option<UdpFlow> {
-    let values = |key| values_of(line, key);
-    let address: IpAddr = values("dst=").next()?.parse().ok()?;
-    Some(UdpFlow {
-        family: address.family(),
-        address: Some(address),
-        port: values("dport=").next()?.parse().ok()?,
-        endpoint: Some(values("src=").nth(1)?.parse().ok()?),
-    })
-}
-
-/// The source of the original direction.
-fn parse_client(line: &str) -> Option<SocketAddr> {
-    let first = |key| values_of(line, key).next();
-    Some(SocketAddr::new(
-        first("src=")?.parse().ok()?,
-        first("sport=")?.parse().ok()?,
-    ))
-}
-
-fn values_of<'a>(line: &'a str, key: &'static str) -> impl Iterator<Item = &'a str> {
-    line.split_whitespace()
-        .filter_map(move |word| word.strip_prefix(key))
 }
 
 /// A table in memory that records deletions.
@@ -197,7 +117,7 @@ impl FakeConntrack {
 
 #[async_trait]
 impl Conntrack for FakeConntrack {
-    async fn delete_udp_flow(&self, flow: &UdpFlow) -> Result<(), CommandError> {
+    async fn delete_udp_flow(&self, flow: &UdpFlow) -> io::Result<()> {
         self.flows.lock().remove(flow);
         self.deleted.lock().push(flow.clone());
         Ok(())
@@ -207,12 +127,12 @@ impl Conntrack for FakeConntrack {
         &self,
         service: SocketAddr,
         endpoint: IpAddr,
-    ) -> Result<(), CommandError> {
+    ) -> io::Result<()> {
         self.deleted.lock().push(flow_between(service, endpoint));
         Ok(())
     }
 
-    async fn udp_flows(&self, family: IpFamily) -> Result<BTreeSet<UdpFlow>, CommandError> {
+    async fn udp_flows(&self, family: IpFamily) -> io::Result<BTreeSet<UdpFlow>> {
         let flows = self.flows.lock();
         Ok(flows
             .iter()
@@ -226,17 +146,43 @@ impl Conntrack for FakeConntrack {
 mod tests {
     use super::*;
 
+    /// Sends a datagram to 192.0.2.1, on a port whose destination is translated or on another one.
+    fn send(port: u16) -> UdpFlow {
+        let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
+        socket.send_to(b"x", ("192.0.2.1", port)).expect("sent");
+        flow_between(([192, 0, 2, 1], port).into(), [127, 0, 0, 9].into())
+    }
+
     #[test]
-    fn a_line_is_parsed_as_a_flow() {
-        let line = "udp      17 29 src=10.244.0.9 dst=10.96.0.20 sport=43986 dport=80 [UNREPLIED] \
-                    src=10.244.0.5 dst=10.244.0.9 sport=8080 dport=43986 mark=0 use=1";
-        let want = UdpFlow {
-            family: IpFamily::V4,
-            address: Some([10, 96, 0, 20].into()),
-            port: 80,
-            endpoint: Some([10, 244, 0, 5].into()),
+    fn translated_flows_of_the_kernel_are_listed_and_only_the_selected_ones_deleted() {
+        let ns = crate::testing::NetworkNamespace::new("conntrack");
+        ns.ip("addr add 192.0.2.1/32 dev lo");
+        ns.nft(
+            "table ip t { chain c { type nat hook output priority 0 ; \
+                udp dport { 80 , 81 } dnat to 127.0.0.9:8080 ; } ; }",
+        );
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let test = async {
+            let [first, _, second, _untranslated] = [80, 80, 81, 82].map(send);
+            let listed = async || {
+                NetlinkConntrack
+                    .udp_flows(IpFamily::V4)
+                    .await
+                    .expect("listed")
+            };
+            assert_eq!(listed().await, [first.clone(), second.clone()].into());
+            let of_other_endpoint = UdpFlow {
+                endpoint: Some([127, 0, 0, 8].into()),
+                ..second.clone()
+            };
+            for flow in [&first, &first, &of_other_endpoint] {
+                NetlinkConntrack
+                    .delete_udp_flow(flow)
+                    .await
+                    .expect("deleted");
+            }
+            assert_eq!(listed().await, [second].into());
         };
-        assert_eq!(parse_flow(line), Some(want));
-        assert_eq!(parse_flow("udp 17 29 src=fd00::1 dst=fd00::2"), None);
+        ns.run_inside(|| runtime.expect("a runtime").block_on(test));
     }
 }

@@ -26,6 +26,7 @@ pub mod malloc;
 pub mod mounts;
 pub mod namespaces;
 pub mod neighbours;
+mod netfilter;
 pub mod nft;
 pub mod partitions;
 pub mod pid_file;
@@ -95,7 +96,7 @@ impl HostNetwork {
             neighbours: Arc::new(neighbours::PacketSocketNeighbours::open()),
             sysctls: Arc::new(sysctl::ProcSys::default()),
             nft: Arc::new(nft::NftProgram::open()),
-            conntrack: Arc::new(conntrack::ConntrackProgram),
+            conntrack: Arc::new(conntrack::NetlinkConntrack),
         })
     }
 

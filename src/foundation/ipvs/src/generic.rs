@@ -36,17 +36,6 @@ pub fn nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// The types and values of encoded attributes, up to the first malformed one.
-pub fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    let valid = AttributeValue(bytes).attributes().map_while(Result::ok);
-    valid.map(|(kind, value)| (kind, value.0))
-}
-
-/// The value of the first attribute of this type.
-pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes).find_map(|(found, value)| (found == kind).then_some(value))
-}
-
 /// Executes a command with these encoded attributes, in the network namespace of the calling
 /// thread.
 ///
@@ -117,8 +106,10 @@ mod tests {
     async fn the_kernel_lists_its_families_and_refuses_an_unknown_one() {
         let families = dump("nlctrl", GET_FAMILY, &[]).await;
         let families = families.expect("every kernel has it");
-        let mut names = families.iter().map(|f| find(f, ATTR_FAMILY_NAME));
-        assert!(names.any(|name| name == Some(b"nlctrl\0")));
+        let mut all = families
+            .iter()
+            .flat_map(|f| AttributeValue(f).attributes().flatten());
+        assert!(all.any(|(kind, name)| kind == ATTR_FAMILY_NAME && name.0 == b"nlctrl\0"));
         let error = dump("no-such-family", GET_FAMILY, &[]).await;
         assert_eq!(
             error.expect_err("unknown").kind(),

@@ -10,10 +10,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_base::IpFamily;
-use netlink_packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
-    NetlinkPayload,
-};
+use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NetlinkMessage, NetlinkPayload};
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, ListAttribute, NfTablesMessage,
     SetElementAttribute, SetElementList, SetElementMessage, TableAttribute, TableMessage,
@@ -23,10 +20,11 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
+use netlink_sys::Socket;
 use parking_lot::Mutex;
 
 use super::ChainState;
+use crate::netfilter::{self, append_request};
 
 /// `NF_DROP`.
 const POLICY_DROP: u32 = 0;
@@ -203,21 +201,9 @@ fn attributes(element: &Element, with_value: bool) -> ListAttribute<SetElementAt
     ListAttribute::Element(list)
 }
 
-fn append_request(out: &mut Vec<u8>, flags: u16, message: NetfilterMessage) {
-    let mut message = NetlinkMessage::from(message);
-    message.header.flags = NLM_F_REQUEST | flags;
-    message.finalize();
-    let start = out.len();
-    out.resize(start + message.buffer_len(), 0);
-    message.serialize(&mut out[start..]);
-}
-
 /// The netlink batch that deletes and then adds these elements of a table atomically.
 fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> Vec<u8> {
-    let family = match family {
-        IpFamily::V4 => NetfilterProtoFamily::IPv4,
-        IpFamily::V6 => NetfilterProtoFamily::IPv6,
-    };
+    let family = netfilter::family(family);
     let mut out = Vec::new();
     let mut append = |flags, message| append_request(&mut out, flags, message);
     let batch_message = |inner: ControlMessage| {
@@ -264,13 +250,10 @@ pub(super) struct ElementSocket(Mutex<Socket>);
 
 impl ElementSocket {
     pub(super) fn open() -> std::io::Result<ElementSocket> {
-        let mut socket = Socket::new(NETLINK_NETFILTER)?;
-        socket.bind_auto()?;
-        socket.connect(&SocketAddr::new(0, 0))?;
+        let socket = netfilter::open()?;
         // The kernel queues all responses before `send` returns. A blocking read after the last one
         // would never end.
         socket.set_non_blocking(true)?;
-        socket.set_cap_ack(true)?;
         Ok(ElementSocket(Mutex::new(socket)))
     }
 
@@ -367,19 +350,14 @@ fn read_responses(socket: &Socket) -> std::io::Result<()> {
             Err(e) if e.kind() == std::io::ErrorKind::WouldBlock && has_response => return result,
             Err(e) => return Err(e),
         };
-        let mut rest = &bytes[..];
-        while let Ok(buffer) = NetlinkBuffer::new_checked(rest) {
-            let length = (buffer.length() as usize)
-                .next_multiple_of(4)
-                .min(rest.len());
-            let message = NetlinkMessage::<NetfilterMessage>::deserialize(rest);
+        for message in netfilter::messages(&bytes) {
+            let message = NetlinkMessage::<NetfilterMessage>::deserialize(message);
             if let Ok(NetlinkPayload::Error(e)) = message.map(|m| m.payload) {
                 has_response = true;
                 if e.code.is_some() && result.is_ok() {
                     result = Err(e.to_io());
                 }
             }
-            rest = &rest[length..];
         }
     }
 }

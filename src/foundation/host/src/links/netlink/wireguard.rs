@@ -5,11 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
 use ipnet::IpNet;
-use ipvs_rs::generic::{self, attribute, attributes, find, nested, string};
+use ipvs_rs::generic;
+use netlink_packet_core::{Emitable, NlasIterator, Parseable};
+use netlink_packet_wireguard::{
+    WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr as RangeAttribute,
+    WireguardAttribute as DeviceAttribute, WireguardCmd, WireguardPeer as PeerAttributes,
+    WireguardPeerAttribute as PeerAttribute, WireguardPeerFlags as PeerFlags,
+};
 use rtnetlink::LinkWireguard;
 use rtnetlink::packet_route::link::InfoKind;
 
@@ -17,128 +22,92 @@ use super::{ENODEV, NetlinkLinks, has_kind, kernel_error};
 use crate::links::{LinkError, Links, WireGuard, WireGuardPeer, WireGuardPublicKey, WireGuards};
 
 const FAMILY: &str = "wireguard";
-const WG_CMD_GET_DEVICE: u8 = 0;
-const WG_CMD_SET_DEVICE: u8 = 1;
-const WGDEVICE_A_IFNAME: u16 = 2;
-const WGDEVICE_A_PRIVATE_KEY: u16 = 3;
-const WGDEVICE_A_PUBLIC_KEY: u16 = 4;
-const WGDEVICE_A_LISTEN_PORT: u16 = 6;
-const WGDEVICE_A_PEERS: u16 = 8;
-const WGPEER_A_PUBLIC_KEY: u16 = 1;
-const WGPEER_A_FLAGS: u16 = 3;
-const WGPEER_A_ENDPOINT: u16 = 4;
-const WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL: u16 = 5;
-const WGPEER_A_ALLOWEDIPS: u16 = 9;
-const WGPEER_F_REMOVE_ME: u32 = 1;
-const WGPEER_F_REPLACE_ALLOWEDIPS: u32 = 2;
-const WGALLOWEDIP_A_FAMILY: u16 = 1;
-const WGALLOWEDIP_A_IPADDR: u16 = 2;
-const WGALLOWEDIP_A_CIDR_MASK: u16 = 3;
-const AF_INET: u16 = 2;
-const AF_INET6: u16 = 10;
-/// The attribute type of the elements of a list.
-const ELEMENT: u16 = 0;
 
-fn family_and_octets(ip: IpAddr) -> ([u8; 2], Vec<u8>) {
-    match ip {
-        IpAddr::V4(ip) => (AF_INET.to_ne_bytes(), ip.octets().into()),
-        IpAddr::V6(ip) => (AF_INET6.to_ne_bytes(), ip.octets().into()),
-    }
+fn encode_allowed_ip(range: &IpNet) -> WireguardAllowedIp {
+    WireguardAllowedIp(vec![
+        RangeAttribute::Family(match range {
+            IpNet::V4(_) => WireguardAddressFamily::Ipv4,
+            IpNet::V6(_) => WireguardAddressFamily::Ipv6,
+        }),
+        RangeAttribute::IpAddr(range.network()),
+        RangeAttribute::Cidr(range.prefix_len()),
+    ])
 }
 
-fn parse_ip(octets: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-    v4.or(<[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
-}
-
-/// Encodes a `sockaddr_in` or `sockaddr_in6`.
-fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
-    let ((family, ip), port) = (
-        family_and_octets(endpoint.ip()),
-        endpoint.port().to_be_bytes(),
-    );
-    match endpoint {
-        SocketAddr::V4(_) => [&family[..], &port, &ip, &[0; 8]].concat(),
-        SocketAddr::V6(_) => [&family[..], &port, &[0; 4], &ip, &[0; 4]].concat(),
-    }
-}
-
-fn parse_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
-    let (family, rest) = bytes.split_first_chunk()?;
-    let (port, rest) = rest.split_first_chunk()?;
-    let octets = match u16::from_ne_bytes(*family) {
-        AF_INET => rest.get(..4),
-        _ => rest.get(4..20),
-    };
-    Some((parse_ip(octets?)?, u16::from_be_bytes(*port)).into())
-}
-
-fn encode_allowed_ip(range: &IpNet) -> Vec<u8> {
-    let (family, ip) = family_and_octets(range.network());
-    let fields = [
-        attribute(WGALLOWEDIP_A_FAMILY, &family),
-        attribute(WGALLOWEDIP_A_IPADDR, &ip),
-        attribute(WGALLOWEDIP_A_CIDR_MASK, &[range.prefix_len()]),
-    ];
-    nested(ELEMENT, &fields)
-}
-
-fn parse_allowed_ip(bytes: &[u8]) -> Option<IpNet> {
-    let ip = parse_ip(find(bytes, WGALLOWEDIP_A_IPADDR)?)?;
-    IpNet::new(ip, *find(bytes, WGALLOWEDIP_A_CIDR_MASK)?.first()?).ok()
-}
-
-/// Encodes a list of one peer.
-fn encode_peer(key: WireGuardPublicKey, flags: u32, peer: &WireGuardPeer) -> Vec<u8> {
-    let allowed_ips: Vec<_> = peer.allowed_ips.iter().map(encode_allowed_ip).collect();
-    let mut fields = vec![
-        attribute(WGPEER_A_PUBLIC_KEY, &key.0),
-        attribute(WGPEER_A_FLAGS, &flags.to_ne_bytes()),
-        attribute(
-            WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL,
-            &peer.keepalive_seconds.to_ne_bytes(),
-        ),
-        nested(WGPEER_A_ALLOWEDIPS, &allowed_ips),
-    ];
-    let endpoint = peer.endpoint.map(encode_endpoint);
-    fields.extend(endpoint.map(|e| attribute(WGPEER_A_ENDPOINT, &e)));
-    nested(WGDEVICE_A_PEERS, &[nested(ELEMENT, &fields)])
-}
-
-fn parse_key(bytes: &[u8], kind: u16) -> Option<WireGuardPublicKey> {
-    find(bytes, kind)?.try_into().ok().map(WireGuardPublicKey)
-}
-
-/// The peers in the replies of a dump. The allowed IPs of a peer can continue in the next reply.
-fn parse_peers(replies: &[Vec<u8>]) -> BTreeMap<WireGuardPublicKey, WireGuardPeer> {
-    let mut peers = BTreeMap::<_, WireGuardPeer>::new();
-    let lists = replies.iter().filter_map(|r| find(r, WGDEVICE_A_PEERS));
-    for (_, fields) in lists.flat_map(attributes) {
-        let Some(key) = parse_key(fields, WGPEER_A_PUBLIC_KEY) else {
-            continue;
-        };
-        let peer = peers.entry(key).or_default();
-        let endpoint = find(fields, WGPEER_A_ENDPOINT).and_then(parse_endpoint);
-        peer.endpoint = peer.endpoint.or(endpoint);
-        let keepalive = find(fields, WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL);
-        if let Some(bytes) = keepalive.and_then(<[u8]>::first_chunk) {
-            peer.keepalive_seconds = u16::from_ne_bytes(*bytes);
+fn parse_allowed_ip(range: &WireguardAllowedIp) -> Option<IpNet> {
+    let (mut ip, mut length) = (None, None);
+    for attribute in &range.0 {
+        match attribute {
+            RangeAttribute::IpAddr(found) => ip = Some(*found),
+            RangeAttribute::Cidr(found) => length = Some(*found),
+            _ => {}
         }
-        let allowed_ips = attributes(find(fields, WGPEER_A_ALLOWEDIPS).unwrap_or_default());
-        peer.allowed_ips
-            .extend(allowed_ips.filter_map(|(_, range)| parse_allowed_ip(range)));
+    }
+    IpNet::new(ip?, length?).ok()
+}
+
+/// A list of one peer.
+fn encode_peer(key: WireGuardPublicKey, flags: PeerFlags, peer: &WireGuardPeer) -> DeviceAttribute {
+    let mut fields = vec![
+        PeerAttribute::PublicKey(key.0),
+        PeerAttribute::Flags(flags),
+        PeerAttribute::PersistentKeepalive(peer.keepalive_seconds),
+        PeerAttribute::AllowedIps(peer.allowed_ips.iter().map(encode_allowed_ip).collect()),
+    ];
+    fields.extend(peer.endpoint.map(PeerAttribute::Endpoint));
+    DeviceAttribute::Peers(vec![PeerAttributes(fields)])
+}
+
+/// The allowed IPs of a peer can continue in the next list.
+fn parse_peers(device: &[DeviceAttribute]) -> BTreeMap<WireGuardPublicKey, WireGuardPeer> {
+    let mut peers = BTreeMap::<_, WireGuardPeer>::new();
+    let lists = device.iter().filter_map(|attribute| match attribute {
+        DeviceAttribute::Peers(list) => Some(list),
+        _ => None,
+    });
+    for PeerAttributes(fields) in lists.flatten() {
+        let key = fields.iter().find_map(|field| match field {
+            PeerAttribute::PublicKey(key) => Some(WireGuardPublicKey(*key)),
+            _ => None,
+        });
+        let Some(key) = key else { continue };
+        let peer = peers.entry(key).or_default();
+        for field in fields {
+            match field {
+                PeerAttribute::Endpoint(endpoint) => peer.endpoint = Some(*endpoint),
+                PeerAttribute::PersistentKeepalive(seconds) => peer.keepalive_seconds = *seconds,
+                PeerAttribute::AllowedIps(ranges) => {
+                    let ranges = ranges.iter().filter_map(parse_allowed_ip);
+                    peer.allowed_ips.extend(ranges);
+                }
+                _ => {}
+            }
+        }
     }
     peers
 }
 
-async fn get_device(link: &str) -> io::Result<Vec<Vec<u8>>> {
-    let name = string(WGDEVICE_A_IFNAME, link);
-    generic::dump(FAMILY, WG_CMD_GET_DEVICE, &name).await
+fn encode_request(link: &str, others: &[DeviceAttribute]) -> Vec<u8> {
+    let attributes = [&[DeviceAttribute::IfName(link.to_owned())], others].concat();
+    let mut bytes = vec![0; attributes.as_slice().buffer_len()];
+    attributes.as_slice().emit(&mut bytes);
+    bytes
 }
 
-async fn set_device(link: &str, changes: &[Vec<u8>]) -> io::Result<()> {
-    let attributes = [string(WGDEVICE_A_IFNAME, link), changes.concat()].concat();
-    generic::run(FAMILY, WG_CMD_SET_DEVICE, &attributes).await
+fn parse_replies(replies: &[Vec<u8>]) -> io::Result<Vec<DeviceAttribute>> {
+    let all = replies.iter().flat_map(|r| NlasIterator::new(&r[..]));
+    let all = all.map(|attribute| DeviceAttribute::parse(&attribute?));
+    all.collect::<Result<_, _>>().map_err(io::Error::other)
+}
+
+async fn get_device(link: &str) -> io::Result<Vec<DeviceAttribute>> {
+    let request = encode_request(link, &[]);
+    parse_replies(&generic::dump(FAMILY, WireguardCmd::GetDevice.into(), &request).await?)
+}
+
+async fn set_device(link: &str, changes: &[DeviceAttribute]) -> io::Result<()> {
+    let request = encode_request(link, changes);
+    generic::run(FAMILY, WireguardCmd::SetDevice.into(), &request).await
 }
 
 fn wireguard_error(action: &'static str, link: &str) -> impl FnOnce(io::Error) -> LinkError {
@@ -173,15 +142,18 @@ impl WireGuards for NetlinkLinks {
             }
         }
         let settings = [
-            attribute(WGDEVICE_A_PRIVATE_KEY, link.private_key.bytes()),
-            attribute(WGDEVICE_A_LISTEN_PORT, &link.port.to_ne_bytes()),
+            DeviceAttribute::PrivateKey(*link.private_key.bytes()),
+            DeviceAttribute::ListenPort(link.port),
         ];
         let configured = set_device(name, &settings).await;
         configured.map_err(wireguard_error("set key and port", name))?;
         self.ensure_up(name, Some(link.mtu_bytes)).await?;
-        let public_key = get_device(name).await.and_then(|replies| {
-            let mut keys = replies.iter().map(|r| parse_key(r, WGDEVICE_A_PUBLIC_KEY));
-            (keys.next().flatten()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        let public_key = get_device(name).await.and_then(|device| {
+            let key = device.iter().find_map(|attribute| match attribute {
+                DeviceAttribute::PublicKey(key) => Some(WireGuardPublicKey(*key)),
+                _ => None,
+            });
+            key.ok_or_else(|| io::ErrorKind::InvalidData.into())
         });
         public_key.map_err(wireguard_error("read the public key", name))
     }
@@ -206,13 +178,13 @@ impl WireGuards for NetlinkLinks {
         key: WireGuardPublicKey,
         peer: &WireGuardPeer,
     ) -> Result<(), LinkError> {
-        let change = encode_peer(key, WGPEER_F_REPLACE_ALLOWEDIPS, peer);
+        let change = encode_peer(key, PeerFlags::ReplaceAllowedIps, peer);
         let result = set_device(link, &[change]).await;
         result.map_err(wireguard_error("set a peer", link))
     }
 
     async fn remove_peer(&self, link: &str, key: WireGuardPublicKey) -> Result<(), LinkError> {
-        let change = encode_peer(key, WGPEER_F_REMOVE_ME, &WireGuardPeer::default());
+        let change = encode_peer(key, PeerFlags::RemoveMe, &WireGuardPeer::default());
         let result = set_device(link, &[change]).await;
         result.map_err(wireguard_error("remove a peer", link))
     }
@@ -232,9 +204,15 @@ mod tests {
         };
         for endpoint in ["192.0.2.1:8473", "[2001:db8::1]:8473"] {
             let replies = [
-                encode_peer(key, 0, &peer(Some(endpoint), &["10.244.1.0/24"])),
-                encode_peer(key, 0, &peer(None, &["fd00::/64"])),
+                encode_peer(
+                    key,
+                    PeerFlags::empty(),
+                    &peer(Some(endpoint), &["10.244.1.0/24"]),
+                ),
+                encode_peer(key, PeerFlags::empty(), &peer(None, &["fd00::/64"])),
             ];
+            let replies = replies.map(|reply| encode_request("wg0", &[reply]));
+            let replies = parse_replies(&replies).expect("valid");
             let merged = peer(Some(endpoint), &["10.244.1.0/24", "fd00::/64"]);
             assert_eq!(parse_peers(&replies), [(key, merged)].into());
         }

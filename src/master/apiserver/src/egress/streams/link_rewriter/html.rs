@@ -1,10 +1,16 @@
-//! Rewrites the links of an HTML page chunk by chunk, for the `proxy` subresources. All other bytes
-//! stay the same. No I/O.
+//! Rewrites the links of an HTML page chunk by chunk, for the `proxy` subresources. Tags without
+//! such a link and all text stay the same.
+
+use std::sync::Arc;
+
+use lol_html::send::{Element, Settings};
+use lol_html::{AsciiCompatibleEncoding, MemorySettings, OutputSink, element};
+use parking_lot::Mutex;
 
 use crate::egress::streams::link_rewriter::LinkRewriter;
 
-/// The maximum length of a tag whose links are rewritten.
-const TAG_BYTES_MAX: usize = 64 << 10;
+/// For an incomplete tag and the open elements. Beyond it, the rest of a page is passed through.
+const PARSER_BYTES_MAX: usize = 1 << 20;
 /// The attributes that hold a URL, by their elements.
 const URL_ATTRIBUTES: [(&str, &[&str]); 28] = [
     ("a", &["href"]),
@@ -36,182 +42,73 @@ const URL_ATTRIBUTES: [(&str, &[&str]); 28] = [
     ("video", &["poster", "src"]),
     ("image", &["href"]),
 ];
-/// Raw text elements, each with its closing tag.
-const RAW_TEXT_ELEMENTS: [(&str, &str); 4] = [
-    ("script", "</script"),
-    ("style", "</style"),
-    ("textarea", "</textarea"),
-    ("title", "</title"),
-];
-const COMMENT: &[u8] = b"<!--";
-const COMMENT_END: &str = "-->";
+
+#[derive(Clone, Default)]
+struct Output(Arc<Mutex<Vec<u8>>>);
+
+impl OutputSink for Output {
+    fn handle_chunk(&mut self, chunk: &[u8]) {
+        self.0.lock().extend_from_slice(chunk);
+    }
+}
 
 /// The state between two chunks of a page.
 pub(in crate::egress::streams) struct HtmlRewriter {
-    links: LinkRewriter,
-    /// Buffered bytes that need the next chunk: an incomplete tag, or a possible end of raw text.
-    buffered: Vec<u8>,
-    /// The delimiter that ends the current raw text or comment, in which tags are not parsed.
-    raw_text_end: Option<&'static str>,
+    /// `None` once it has reached its limit. The mutex only makes the body `Sync`.
+    parser: Mutex<Option<lol_html::send::HtmlRewriter<'static, Output>>>,
+    output: Output,
 }
 
 impl HtmlRewriter {
     pub(in crate::egress::streams) fn new(links: LinkRewriter) -> HtmlRewriter {
+        let rewrite = element!("*", move |element: &mut Element<'_, '_>| {
+            let tag = element.tag_name();
+            let urls = URL_ATTRIBUTES.iter().find(|(name, _)| *name == tag);
+            for name in urls.into_iter().flat_map(|(_, names)| *names) {
+                let link = element.get_attribute(name);
+                if let Some(proxied) = link.and_then(|link| links.rewrite_link(&link)) {
+                    element.set_attribute(name, &proxied)?;
+                }
+            }
+            Ok(())
+        });
+        let memory = MemorySettings::new()
+            .with_max_allowed_memory_usage(PARSER_BYTES_MAX)
+            .with_graceful_bail_out_on_memory_limit_exceeded(true);
+        // It has a character for each byte, so a link keeps its bytes in any encoding of the page.
+        let encoding = AsciiCompatibleEncoding::new(encoding_rs::WINDOWS_1252);
+        let settings = Settings::new_send()
+            .append_element_content_handler(rewrite)
+            .with_encoding(encoding.expect("it extends ASCII"))
+            .with_memory_settings(memory)
+            .with_strict(false);
+        let output = Output::default();
+        let parser = lol_html::send::HtmlRewriter::new(settings, output.clone());
         HtmlRewriter {
-            links,
-            buffered: Vec::new(),
-            raw_text_end: None,
+            parser: Mutex::new(Some(parser)),
+            output,
         }
     }
 
     /// Adds a chunk, and writes the bytes that need no further input.
     pub(in crate::egress::streams) fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
-        let mut input = std::mem::take(&mut self.buffered);
-        input.extend_from_slice(chunk);
-        let mut rest = &input[..];
-        while !rest.is_empty() {
-            let (consumed, can_continue) = self.step(rest, out);
-            rest = &rest[consumed..];
-            if !can_continue {
-                break;
-            }
+        let parser = self.parser.get_mut();
+        match parser.as_mut().map(|parser| parser.write(chunk)) {
+            Some(Ok(())) => {}
+            // It has written what it had not parsed.
+            Some(Err(_)) => *parser = None,
+            None => out.extend_from_slice(chunk),
         }
-        self.buffered = rest.to_vec();
+        out.append(&mut self.output.0.lock());
     }
 
     /// Writes the remaining bytes.
     pub(in crate::egress::streams) fn finish(&mut self, out: &mut Vec<u8>) {
-        out.append(&mut self.buffered);
-    }
-
-    /// Writes the first part of `rest`. Returns its length, and whether the rest can be processed
-    /// without another chunk.
-    fn step(&mut self, rest: &[u8], out: &mut Vec<u8>) -> (usize, bool) {
-        let mut copy = |n: usize| out.extend_from_slice(&rest[..n]);
-        if let Some(end) = self.raw_text_end {
-            let found = position(rest, end);
-            let n = found.unwrap_or_else(|| rest.len().saturating_sub(end.len() - 1));
-            copy(n);
-            if found.is_some() {
-                self.raw_text_end = None;
-            }
-            return (n, found.is_some());
+        if let Some(parser) = self.parser.get_mut().take() {
+            // After an error it has written them too.
+            let _ = parser.end();
         }
-        let Some(tag_start) = rest.iter().position(|b| *b == b'<') else {
-            copy(rest.len());
-            return (rest.len(), false);
-        };
-        if tag_start > 0 {
-            copy(tag_start);
-            return (tag_start, true);
-        }
-        if rest.len() < COMMENT.len() && COMMENT.starts_with(rest) {
-            return (0, false);
-        }
-        if rest.starts_with(COMMENT) {
-            // The end of a comment may share the dashes of its beginning, as in `<!-->`.
-            copy(2);
-            self.raw_text_end = Some(COMMENT_END);
-            return (2, true);
-        }
-        if !rest[1].is_ascii_alphabetic() {
-            copy(1);
-            return (1, true);
-        }
-        match tag_end(rest) {
-            Some(end) => {
-                self.rewrite_tag(&rest[..end], out);
-                (end, true)
-            }
-            None if rest.len() > TAG_BYTES_MAX => {
-                copy(rest.len());
-                (rest.len(), false)
-            }
-            None => (0, false),
-        }
-    }
-
-    /// Writes a whole tag.
-    fn rewrite_tag(&mut self, tag: &[u8], out: &mut Vec<u8>) {
-        let Ok(text) = std::str::from_utf8(tag) else {
-            return out.extend_from_slice(tag);
-        };
-        let name_end = text[1..].find(|c: char| c.is_ascii_whitespace() || matches!(c, '/' | '>'));
-        let name = text[1..=name_end.unwrap_or(text.len() - 2)].to_ascii_lowercase();
-        let raw_text = RAW_TEXT_ELEMENTS.iter().find(|(n, _)| *n == name);
-        self.raw_text_end = raw_text.map(|(_, end)| *end);
-        let urls = URL_ATTRIBUTES.iter().find(|(n, _)| *n == name);
-        let Some((_, urls)) = urls else {
-            return out.extend_from_slice(tag);
-        };
-        let mut written = 0;
-        for (attribute, value) in attributes(text, 1 + name.len()) {
-            let holds_url = urls.iter().any(|u| attribute.eq_ignore_ascii_case(u));
-            let link = &text[value.clone()];
-            if let Some(proxied) = holds_url.then(|| self.links.rewrite_link(link)).flatten() {
-                out.extend_from_slice(&tag[written..value.start]);
-                out.extend_from_slice(proxied.as_bytes());
-                written = value.end;
-            }
-        }
-        out.extend_from_slice(&tag[written..]);
-    }
-}
-
-/// The first position of the text, ignoring case.
-fn position(bytes: &[u8], text: &str) -> Option<usize> {
-    let is_here = |w: &[u8]| w.eq_ignore_ascii_case(text.as_bytes());
-    bytes.windows(text.len()).position(is_here)
-}
-
-/// The length of the tag that the bytes begin with; a quoted `>` does not end it.
-fn tag_end(bytes: &[u8]) -> Option<usize> {
-    let mut quote = None;
-    for (i, b) in bytes.iter().enumerate() {
-        match (quote, *b) {
-            (None, b'>') => return Some(i + 1),
-            (None, b'"' | b'\'') => quote = Some(*b),
-            (Some(q), b) if q == b => quote = None,
-            _ => {}
-        }
-    }
-    None
-}
-
-/// Returns the name and the byte range of the value of each attribute that has a value.
-fn attributes(tag: &str, from: usize) -> Vec<(&str, std::ops::Range<usize>)> {
-    let bytes = tag.as_bytes();
-    let skip = |mut at: usize, is_skipped: fn(u8) -> bool| {
-        while at < bytes.len() && is_skipped(bytes[at]) {
-            at += 1;
-        }
-        at
-    };
-    let (mut found, mut at) = (Vec::new(), from);
-    loop {
-        let name = skip(at, |b| b.is_ascii_whitespace() || b == b'/');
-        let name_end = skip(name, |b| {
-            !b.is_ascii_whitespace() && !matches!(b, b'/' | b'=' | b'>')
-        });
-        let equals = skip(name_end, |b| b.is_ascii_whitespace());
-        if name_end == name {
-            return found;
-        }
-        if bytes.get(equals) != Some(&b'=') {
-            at = name_end;
-            continue;
-        }
-        let value = skip(equals + 1, |b| b.is_ascii_whitespace());
-        let (start, end) = match bytes.get(value) {
-            Some(b'"') => (value + 1, skip(value + 1, |b| b != b'"')),
-            Some(b'\'') => (value + 1, skip(value + 1, |b| b != b'\'')),
-            _ => (
-                value,
-                skip(value, |b| !b.is_ascii_whitespace() && b != b'>'),
-            ),
-        };
-        found.push((&tag[name..name_end], start..end));
-        at = (end + usize::from(start > value)).min(bytes.len());
+        out.append(&mut self.output.0.lock());
     }
 }
 
@@ -227,9 +124,9 @@ mod tests {
     );
     const REWRITTEN: &str = concat!(
         "<!DOCTYPE html><html><!-- <a href=\"/no\"> --><head><title><a href=/no></title>",
-        "<LINK rel=x HREF='/p/css?a=1&amp;b=>' ><script src=\"/p/js\">if (a<b) '<a href=\"/no\">'</script>",
-        "<style>a</style></head><body><a title = \"a>b\" href = /p/x>1 < 2</a><a href=y disabled>é</a>",
-        "<p href=\"/no\"><img src=\"/p/i\" longdesc=\"/p/l\"/><br/><!--><a href=\"/p/z\">"
+        "<LINK rel=x HREF=\"/p/css?a=1&amp;b=>\"><script src=\"/p/js\">if (a<b) '<a href=\"/no\">'</script>",
+        "<style>a</style></head><body><a title = \"a>b\" href=\"/p/x\">1 < 2</a><a href=y disabled>é</a>",
+        "<p href=\"/no\"><img src=\"/p/i\" longdesc=\"/p/l\" /><br/><!--><a href=\"/p/z\">"
     );
 
     fn rewrite_in_chunks(page: &[u8], chunk_bytes: usize) -> Vec<u8> {
@@ -256,6 +153,13 @@ mod tests {
     }
 
     #[test]
+    fn a_link_keeps_its_bytes_in_any_encoding() {
+        let page = b"<a href=\"/\xe9\x81\xc3\xa9\">";
+        let rewritten = b"<a href=\"/p/\xe9\x81\xc3\xa9\">";
+        assert_eq!(rewrite_in_chunks(page, 3), rewritten);
+    }
+
+    #[test]
     fn malformed_html_is_passed_through_unchanged() {
         for malformed in [
             &b"<"[..],
@@ -269,7 +173,7 @@ mod tests {
         ] {
             assert_eq!(rewrite_in_chunks(malformed, 3), malformed, "{malformed:?}");
         }
-        let endless = [b"<a x=\"", &vec![b'x'; 2 * TAG_BYTES_MAX][..]].concat();
+        let endless = [b"<a x=\"", &vec![b'x'; 2 * PARSER_BYTES_MAX][..]].concat();
         assert_eq!(rewrite_in_chunks(&endless, 4096), endless);
     }
 }
