@@ -53,6 +53,14 @@ pub use enums::*;
 /// assert_eq!(patch.to_string(), r#"{"status":{"phase":"Failed"}}"#);
 /// ```
 ///
+/// A field with a question mark is left out in place of being `null`:
+///
+/// ```
+/// let none = None::<&str>;
+/// let source = kontiki_api::model!(core_v1::EventSource, {"component"?: "a", "host"?: none});
+/// assert_eq!(source.to_string(), r#"{"component":"a"}"#);
+/// ```
+///
 /// A misspelt field does not compile:
 ///
 /// ```compile_fail

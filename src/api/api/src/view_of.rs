@@ -16,8 +16,8 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::enums::{
-    Constants, OpenEnum, apiextensions_v1, apps_v1, batch_v1, certificates_v1, core_v1, meta_v1,
-    resource_v1,
+    Constants, OpenEnum, apiextensions_v1, apps_v1, autoscaling_v2, batch_v1, certificates_v1,
+    core_v1, meta_v1, resource_v1,
 };
 use crate::quantity::Quantity;
 
@@ -101,6 +101,14 @@ pub fn write<T: ViewOf<M> + Serialize + ?Sized, M: ?Sized>(value: &T) -> Value {
     Value::serialized(value)
 }
 
+/// The code that `model!` generates calls this for each field with a question mark.
+#[doc(hidden)]
+pub fn insert_some(object: &mut kontiki_json::Map, key: &str, value: Value) {
+    if !value.is_null() {
+        object.insert(key.into(), value);
+    }
+}
+
 impl<M: ?Sized> ViewOf<M> for Value {}
 impl<M: ?Sized> ViewOf<M> for kontiki_json::Map {}
 impl<M: ?Sized> ViewOf<M> for RawValue {}
@@ -147,8 +155,10 @@ holds! {
     // Some views serve several structs, such as the conditions of all kinds.
     String: apiextensions_v1::CustomResourceDefinitionConditionType,
         apps_v1::DeploymentConditionType, apps_v1::ReplicaSetConditionType,
+        autoscaling_v2::HorizontalPodAutoscalerConditionType,
         batch_v1::JobConditionType, certificates_v1::RequestConditionType,
-        core_v1::NamespaceConditionType, core_v1::NodeConditionType, core_v1::PodConditionType;
+        core_v1::NamespaceConditionType, core_v1::NodeConditionType,
+        core_v1::PersistentVolumeClaimConditionType, core_v1::PodConditionType;
     OpenEnum<core_v1::ConditionStatus>: apiextensions_v1::ConditionStatus, meta_v1::ConditionStatus;
     OpenEnum<core_v1::SeccompProfileType>: core_v1::AppArmorProfileType;
     OpenEnum<core_v1::TaintEffect>: resource_v1::DeviceTaintEffect;

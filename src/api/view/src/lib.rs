@@ -48,7 +48,8 @@ pub fn view(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// - A path in the crate's `definitions.txt`, such as `"Machine.status"`. Only the names of fields
 ///   are checked, and the types in `metadata`.
 ///
-/// Every field can be `null`, and a struct can have the directives of a strategic merge patch.
+/// Every field can be `null`, and a struct can have the directives of a strategic merge patch. A
+/// field with a question mark, as in `"hostname"?: hostname`, is left out if its value is `null`.
 #[proc_macro]
 pub fn model(input: TokenStream) -> TokenStream {
     let literal = parse_macro_input!(input as literal::TypedLiteral);

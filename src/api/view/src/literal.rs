@@ -24,10 +24,15 @@ enum Literal {
     Expression(Box<Expr>),
 }
 
-struct Entry(Expr, Literal);
+struct Entry {
+    key: Expr,
+    /// The key has a `?`.
+    omits_null: bool,
+    value: Literal,
+}
 
 /// What a place in an object holds.
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq)]
 enum Place {
     /// A type of the model, as its tables write it.
     Model(String),
@@ -81,9 +86,17 @@ impl Parse for Literal {
 
 impl Parse for Entry {
     fn parse(input: ParseStream<'_>) -> syn::Result<Entry> {
-        let key = input.parse()?;
+        let (key, omits_null) = match input.parse()? {
+            Expr::Try(optional) => (*optional.expr, true),
+            key => (key, false),
+        };
         input.parse::<Token![:]>()?;
-        Ok(Entry(key, input.parse()?))
+        let value = input.parse()?;
+        Ok(Entry {
+            key,
+            omits_null,
+            value,
+        })
     }
 }
 
@@ -122,7 +135,11 @@ impl Place {
     }
 
     /// `key` is `None` if it is computed.
-    fn entry(&self, key: Option<&str>) -> Result<Place, String> {
+    fn entry(
+        &self,
+        key: Option<&str>,
+        read_definitions: impl FnOnce() -> Result<String, String>,
+    ) -> Result<Place, String> {
         let computed = "the name of a field has to be text in quotes";
         match (self, key) {
             (Place::Any, _) | (_, Some("$patch" | "$retainKeys")) => Ok(Place::Any),
@@ -138,7 +155,7 @@ impl Place {
                 Ok(Place::Model(types[0].into()))
             }
             (Place::Definition(path), _) => {
-                let text = definitions::read()?;
+                let text = read_definitions()?;
                 let names = definitions::field_names(&text, path)?;
                 // Maps and documents declare no fields.
                 if names.is_empty() {
@@ -187,11 +204,21 @@ impl Literal {
                 checked.map_err(|why| Error::new(*span, why))?;
                 let map = Ident::new("map", Span::mixed_site());
                 let mut inserts = TokenStream::new();
-                for Entry(key, value) in entries {
-                    let inner = place.entry(text_of(key).as_deref());
+                for Entry {
+                    key,
+                    omits_null,
+                    value,
+                } in entries
+                {
+                    let inner = place.entry(text_of(key).as_deref(), definitions::read);
                     let inner = inner.map_err(|why| Error::new_spanned(key, why))?;
                     let value = value.expand(&inner)?;
-                    inserts.extend(quote!(#map.insert((#key).into(), #value);));
+                    inserts.extend(match omits_null {
+                        true => {
+                            quote!(::kontiki_api::view_of::insert_some(&mut #map, #key, #value);)
+                        }
+                        false => quote!(#map.insert((#key).into(), #value);),
+                    });
                 }
                 let mutable = (!entries.is_empty()).then(|| quote!(mut));
                 quote!(::kontiki_json::Value::Object({
@@ -212,5 +239,99 @@ impl Literal {
                 }
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEFINITIONS: &str = "\
+group error
+  message string
+
+resource Backup backups - namespaced v1*
+  spec!
+    parameters{512} string
+    targets[1..8]
+      bucket! string
+  status
+    @error
+";
+
+    /// The place that these keys lead to. `[]` is an item of a list, and `*` a computed key.
+    fn walk(path: &str, keys: &str) -> Result<Place, String> {
+        let step = |place: Place, key| match key {
+            "[]" => place.item(),
+            _ => {
+                place.check_is_object()?;
+                place.entry(Some(key).filter(|k| *k != "*"), || Ok(DEFINITIONS.into()))
+            }
+        };
+        keys.split(' ')
+            .try_fold(Place::Definition(path.into()), step)
+    }
+
+    #[test]
+    fn a_path_grows_through_lists_and_groups() {
+        let at = |path: &str| Ok(Place::Definition(path.into()));
+        assert_eq!(
+            walk("Backup", "spec targets [] bucket"),
+            at("Backup.spec.targets.bucket")
+        );
+        assert_eq!(
+            walk("Backup.status", "message"),
+            at("Backup.status.message")
+        );
+    }
+
+    #[test]
+    fn unknown_and_computed_names_are_refused() {
+        assert_eq!(
+            walk("Backup", "spec target").unwrap_err(),
+            "there is no field `target` in `Backup.spec`; did you mean `targets`?"
+        );
+        assert_eq!(
+            walk("Backup.spec", "*").unwrap_err(),
+            "the name of a field has to be text in quotes"
+        );
+        assert_eq!(
+            walk("Restore", "spec").unwrap_err(),
+            "definitions.txt has no `Restore`"
+        );
+    }
+
+    #[test]
+    fn a_map_has_any_key_and_a_directive_any_value() {
+        for keys in [
+            "parameters *",
+            "parameters region",
+            "parameters a [] b",
+            "$patch",
+        ] {
+            assert_eq!(walk("Backup.spec", keys), Ok(Place::Any), "{keys}");
+        }
+    }
+
+    #[test]
+    fn only_a_kind_has_metadata_and_it_has_upstreams_types() {
+        for keys in ["apiVersion", "kind", "metadata name", "metadata labels *"] {
+            assert_eq!(
+                walk("Backup", keys),
+                Ok(Place::Model("str".into())),
+                "{keys}"
+            );
+            assert!(walk("Backup.spec", keys).is_err(), "{keys}");
+        }
+        for keys in ["metadata nmae", "metadata []", "metadata name first"] {
+            assert!(walk("Backup", keys).is_err(), "{keys}");
+        }
+    }
+
+    #[test]
+    fn a_question_mark_is_no_part_of_the_key() {
+        let entry: Entry = syn::parse_quote!("host"?: host);
+        assert!(entry.omits_null);
+        assert_eq!(text_of(&entry.key).as_deref(), Some("host"));
     }
 }
