@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use kontiki_base::logging::clipped;
-use kontiki_base::{Tasks, error_chain};
+use kontiki_base::{CancellationToken, Tasks, error_chain};
 use tracing::{Instrument, Span};
 
 use crate::api::CallError;
@@ -43,10 +44,6 @@ pub trait Reconciler<K>: Send + Sync + 'static {
 }
 
 /// Runs a controller with a number of workers until the group of tasks ends.
-#[allow(
-    clippy::needless_pass_by_value,
-    reason = "callers create the reconciler in the call"
-)]
 pub fn run<K>(
     tasks: &Tasks,
     queue: &WorkQueue<K>,
@@ -57,54 +54,72 @@ pub fn run<K>(
 {
     let controller = reconciler.name();
     queue.set_name(controller);
+    let queue = queue.clone();
+    let start = move |token| work(queue.clone(), reconciler.clone(), token).boxed();
+    spawn_workers(tasks, controller, workers, &(Arc::new(start) as _));
+}
+
+type StartWorker = Arc<dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sync>;
+
+fn spawn_workers(tasks: &Tasks, controller: &str, workers: usize, start: &StartWorker) {
     for i in 0..workers {
-        let (queue, reconciler, token) = (queue.clone(), reconciler.clone(), tasks.token().clone());
+        let (start, token) = (start.clone(), tasks.token().clone());
         tasks.spawn_restarting(format!("{controller}-{i}"), move || {
-            let (queue, reconciler, token) = (queue.clone(), reconciler.clone(), token.clone());
+            let (worker, token) = (start(token.clone()), token.clone());
+            // Reconciliation can be interrupted at any point. Waiting for a call to an unreachable
+            // API would delay stopping the controllers, as when another master takes them over.
             async move {
-                loop {
-                    let key = tokio::select! {
-                        () = token.cancelled() => return,
-                        key = queue.get() => key,
-                    };
-                    // A panic delays only its key. A restart of the worker would delay all others.
-                    let reconciling = AssertUnwindSafe(reconciler.reconcile(&key)).catch_unwind();
-                    let span = span(controller, &key_text(&key));
-                    // Reconciliation can be interrupted at any point. Waiting for a call to an
-                    // unreachable API would delay stopping the controllers, as when another master
-                    // takes them over.
-                    let result = tokio::select! {
-                        () = token.cancelled() => return,
-                        result = reconciling.instrument(span.clone()) => result,
-                    };
-                    queue.done(&key);
-                    // A long queue of keys that need no call would keep the thread from other
-                    // controllers.
-                    tokio::task::consume_budget().await;
-                    match result {
-                        Ok(Ok(action)) => {
-                            queue.forget(&key);
-                            if let Action::RequeueAfter(delay) = action {
-                                queue.add_after(key, delay);
-                            }
-                            continue;
-                        }
-                        Ok(Err(e)) => span.in_scope(|| match e.is_conflict() {
-                            true => tracing::debug!("conflict, retrying"),
-                            false => {
-                                let error = error_chain(&e);
-                                tracing::warn!(error, "reconciliation failed, retrying");
-                            }
-                        }),
-                        Err(_) => {
-                            span.in_scope(|| tracing::error!("reconciliation panicked, retrying"));
-                        }
-                    }
-                    queue.add_rate_limited(key);
+                tokio::select! {
+                    biased;
+                    () = token.cancelled() => {}
+                    () = worker => {}
                 }
             }
         });
     }
+}
+
+/// The loop of a worker, which is compiled for each type of key.
+async fn work<K>(queue: WorkQueue<K>, reconciler: Arc<dyn Reconciler<K>>, token: CancellationToken)
+where
+    K: Clone + Eq + Hash + Debug + 'static,
+{
+    let controller = reconciler.name();
+    while !token.is_cancelled() {
+        let key = queue.get().await;
+        let span = span(controller, &key_text(&key));
+        let action = attempt(reconciler.reconcile(&key), span).await;
+        queue.done(&key);
+        // A long queue of keys that need no call would keep the thread from other controllers.
+        tokio::task::consume_budget().await;
+        match action {
+            Some(action) => {
+                queue.forget(&key);
+                if let Action::RequeueAfter(delay) = action {
+                    queue.add_after(key, delay);
+                }
+            }
+            None => queue.add_rate_limited(key),
+        }
+    }
+}
+
+/// Logs a failure, and returns `None` for it.
+async fn attempt(
+    reconciling: BoxFuture<'_, Result<Action, CallError>>,
+    span: Span,
+) -> Option<Action> {
+    // A panic delays only its key. A restart of the worker would delay all others.
+    let reconciling = AssertUnwindSafe(reconciling).catch_unwind();
+    let result = reconciling.instrument(span.clone()).await;
+    let _entered = span.enter();
+    match result {
+        Ok(Ok(action)) => return Some(action),
+        Ok(Err(e)) if e.is_conflict() => tracing::debug!("conflict, retrying"),
+        Ok(Err(e)) => tracing::warn!(error = error_chain(&e), "reconciliation failed, retrying"),
+        Err(_) => tracing::error!("reconciliation panicked, retrying"),
+    }
+    None
 }
 
 fn span(controller: &str, key: &str) -> Span {

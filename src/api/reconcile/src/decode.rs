@@ -57,20 +57,26 @@ pub(crate) fn decode<T: DeserializeOwned>(
     resource: &'static Resource,
     object: &[u8],
 ) -> Result<T, ObjectIdentity> {
-    serde_json::from_slice(object).map_err(|error| {
-        let identity = ObjectIdentity::from_json(object);
-        tracing::warn!(
-            resource = resource.plural,
-            namespace = identity.namespace,
-            name = identity.name,
-            %error,
-            "skipping an object that cannot be decoded"
-        );
-        let labels = ResourceLabels {
-            group: resource.group,
-            resource: resource.plural,
-        };
-        UNDECODABLE.get_or_create(&labels).inc();
-        identity
-    })
+    serde_json::from_slice(object).map_err(|error| report_undecodable(resource, object, &error))
+}
+
+fn report_undecodable(
+    resource: &'static Resource,
+    object: &[u8],
+    error: &serde_json::Error,
+) -> ObjectIdentity {
+    let identity = ObjectIdentity::from_json(object);
+    tracing::warn!(
+        resource = resource.plural,
+        namespace = identity.namespace,
+        name = identity.name,
+        %error,
+        "skipping an object that cannot be decoded"
+    );
+    let labels = ResourceLabels {
+        group: resource.group,
+        resource: resource.plural,
+    };
+    UNDECODABLE.get_or_create(&labels).inc();
+    identity
 }

@@ -3,6 +3,7 @@
 
 mod index;
 mod reflector;
+mod sync_state;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,10 +13,9 @@ use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{CancellationToken, Tasks};
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
-use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use self::index::Index;
+use self::sync_state::SyncState;
 use crate::api::Api;
 
 /// The fields of an object that a component reads. Deserialization skips all others.
@@ -122,34 +122,10 @@ struct SharedInformerState<V> {
     objects: RwLock<ObjectsByName<V>>,
     handlers: Mutex<Vec<RegisteredHandler<V>>>,
     indexes: RwLock<HashMap<&'static str, (IndexFn<V>, Index)>>,
-    synced: watch::Sender<bool>,
-    progress: Mutex<WatchProgress>,
-    /// The handlers have been called for every change up to this revision.
-    delivered_revision: watch::Sender<u64>,
-    /// Notified when a caller waits for a revision: a failed list or watch is then retried without
-    /// delay.
-    retry_now: Notify,
-    /// Since when callers have waited for a revision without any being delivered.
-    awaited_since: Mutex<Option<Instant>>,
+    sync: SyncState,
     /// Held while a change is applied and delivered, so that handlers see the changes of an object
     /// in order.
     delivery_lock: Mutex<()>,
-}
-
-/// The progress of the watch, and the writes of this process that the watch has not delivered yet.
-#[derive(Default)]
-struct WatchProgress {
-    /// The cache has every change up to this revision.
-    observed_revision: u64,
-    /// Revisions of own writes ([`Informer::cache_write_response`]) that the watch has not reached.
-    own_writes: HashMap<(String, String), u64>,
-}
-
-impl WatchProgress {
-    fn advance_to(&mut self, revision: u64) {
-        self.observed_revision = self.observed_revision.max(revision);
-        self.own_writes.retain(|_, written| *written > revision);
-    }
 }
 
 /// A cache of a resource's objects, with indexes and event handlers. Clones share the same cache.
@@ -168,11 +144,7 @@ impl<V: View> Default for Informer<V> {
             objects: RwLock::default(),
             handlers: Mutex::default(),
             indexes: RwLock::default(),
-            synced: watch::Sender::new(false),
-            progress: Mutex::default(),
-            delivered_revision: watch::Sender::new(0),
-            retry_now: Notify::new(),
-            awaited_since: Mutex::default(),
+            sync: SyncState::default(),
             delivery_lock: Mutex::default(),
         };
         Informer(Arc::new(inner), None)
@@ -259,42 +231,30 @@ impl<V: View> Informer<V> {
     }
 
     /// Waits until the first list is in the cache.
-    pub async fn wait_for_sync(&self) {
-        // This cannot fail: the sender is a field of the informer.
-        let _ = self.0.synced.subscribe().wait_for(|s| *s).await;
+    pub fn wait_for_sync(&self) -> impl Future<Output = ()> + Send {
+        self.0.sync.wait_for_sync()
     }
 
     /// Waits until the cache has every change up to a revision, and the handlers were called for
     /// it.
-    pub async fn wait_for_revision(&self, revision: u64) {
-        if *self.0.delivered_revision.borrow() < revision {
-            self.0.retry_now.notify_one();
-        }
-        self.wait_for_sync().await;
-        let _ = self
-            .0
-            .delivered_revision
-            .subscribe()
-            .wait_for(|t| *t >= revision)
-            .await;
+    pub fn wait_for_revision(&self, revision: u64) -> impl Future<Output = ()> + Send {
+        self.0.sync.wait_for_revision(revision)
     }
 
     /// As [`Informer::wait_for_revision`], but gives up when the informer has delivered nothing for
     /// `limit`, and returns false. Earlier calls count, so a resource that cannot be listed, such
     /// as one with a dead conversion webhook, costs the time only once.
-    pub async fn wait_for_revision_at_most(&self, revision: u64, limit: Duration) -> bool {
-        let since = *self.0.awaited_since.lock().get_or_insert_with(Instant::now);
-        let waited = tokio::time::timeout_at(since + limit, self.wait_for_revision(revision));
-        let is_current = waited.await.is_ok();
-        if is_current {
-            *self.0.awaited_since.lock() = None;
-        }
-        is_current
+    pub fn wait_for_revision_at_most(
+        &self,
+        revision: u64,
+        limit: Duration,
+    ) -> impl Future<Output = bool> + Send {
+        self.0.sync.wait_for_revision_at_most(revision, limit)
     }
 
     /// Whether the first list is in the cache.
     pub fn has_synced(&self) -> bool {
-        *self.0.synced.borrow()
+        *self.0.sync.synced.borrow()
     }
 
     /// The object with this name. The namespace of a cluster-scoped object is empty.
@@ -357,7 +317,7 @@ impl<V: View> Informer<V> {
         let key = cache_key(view.metadata());
         let _delivery = self.0.delivery_lock.lock();
         {
-            let mut progress = self.0.progress.lock();
+            let mut progress = self.0.sync.progress.lock();
             if revision <= progress.observed_revision {
                 return;
             }
@@ -375,21 +335,6 @@ impl<V: View> Informer<V> {
         self.insert_locked(view);
     }
 
-    /// Whether [`Informer::cache_write_response`] has stored a newer state of this object than this
-    /// revision of the watch.
-    fn is_outdated(&self, key: &(String, String), revision: u64) -> bool {
-        let mut progress = self.0.progress.lock();
-        progress.observed_revision = progress.observed_revision.max(revision);
-        match progress.own_writes.get(key) {
-            Some(written) if *written > revision => true,
-            Some(_) => {
-                progress.own_writes.remove(key);
-                false
-            }
-            None => false,
-        }
-    }
-
     fn apply_watch_event(&self, view: V) {
         let _delivery = self.0.delivery_lock.lock();
         let (metadata, revision) = (view.metadata(), revision_of(view.metadata()));
@@ -397,14 +342,14 @@ impl<V: View> Informer<V> {
         let current = self.get(&metadata.namespace, &metadata.name);
         let is_cached =
             current.is_some_and(|o| revision > 0 && revision_of(o.metadata()) == revision);
-        if !self.is_outdated(&key, revision) && !is_cached {
+        if !self.0.sync.is_outdated(&key, revision) && !is_cached {
             self.insert_locked(view);
         }
     }
 
     fn apply_watch_deletion(&self, key: &(String, String), revision: u64) {
         let _delivery = self.0.delivery_lock.lock();
-        if !self.is_outdated(key, revision) {
+        if !self.0.sync.is_outdated(key, revision) {
             self.remove_locked(&key.0, &key.1);
         }
     }
@@ -480,17 +425,6 @@ impl<V: View> Informer<V> {
         for h in handlers {
             h(event);
         }
-    }
-
-    /// Records that every change up to a revision was applied and delivered.
-    fn advance_to(&self, revision: u64) {
-        self.0.progress.lock().advance_to(revision);
-        *self.0.awaited_since.lock() = None;
-        self.0.delivered_revision.send_if_modified(|t| {
-            let is_newer = revision > *t;
-            *t = revision.max(*t);
-            is_newer
-        });
     }
 }
 

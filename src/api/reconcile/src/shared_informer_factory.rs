@@ -142,24 +142,32 @@ impl SharedInformerFactory {
         selection: Selection,
         handlers_until: &CancellationToken,
     ) -> Informer<V> {
-        let key = (
-            TypeId::of::<V>(),
-            (resource.group, resource.plural, resource.version),
-            selection.clone(),
-        );
-        let mut informers = self.informers.lock();
-        let informer = informers.entry(key).or_insert_with(|| {
+        let start = |selection| -> Arc<dyn AnyInformer> {
             Arc::new(Informer::<V>::start(
                 &self.tasks,
                 &self.api,
                 resource,
                 selection,
             ))
-        });
-        (&**informer as &dyn Any)
+        };
+        let informer = self.get_or_start(TypeId::of::<V>(), resource, selection, &start);
+        (&*informer as &dyn Any)
             .downcast_ref::<Informer<V>>()
             .expect("informers are keyed by their type")
             .handlers_until(handlers_until)
+    }
+
+    fn get_or_start(
+        &self,
+        view: TypeId,
+        resource: &'static Resource,
+        selection: Selection,
+        start: &dyn Fn(Selection) -> Arc<dyn AnyInformer>,
+    ) -> Arc<dyn AnyInformer> {
+        let names = (resource.group, resource.plural, resource.version);
+        let mut informers = self.informers.lock();
+        let entry = informers.entry((view, names, selection.clone()));
+        entry.or_insert_with(|| start(selection)).clone()
     }
 
     /// An informer with the names, owners and finalizers of all objects of a resource. That of

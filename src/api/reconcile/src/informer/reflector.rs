@@ -3,6 +3,8 @@
 //! A revision is *delivered* when the event handlers have been called for every change up to it;
 //! `advance_to` records that. A caller that waits for a revision notifies `retry_now`, which ends
 //! the delay after a failure.
+//!
+//! The binary has about a hundred views, so only [`Store`] is compiled for each of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +14,8 @@ use futures::StreamExt;
 use kontiki_api::{ApiError, Reason, Resource};
 use kontiki_base::{Backoff, Tasks, error_chain};
 
-use super::{Informer, Selection, View};
+use super::sync_state::SyncState;
+use super::{Informer, Selection, View, cache_key};
 use crate::api::{Api, CallError, ListParams, WatchEvent, WatchParams};
 use crate::decode::{ObjectIdentity, decode};
 
@@ -27,6 +30,86 @@ const WATCH_REFUSALS_MAX: u32 = 5;
 /// How often a resource that the server does not serve is requested again.
 const ABSENT_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The namespace and the name of an object.
+type Key = (String, String);
+
+/// The part of an informer that depends on its view.
+trait Store: Send + Sync {
+    fn sync_state(&self) -> &SyncState;
+    /// Decodes and stores the object of a watch event, and sets `revision` to its revision.
+    fn apply(&self, resource: &'static Resource, object: &[u8], revision: &mut String);
+    fn apply_deletion(&self, key: &Key, revision: u64);
+    fn keys_other_than(&self, existing: &BTreeSet<Key>) -> Vec<Key>;
+    fn begin_list(&self) -> Box<dyn PendingList + '_>;
+}
+
+/// The decoded objects of a list, which are stored when all pages have arrived.
+trait PendingList: Send {
+    /// Returns the key of the object, if it is to be in the cache.
+    fn push(&mut self, resource: &'static Resource, object: &[u8]) -> Option<Key>;
+    fn apply(self: Box<Self>);
+}
+
+impl<V: View> Store for Informer<V> {
+    fn sync_state(&self) -> &SyncState {
+        &self.0.sync
+    }
+
+    fn apply(&self, resource: &'static Resource, object: &[u8], revision: &mut String) {
+        match decode::<V>(resource, object) {
+            Ok(view) => {
+                revision.clone_from(&view.metadata().resource_version);
+                self.apply_watch_event(view);
+            }
+            // The last decodable state is kept, as the object still exists.
+            Err(identity) => *revision = identity.resource_version,
+        }
+    }
+
+    fn apply_deletion(&self, key: &Key, revision: u64) {
+        self.apply_watch_deletion(key, revision);
+    }
+
+    fn keys_other_than(&self, existing: &BTreeSet<Key>) -> Vec<Key> {
+        let objects = self.0.objects.read();
+        objects
+            .keys()
+            .filter(|k| !existing.contains(*k))
+            .cloned()
+            .collect()
+    }
+
+    fn begin_list(&self) -> Box<dyn PendingList + '_> {
+        Box::new(PendingViews(self, Vec::new()))
+    }
+}
+
+struct PendingViews<'a, V>(&'a Informer<V>, Vec<V>);
+
+impl<V: View> PendingList for PendingViews<'_, V> {
+    fn push(&mut self, resource: &'static Resource, object: &[u8]) -> Option<Key> {
+        match decode::<V>(resource, object) {
+            Ok(view) => {
+                let key = cache_key(view.metadata());
+                self.1.push(view);
+                Some(key)
+            }
+            // The last decodable state is kept if it belongs to the same object (by uid).
+            Err(identity) => {
+                let cached = self.0.get(&identity.namespace, &identity.name)?;
+                let is_same = cached.metadata().uid == identity.uid;
+                is_same.then_some((identity.namespace, identity.name))
+            }
+        }
+    }
+
+    fn apply(self: Box<Self>) {
+        for view in self.1 {
+            self.0.apply_watch_event(view);
+        }
+    }
+}
+
 impl<V: View> Informer<V> {
     /// Lists and watches a resource until the group of tasks ends.
     pub fn run(
@@ -36,40 +119,49 @@ impl<V: View> Informer<V> {
         resource: &'static Resource,
         selection: Selection,
     ) {
-        let (informer, api, token) = (self.clone(), api.clone(), tasks.token().clone());
-        tasks.spawn_restarting(format!("informer-{}", resource.plural), move || {
-            let (informer, api, token, selection) = (
-                informer.clone(),
-                api.clone(),
-                token.clone(),
-                selection.clone(),
-            );
+        let reflector = Reflector {
+            store: Box::new(self.clone()),
+            api: api.clone(),
+            resource,
+            selection,
+        };
+        reflector.spawn(tasks);
+    }
+}
+
+struct Reflector {
+    store: Box<dyn Store>,
+    api: Arc<dyn Api>,
+    resource: &'static Resource,
+    selection: Selection,
+}
+
+impl Reflector {
+    fn spawn(self, tasks: &Tasks) {
+        let name = format!("informer-{}", self.resource.plural);
+        let (reflector, token) = (Arc::new(self), tasks.token().clone());
+        tasks.spawn_restarting(name, move || {
+            let (reflector, token) = (reflector.clone(), token.clone());
             async move {
                 tokio::select! {
                     () = token.cancelled() => {}
-                    () = informer.list_and_watch(&*api, resource, &selection) => {}
+                    () = reflector.list_and_watch() => {}
                 }
             }
         });
     }
 
-    async fn list_and_watch(
-        &self,
-        api: &dyn Api,
-        resource: &'static Resource,
-        selection: &Selection,
-    ) {
+    async fn list_and_watch(&self) {
+        let sync = self.store.sync_state();
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         let mut revision = String::new();
         let mut refusals = 0;
         loop {
             let (started, previous) = (tokio::time::Instant::now(), revision.clone());
             let result = if revision.is_empty() {
-                self.relist(api, resource, selection)
-                    .await
-                    .map(|r| revision = r)
+                self.relist().await.map(|r| revision = r)
             } else {
-                self.watch(api, resource, selection, &mut revision).await
+                self.watch(&mut revision).await
             };
             let is_refused = previous == revision && result.as_ref().is_err_and(is_lasting_refusal);
             refusals = if is_refused { refusals + 1 } else { 0 };
@@ -91,24 +183,24 @@ impl<V: View> Informer<V> {
                         revision.clear();
                     }
                     tracing::debug!(
-                        resource = resource.plural,
+                        resource = self.resource.plural,
                         error = error_chain(&e),
                         "list and watch failed; retrying"
                     );
-                    let delay = if selection.tolerate_unserved && e.is_not_found() {
+                    let delay = if self.selection.tolerate_unserved && e.is_not_found() {
                         // Only a list resets `delivered_revision` when the resource is served
                         // again.
                         revision.clear();
-                        self.0.synced.send_replace(true);
+                        sync.synced.send_replace(true);
                         // A resource that is not served has no changes, so waits for any revision
                         // return at once.
-                        self.0.delivered_revision.send_replace(u64::MAX);
+                        sync.delivered_revision.send_replace(u64::MAX);
                         ABSENT_RETRY_INTERVAL
                     } else {
                         backoff.next_delay()
                     };
                     tokio::select! {
-                        () = self.0.retry_now.notified() => {}
+                        () = sync.retry_now.notified() => {}
                         () = tokio::time::sleep(delay) => {}
                     }
                 }
@@ -116,12 +208,9 @@ impl<V: View> Informer<V> {
         }
     }
 
-    async fn relist(
-        &self,
-        api: &dyn Api,
-        resource: &'static Resource,
-        selection: &Selection,
-    ) -> Result<String, CallError> {
+    async fn relist(&self) -> Result<String, CallError> {
+        let selection = &self.selection;
+        let sync = self.store.sync_state();
         let mut params = ListParams {
             namespace: selection.namespace.clone(),
             label_selector: selection.label_selector.clone(),
@@ -136,47 +225,27 @@ impl<V: View> Informer<V> {
             is_reduced: selection.is_reduced,
         };
         // The list has all earlier writes, unless a restore has undone them.
-        self.0.progress.lock().own_writes.clear();
-        let (mut observed, mut existing) = (Vec::new(), BTreeSet::new());
+        sync.progress.lock().own_writes.clear();
+        let (mut observed, mut existing) = (self.store.begin_list(), BTreeSet::new());
         let revision = loop {
-            let page = api.list(resource, params.clone()).await?;
+            let page = self.api.list(self.resource, params.clone()).await?;
             for item in &page.items {
-                match decode::<V>(resource, item) {
-                    Ok(v) => {
-                        let m = v.metadata();
-                        existing.insert((m.namespace.clone(), m.name.clone()));
-                        observed.push(v);
-                    }
-                    // The last decodable state is kept if it belongs to the same object (by uid).
-                    Err(identity) => {
-                        let cached = self.get(&identity.namespace, &identity.name);
-                        if cached.is_some_and(|v| v.metadata().uid == identity.uid) {
-                            existing.insert((identity.namespace, identity.name));
-                        }
-                    }
-                }
+                existing.extend(observed.push(self.resource, item));
             }
             if page.continue_token.is_empty() {
                 break page.resource_version;
             }
             params.continue_token = page.continue_token;
         };
-        let removed: Vec<_> = self
-            .0
-            .objects
-            .read()
-            .keys()
-            .filter(|k| !existing.contains(*k))
-            .cloned()
-            .collect();
+        let removed = self.store.keys_other_than(&existing);
         let list_revision = revision.parse().unwrap_or(0);
         // Revisions go back if a master gets an earlier copy of its disk.
         {
-            let mut progress = self.0.progress.lock();
+            let mut progress = sync.progress.lock();
             progress.observed_revision = progress.observed_revision.min(list_revision);
         }
         // While the resource was not served, every revision counted as delivered.
-        self.0.delivered_revision.send_if_modified(|delivered| {
+        sync.delivered_revision.send_if_modified(|delivered| {
             let was_absent = *delivered == u64::MAX;
             if was_absent {
                 *delivered = 0;
@@ -184,23 +253,16 @@ impl<V: View> Informer<V> {
             was_absent
         });
         for key in removed {
-            self.apply_watch_deletion(&key, list_revision);
+            self.store.apply_deletion(&key, list_revision);
         }
-        for v in observed {
-            self.apply_watch_event(v);
-        }
-        self.advance_to(list_revision);
-        self.0.synced.send_replace(true);
+        observed.apply();
+        sync.advance_to(list_revision);
+        sync.synced.send_replace(true);
         Ok(revision)
     }
 
-    async fn watch(
-        &self,
-        api: &dyn Api,
-        resource: &'static Resource,
-        selection: &Selection,
-        revision: &mut String,
-    ) -> Result<(), CallError> {
+    async fn watch(&self, revision: &mut String) -> Result<(), CallError> {
+        let selection = &self.selection;
         let params = WatchParams {
             namespace: selection.namespace.clone(),
             label_selector: selection.label_selector.clone(),
@@ -208,28 +270,21 @@ impl<V: View> Informer<V> {
             resource_version: revision.clone(),
             is_reduced: selection.is_reduced,
         };
-        let mut stream = api.watch(resource, params).await?;
+        let mut stream = self.api.watch(self.resource, params).await?;
         while let Some(event) = stream.next().await {
             match event {
-                WatchEvent::Added(b) | WatchEvent::Modified(b) => match decode::<V>(resource, &b) {
-                    Ok(v) => {
-                        revision.clone_from(&v.metadata().resource_version);
-                        self.apply_watch_event(v);
-                    }
-                    // The last decodable state is kept, as the object still exists.
-                    Err(identity) => *revision = identity.resource_version,
-                },
+                WatchEvent::Added(b) | WatchEvent::Modified(b) => {
+                    self.store.apply(self.resource, &b, revision);
+                }
                 WatchEvent::Deleted(b) => {
                     let identity = ObjectIdentity::from_json(&b);
                     let deleted_revision = identity.resource_version.parse().unwrap_or(0);
-                    self.apply_watch_deletion(
-                        &(identity.namespace, identity.name),
-                        deleted_revision,
-                    );
+                    self.store
+                        .apply_deletion(&(identity.namespace, identity.name), deleted_revision);
                     *revision = identity.resource_version;
                 }
                 WatchEvent::Bookmark(r) => {
-                    self.advance_to(r.parse().unwrap_or(0));
+                    self.store.sync_state().advance_to(r.parse().unwrap_or(0));
                     *revision = r;
                 }
                 WatchEvent::Error(e) => return Err(CallError::Refused(e)),

@@ -5,6 +5,7 @@ use kontiki_base::Metrics;
 use kontiki_base::testing::Wait;
 use kontiki_json::json;
 use serde::Deserialize;
+use tokio::time::Instant;
 
 use super::*;
 
@@ -261,11 +262,11 @@ async fn an_informer_that_delivers_nothing_delays_its_callers_once() {
         assert!(!informer.wait_for_revision_at_most(5, limit).await);
     }
     assert_eq!(started.elapsed(), limit);
-    informer.0.synced.send_replace(true);
-    informer.advance_to(5);
+    informer.0.sync.synced.send_replace(true);
+    informer.0.sync.advance_to(5);
     let later = async {
         tokio::time::sleep(limit / 2).await;
-        informer.advance_to(6);
+        informer.0.sync.advance_to(6);
     };
     assert!(tokio::join!(informer.wait_for_revision_at_most(6, limit), later).0);
 }
@@ -284,7 +285,7 @@ async fn a_list_replaces_own_writes_that_a_restore_has_undone() {
         informer.cache_write_response(&json!({"metadata": metadata, "count": count}));
     };
     let count = || informer.get("a", "x").map(|t| t.count);
-    informer.advance_to(900_000);
+    informer.0.sync.advance_to(900_000);
     write(2, 900_001);
     informer.run(&tasks, &fake.api(), r, Selection::default());
     informer.wait_for_sync().await;
