@@ -460,10 +460,7 @@ fn silent_nodes_of(apiserver: &Arc<RunningApiServer>) -> FindSilentNodes {
 fn deleted_instances_of(instances: Arc<CloudWorkers>) -> IsInstanceDeleted {
     Arc::new(move |node, provider_id| {
         let instances = instances.clone();
-        Box::pin(async move {
-            let is_deleted = instances.is_deleted(&node, &provider_id).await;
-            is_deleted.map_err(|e| kontiki_base::error_chain(&e))
-        })
+        Box::pin(async move { Ok(instances.is_deleted(&node, &provider_id).await?) })
     })
 }
 

@@ -103,7 +103,7 @@ impl NetworkContext {
                 tasks,
                 ..context.clone()
             });
-            async move { started.await.map_err(|e| format!("{e:#}")) }
+            async move { Ok(started.await?) }
         };
         components.start(condition, start).await;
     }

@@ -1,10 +1,11 @@
 //! [`NodeComponents`]: runs the components of a node so that the failure of one stops no other.
 
+use std::error::Error;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::{Backoff, Tasks};
+use kontiki_base::{Backoff, Tasks, error_chain};
 use tokio::time::Instant;
 
 use crate::Api;
@@ -42,7 +43,7 @@ impl NodeComponents<'_> {
         condition: &'static str,
         start: impl Fn(Tasks) -> Started + Send + 'static,
     ) where
-        Started: Future<Output = Result<(), String>> + Send,
+        Started: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send,
     {
         let field = NodeField::Condition {
             kind: condition,
@@ -60,7 +61,8 @@ impl NodeComponents<'_> {
                     group.token().cancelled().await;
                 }
                 group.stop().await;
-                let error = result.err().or_else(|| group.failure());
+                let error = result.err().map(|e| error_chain(&*e));
+                let error = error.or_else(|| group.failure());
                 if error.is_some() && problem.set(error.clone()) {
                     tracing::error!(condition, error, "a component has failed, and is retried");
                 }
@@ -104,7 +106,7 @@ mod tests {
             let attempt = counter.fetch_add(1, Ordering::Relaxed);
             async move {
                 match attempt {
-                    0..10 => return Err("the port is in use".to_owned()),
+                    0..10 => return Err("the port is in use".into()),
                     10 => group.spawn("short-lived", async {}),
                     _ => group.spawn_until_cancelled("server", std::future::pending()),
                 }

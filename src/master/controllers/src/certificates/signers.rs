@@ -39,7 +39,7 @@ impl Signer {
     ///
     /// # Errors
     /// The rule that the request breaks.
-    pub fn validate_request(
+    pub(crate) fn validate_request(
         self,
         csr: &CertificateSigningRequest,
         request: &Pkcs10Request,

@@ -1,6 +1,7 @@
 //! Deletes the Nodes of cloud instances that no longer exist, as a cloud controller manager does.
 //! The cloud is asked only about nodes that have stopped reporting.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::{ConditionStatus, NodeConditionType};
+use kontiki_base::error_chain;
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -19,8 +21,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the instance of a Node, given by its name and its provider ID, was deleted. The error
 /// says why that is not known.
-pub type IsInstanceDeleted =
-    Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<bool, String>> + Send + Sync>;
+pub type IsInstanceDeleted = Arc<
+    dyn Fn(String, String) -> BoxFuture<'static, Result<bool, Box<dyn Error + Send + Sync>>>
+        + Send
+        + Sync,
+>;
 
 struct CloudNodeLifecycleController {
     nodes: CachedClient<NodeView>,
@@ -63,7 +68,8 @@ impl Reconciler<String> for CloudNodeLifecycleController {
         match (self.is_deleted)(name.clone(), node.spec.provider_id.clone()).await {
             Ok(true) => {}
             Ok(false) => return Ok(Action::RequeueAfter(CHECK_INTERVAL)),
-            Err(why) => {
+            Err(error) => {
+                let why = error_chain(&*error);
                 let message =
                     format!("Cannot find out whether the instance of the node exists: {why}");
                 self.recorder

@@ -31,7 +31,10 @@ const SUBREQUESTS_MAX: i64 = 8;
 ///
 /// # Errors
 /// Upstream's message for a claim that the pod cannot use.
-pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceClaim>>, String> {
+pub(crate) fn claims_of(
+    pod: &Pod,
+    objects: &DeviceObjects,
+) -> Result<Vec<Arc<ResourceClaim>>, String> {
     let (metadata, mut claims) = (&pod.metadata, Vec::<Arc<ResourceClaim>>::new());
     for entry in &pod.spec.resource_claims {
         if entry.needs_claim_creation() {
