@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::object::{name, text};
-use kontiki_api::{Resource, catalogue};
+use kontiki_api::{Resource, catalogue, model};
 use kontiki_base::{Backoff, Tasks, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 
 use crate::api::{Api, CallError, PatchKind};
 use crate::client::Client;
@@ -128,11 +128,11 @@ impl DefinitionBundle {
     /// project with its releases, so the whole version is in the fragment of the approval URL.
     fn annotations(&self) -> Value {
         if self.api_approval_url.is_empty() {
-            return json!({self.version_annotation: self.version});
+            return model!(Map<str>, {self.version_annotation: self.version});
         }
         let release = self.version.split(VERSION_MARKER).next();
         let url = format!("{}#{}", self.api_approval_url, self.version);
-        json!({self.version_annotation: release, APPROVAL_ANNOTATION: url})
+        model!(Map<str>, {self.version_annotation: release, APPROVAL_ANNOTATION: url})
     }
 
     /// Whether another version of Kontiki has installed this definition. Definitions that a user
@@ -147,6 +147,8 @@ impl DefinitionBundle {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     const BUNDLE: DefinitionBundle = DefinitionBundle {

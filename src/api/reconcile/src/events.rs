@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, Reason, Resource, object};
+use kontiki_api::{ObjectMeta, Reason, Resource, model, object};
 use kontiki_base::{Backoff, CancellationToken, Clock, Tasks, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use tokio::sync::mpsc;
 
 use crate::api::{CallError, PatchKind};
@@ -365,8 +365,7 @@ impl EventWriter {
         let namespace = Some(event.involved_object.namespace.as_str()).filter(|n| !n.is_empty());
         let namespace = namespace.unwrap_or(NAMESPACE_DEFAULT);
         let name = format!("{}.{:x}", event.involved_object.name, self.serial);
-        let mut object = event_object(event, self.component, &self.host, now);
-        object["metadata"] = json!({"namespace": namespace, "name": name});
+        let object = event_object(event, (namespace, &name), self.component, &self.host, now);
         EventWrite {
             existing: self.written.get(event).cloned(),
             namespace: namespace.to_owned(),
@@ -391,8 +390,12 @@ struct EventWrite {
 impl EventWrite {
     fn repeat(&mut self, at: Timestamp) {
         self.occurrences += 1;
-        self.object["count"] = self.occurrences.into();
-        self.object["lastTimestamp"] = object::time_text(at).into();
+        let changes = model!(core_v1::Event, {
+            "count": self.occurrences, "lastTimestamp": object::time_text(at),
+        });
+        for (field, value) in changes.as_object().into_iter().flatten() {
+            self.object[field.as_str()] = value.clone();
+        }
     }
 
     /// Returns the name and count of the written Event.
@@ -418,7 +421,9 @@ impl EventWrite {
         let resource = known::events();
         if let Some((name, count)) = &self.existing {
             let count = count + self.occurrences;
-            let patch = json!({"count": count, "lastTimestamp": self.object["lastTimestamp"]});
+            let patch = model!(core_v1::Event, {
+                "count": count, "lastTimestamp": self.object["lastTimestamp"],
+            });
             let key = (self.namespace.as_str(), name.as_str());
             match client
                 .patch(resource, key, NO_SUBRESOURCE, PatchKind::Merge, &patch)
@@ -436,37 +441,34 @@ impl EventWrite {
     }
 }
 
-fn event_object(event: &RecordedEvent, component: &str, host: &str, now: Timestamp) -> Value {
+fn event_object(
+    event: &RecordedEvent,
+    (namespace, name): (&str, &str),
+    component: &str,
+    host: &str,
+    now: Timestamp,
+) -> Value {
     let about = &event.involved_object;
-    let mut involved = json!({"apiVersion": about.api_version, "kind": about.kind, "name": about.name, "uid": about.uid});
-    for (k, v) in [
-        ("namespace", &about.namespace),
-        ("fieldPath", &about.field_path),
-    ] {
-        if !v.is_empty() {
-            involved[k] = v.as_str().into();
-        }
-    }
-    let mut source = json!({"component": component});
-    if !host.is_empty() {
-        source["host"] = host.into();
-    }
-    let mut object = json!({
+    let non_empty = |text| Some(text).filter(|t: &&str| !t.is_empty());
+    model!(core_v1::Event, {
         "apiVersion": "v1", "kind": "Event",
-        "involvedObject": involved, "reason": event.reason, "message": event.message, "type": event.event_type.as_str(),
-        "source": source, "count": 1,
+        "involvedObject": {
+            "apiVersion": about.api_version, "kind": about.kind, "name": about.name,
+            "uid": about.uid, "namespace"?: non_empty(&about.namespace),
+            "fieldPath"?: non_empty(&about.field_path),
+        },
+        "reason": event.reason, "message": event.message, "type": event.event_type.as_str(),
+        "source": {"component": component, "host"?: non_empty(host)}, "count": 1,
         "firstTimestamp": object::time_text(now), "lastTimestamp": object::time_text(now),
         "reportingComponent": component, "reportingInstance": host,
-    });
-    if !event.action.is_empty() {
-        object["action"] = event.action.as_str().into();
-    }
-    object
+        "action"?: non_empty(&event.action), "metadata": {"namespace": namespace, "name": name},
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use kontiki_base::FakeClock;
+    use kontiki_json::json;
 
     use super::*;
     use crate::fake::FakeApi;

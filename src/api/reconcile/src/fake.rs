@@ -6,6 +6,8 @@
 //! operations that need schemas: server-side apply, and strategic merge patches of lists other than
 //! conditions.
 
+#![allow(clippy::disallowed_macros, reason = "it handles objects of any kind")]
+
 mod object;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -11,6 +11,8 @@
 //! object that cannot be decoded is logged, counted and left out; other objects are not affected.
 //! This crate depends on no transport and no store.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 pub mod api;
 // The CustomResourceDefinitions that Kontiki installs itself.
 pub mod builtin_crds;

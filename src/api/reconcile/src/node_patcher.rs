@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::object::time_text;
 use kontiki_base::{Backoff, Clock, SystemClock, Tasks, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use tokio::sync::watch;
 
 use crate::{Api, Client, NO_SUBRESOURCE, PatchKind};
@@ -37,20 +38,21 @@ impl NodeField {
             NodeField::Annotation(key) => {
                 return (
                     NO_SUBRESOURCE,
-                    json!({"metadata": {"annotations": {key: value}}}),
+                    model!(core_v1::Node, {"metadata": {"annotations": {key: value}}}),
                 );
             }
             NodeField::Condition { kind, reason } => (kind, reason),
         };
         let now = time_text(SystemClock.now());
         let condition = match value {
-            None => json!({"type": kind, "$patch": "delete"}),
-            Some(message) => json!({
+            None => model!(core_v1::NodeCondition, {"type": kind, "$patch": "delete"}),
+            Some(message) => model!(core_v1::NodeCondition, {
                 "type": kind, "status": "True", "reason": reason, "message": message,
                 "lastHeartbeatTime": now, "lastTransitionTime": now,
             }),
         };
-        ("status", json!({"status": {"conditions": [condition]}}))
+        let patch = model!(core_v1::Node, {"status": {"conditions": [condition]}});
+        ("status", patch)
     }
 }
 

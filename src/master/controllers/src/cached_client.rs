@@ -3,14 +3,13 @@
 
 use std::ops::Deref;
 
-use kontiki_api::Resource;
-use kontiki_json::{Value, json};
+use kontiki_api::{Resource, model};
+use kontiki_json::Value;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
     CallError, Client, DeleteOptions, Informer, NO_SUBRESOURCE, ObjectRef, PatchKind, View,
     if_exists,
 };
-use serde::Serialize;
 
 /// An informer, to which it dereferences, with a client for the same resource. The informer shows
 /// creations and patches at once.
@@ -62,12 +61,9 @@ impl<V: View> CachedClient<V> {
     }
 
     /// [`CachedClient::patch_subresource`] with a merge patch of the field `status`.
-    pub(crate) async fn patch_status(
-        &self,
-        observed: &V,
-        status: &impl Serialize,
-    ) -> Result<(), CallError> {
-        let written = self.patch_subresource(observed, "status", json!({ "status": status }));
+    pub(crate) async fn patch_status(&self, observed: &V, status: &Value) -> Result<(), CallError> {
+        let patch = model!(Map<Json>, {"status": status});
+        let written = self.patch_subresource(observed, "status", patch);
         written.await.map(drop)
     }
 

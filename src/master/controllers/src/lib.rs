@@ -10,6 +10,8 @@
 //! writes ([`kontiki_reconcile::Informer::cache_write_response`]). This crate depends on no
 //! transport and no store.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 // Reads objects from an informer, and writes them with preconditions.
 mod cached_client;
 pub mod context;

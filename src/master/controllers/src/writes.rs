@@ -2,26 +2,28 @@
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, object};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, object};
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client, PatchKind, if_exists};
 
 /// Metadata of a write that the API refuses if the object has changed since it was observed.
 pub(crate) fn uid_and_version_precondition(meta: &ObjectMeta) -> Value {
-    json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
+    model!(meta_v1::ObjectMeta, {"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
 
 /// The merge patch that adds a finalizer.
 pub(crate) fn add_finalizer_patch(meta: &ObjectMeta, finalizer: &str) -> Value {
     let existing = meta.finalizers.iter().map(String::as_str);
-    json!({"metadata": {"finalizers": Vec::from_iter(existing.chain([finalizer]))}})
+    model!(Map<meta_v1::ObjectMeta>, {
+        "metadata": {"finalizers": Vec::from_iter(existing.chain([finalizer]))},
+    })
 }
 
 /// The merge patch that removes these finalizers.
 pub(crate) fn remove_finalizers_patch(meta: &ObjectMeta, removed: &[&str]) -> Value {
     let existing = meta.finalizers.iter().map(String::as_str);
     let others = Vec::from_iter(existing.filter(|f| !removed.contains(f)));
-    json!({"metadata": {"finalizers": others}})
+    model!(Map<meta_v1::ObjectMeta>, {"metadata": {"finalizers": others}})
 }
 
 /// The merge patch that replaces a map with `new`: it removes the other keys with null.
@@ -46,7 +48,7 @@ pub(crate) fn disruption_target_condition(
     message: &str,
     now: Timestamp,
 ) -> Value {
-    json!({
+    model!(core_v1::PodCondition, {
         "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
         "observedGeneration": pod.generation, "lastTransitionTime": object::time_text(now),
     })
@@ -62,7 +64,8 @@ pub(crate) async fn merge_pod_status(
     pod: &ObjectMeta,
     status: &Value,
 ) -> Result<(), CallError> {
-    let patch = json!({"metadata": uid_and_version_precondition(pod), "status": status});
+    let patch =
+        model!(core_v1::Pod, {"metadata": uid_and_version_precondition(pod), "status": status});
     let key = (pod.namespace.as_str(), pod.name.as_str());
     let written = client.patch(known::pods(), key, "status", PatchKind::Strategic, &patch);
     if_exists(written.await).map(drop)

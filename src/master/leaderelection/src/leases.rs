@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
+use kontiki_api::{model, object};
 use kontiki_base::{Clock, Metrics, Tasks, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::coordination_v1::{Lease, LeaseSpec};
 use kontiki_model::metadata;
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
@@ -91,7 +91,7 @@ async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(
     let spec = spec(old.as_ref(), holder, now);
     match old {
         None => {
-            let body = json!({
+            let body = model!(coordination_v1::Lease, {
                 "apiVersion": resource.api_version(), "kind": resource.kind,
                 "metadata": {"namespace": NAMESPACE, "name": name}, "spec": spec,
             });
@@ -99,7 +99,10 @@ async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(
         }
         Some(old) => {
             let revision = metadata(&old).resource_version().get();
-            let patch = json!({"metadata": {"resourceVersion": revision}, "spec": spec});
+            let patch = model!(coordination_v1::Lease, {
+                "metadata": {"resourceVersion": revision},
+                "spec": spec,
+            });
             let key = (NAMESPACE, name);
             let patched = client
                 .patch(resource, key, "", PatchKind::Merge, &patch)
@@ -111,7 +114,7 @@ async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(
 
 /// The new spec. A change of the holder increments `leaseTransitions`.
 fn spec(old: Option<&Value>, holder: &str, now: &str) -> Value {
-    let mut spec = json!({
+    let mut spec = model!(coordination_v1::LeaseSpec, {
         "holderIdentity": holder, "leaseDurationSeconds": LEASE_DURATION_SECONDS, "renewTime": now,
     });
     let previous_holder = old.map(|o| Lease::of(o).spec().holder_identity().get());
@@ -127,6 +130,8 @@ fn spec(old: Option<&Value>, holder: &str, now: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

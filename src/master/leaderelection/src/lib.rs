@@ -5,6 +5,8 @@
 //!
 //! Invariants: the tasks of one term have stopped before those of the next one start.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 pub mod leases;
 
 use std::error::Error;

@@ -8,6 +8,8 @@
 //! never exceed its allocatable resources, in whatever order bindings and watch events arrive. This
 //! crate depends on no transport.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 pub mod cache;
 pub mod cache_update;
 pub mod cluster_event;

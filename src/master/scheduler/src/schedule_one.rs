@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Instant as Stopwatch;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::{CancellationToken, Clock, Tasks, error_chain};
-use kontiki_json::json;
 use kontiki_reconcile::devices::ResourceClaim;
 use kontiki_reconcile::views::PodDisruptionBudget;
 use kontiki_reconcile::{Client, EventRecorder, EventType, Informer, ObjectRef};
@@ -272,7 +272,7 @@ impl SchedulingLoop {
             );
             return self.unreserve_and_requeue(pod, started);
         }
-        let binding = json!({
+        let binding = model!(core_v1::Binding, {
             "apiVersion": "v1", "kind": "Binding",
             "metadata": {"name": meta.name, "namespace": meta.namespace, "uid": meta.uid},
             "target": {"apiVersion": "v1", "kind": "Node", "name": node},

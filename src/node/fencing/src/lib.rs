@@ -9,6 +9,8 @@
 //! leader marks a node as fenced only after both have been impossible for longer than that. The
 //! kubelet learns of no pod while its node is marked.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 mod fencer;
 mod gate;
 mod guard;

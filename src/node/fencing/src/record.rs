@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client, NO_SUBRESOURCE, PatchKind};
 use serde::{Deserialize, Serialize};
 
@@ -74,11 +74,11 @@ kontiki_reconcile::impl_view!(NodeLease);
 
 /// The merge patch of a Lease that removes all traces of fencing.
 pub fn void_record_patch() -> Value {
-    json!({"metadata": {"annotations": no_annotations()}})
+    model!(coordination_v1::Lease, {"metadata": {"annotations": no_annotations()}})
 }
 
 fn no_annotations() -> Value {
-    json!({RECORD_ANNOTATION: null, FENCED_ANNOTATION: null})
+    model!(Map<str>, {RECORD_ANNOTATION: null, FENCED_ANNOTATION: null})
 }
 
 impl NodeLease {
@@ -126,13 +126,13 @@ impl NodeLease {
         client: &Client,
         record: &Record,
     ) -> Result<(), CallError> {
-        let text = json!(record).to_string();
-        self.annotate(client, json!({RECORD_ANNOTATION: text}))
+        let text = Value::serialized(record).to_string();
+        self.annotate(client, model!(Map<str>, {RECORD_ANNOTATION: text}))
             .await
     }
 
     pub(crate) async fn mark_as_fenced(&self, client: &Client) -> Result<(), CallError> {
-        let mark = json!({FENCED_ANNOTATION: self.renew_time()});
+        let mark = model!(Map<str>, {FENCED_ANNOTATION: self.renew_time()});
         self.annotate(client, mark).await
     }
 
@@ -146,7 +146,9 @@ impl NodeLease {
 
     async fn annotate(&self, client: &Client, annotations: Value) -> Result<(), CallError> {
         let version = &self.metadata.resource_version;
-        let patch = json!({"metadata": {"resourceVersion": version, "annotations": annotations}});
+        let patch = model!(coordination_v1::Lease, {
+            "metadata": {"resourceVersion": version, "annotations": annotations},
+        });
         let key = (NODE_LEASE_NAMESPACE, self.metadata.name.as_str());
         let kind = PatchKind::Merge;
         let patched = client.patch(known::leases(), key, NO_SUBRESOURCE, kind, &patch);

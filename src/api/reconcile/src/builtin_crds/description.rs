@@ -18,6 +18,8 @@
 //!
 //! After `let NAME TEXT`, `<NAME>` stands for the text.
 
+#![allow(clippy::disallowed_macros, reason = "it generates JSON schemas")]
+
 use std::collections::BTreeMap;
 
 use kontiki_json::{Value, json};

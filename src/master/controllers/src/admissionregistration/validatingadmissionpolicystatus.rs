@@ -2,8 +2,8 @@
 //! policy against the kinds that its rules match, and writes the warnings to its status.
 
 use async_trait::async_trait;
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler, View};
 use kontiki_registry::{check_policy_types, type_checked_api_groups};
 
@@ -57,11 +57,18 @@ pub fn start(context: &ControllerContext) {
 fn plan(generation: i64, policy: &Value, definitions: &[Value]) -> Value {
     let warnings = check_policy_types(policy, definitions).into_iter();
     let warnings: Vec<Value> = warnings
-        .map(|w| json!({"fieldRef": w.field, "warning": w.warning}))
+        .map(|w| {
+            model!(admissionregistration_v1::ExpressionWarning, {
+                "fieldRef": w.field, "warning": w.warning,
+            })
+        })
         .collect();
     // A null in the merge patch removes earlier warnings.
     let warnings = Some(warnings).filter(|w| !w.is_empty());
-    json!({"observedGeneration": generation, "typeChecking": {"expressionWarnings": warnings}})
+    model!(admissionregistration_v1::ValidatingAdmissionPolicyStatus, {
+        "observedGeneration": generation,
+        "typeChecking": {"expressionWarnings": warnings},
+    })
 }
 
 impl PolicyStatusController {
@@ -97,7 +104,8 @@ impl Reconciler<String> for PolicyStatusController {
         if generation <= policy.status.observed_generation {
             return Ok(Action::AwaitChange);
         }
-        let object = json!({"spec": policy.spec});
+        let object =
+            model!(admissionregistration_v1::ValidatingAdmissionPolicy, {"spec": policy.spec});
         let definitions = self.fetch_definitions(&object).await?;
         let status = kontiki_base::run_cpu_bound(|| plan(generation, &object, &definitions));
         self.policies.patch_status(&policy, &status).await?;
@@ -107,6 +115,8 @@ impl Reconciler<String> for PolicyStatusController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PodPhase;
+use kontiki_api::{Resource, model};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, InformerEvent, Reconciler};
 use parking_lot::Mutex;
@@ -154,7 +154,8 @@ impl Reconciler<ControllerKey> for DaemonSetController {
         }
         let result = self.execute(&set, &hash, &plan).await;
         if plan.status != set.status {
-            self.sets.patch_status(&set, &plan.status).await?;
+            let status = model!(apps_v1::DaemonSetStatus, plan.status);
+            self.sets.patch_status(&set, &status).await?;
         }
         match result {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),

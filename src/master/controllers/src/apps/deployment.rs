@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
-use kontiki_json::{Value, json};
+use kontiki_api::{model, object};
+use kontiki_json::Value;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler,
@@ -156,8 +156,10 @@ impl DeploymentController {
                 replicas,
                 annotations,
             } => {
-                let metadata = json!({ "annotations": annotations });
-                let patch = json!({"metadata": metadata, "spec": {"replicas": replicas}});
+                let patch = model!(apps_v1::ReplicaSet, {
+                    "metadata": {"annotations": annotations},
+                    "spec": {"replicas": replicas},
+                });
                 self.sets.patch(&set, patch).await?;
                 if replicas != set.replicas() {
                     self.record_scaling(deployment, &set.metadata.name, set.replicas(), replicas);
@@ -165,19 +167,22 @@ impl DeploymentController {
                 Ok(())
             }
             DeploymentCommand::SetAnnotationsAndMinReadySeconds { set, annotations } => {
-                let metadata = json!({ "annotations": annotations });
-                let spec = json!({"minReadySeconds": deployment.spec.min_ready_seconds});
-                let patch = json!({"metadata": metadata, "spec": spec});
+                let patch = model!(apps_v1::ReplicaSet, {
+                    "metadata": {"annotations": annotations},
+                    "spec": {"minReadySeconds": deployment.spec.min_ready_seconds},
+                });
                 self.sets.patch(&set, patch).await
             }
             DeploymentCommand::DeleteReplicaSet(set) => self.sets.delete_if_unchanged(&set).await,
             DeploymentCommand::SetRevision(revision) => {
-                let patch = json!({"metadata": {"annotations": {REVISION: revision}}});
+                let patch = model!(apps_v1::Deployment, {
+                    "metadata": {"annotations": {REVISION: revision}},
+                });
                 self.patch_deployment(deployment, NO_SUBRESOURCE, patch)
                     .await
             }
             DeploymentCommand::SetStatus(status) => {
-                let patch = json!({ "status": status });
+                let patch = model!(apps_v1::Deployment, { "status": status });
                 self.patch_deployment(deployment, "status", patch).await
             }
         }
@@ -239,7 +244,7 @@ impl DeploymentController {
             }
         }
         let count = deployment.status.collision_count.unwrap_or(0) + 1;
-        let patch = json!({"status": {"collisionCount": count}});
+        let patch = model!(apps_v1::Deployment, {"status": {"collisionCount": count}});
         self.patch_deployment(deployment, "status", patch).await?;
         Err(error)
     }
@@ -288,10 +293,11 @@ fn new_replica_set(
         .match_labels
         .insert(POD_TEMPLATE_HASH.into(), hash.into());
     let owner = Owner::new(known::deployments(), &deployment.metadata);
-    json!({
+    model!(apps_v1::ReplicaSet, {
         "apiVersion": known::replicasets().api_version(), "kind": known::replicasets().kind,
         "metadata": {
-            "namespace": deployment.metadata.namespace, "name": replica_set_name(&deployment.metadata.name, hash),
+            "namespace": deployment.metadata.namespace,
+            "name": replica_set_name(&deployment.metadata.name, hash),
             "labels": metadata(&template).labels().json(), "annotations": annotations,
             "ownerReferences": [owner.controller_ref()],
         },

@@ -15,6 +15,7 @@ use kontiki_api::apps_v1::ReplicaSetConditionType;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::core_v1::ConditionStatus;
+use kontiki_api::model;
 use kontiki_reconcile::{Action, CallError, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -205,6 +206,7 @@ impl ReplicaSetController {
         if status == set.status {
             return Ok(());
         }
+        let status = model!(apps_v1::ReplicaSetStatus, status);
         match self.sets.patch_status(set, &status).await {
             // The change that caused the conflict enqueues the key again.
             Err(e) if !e.is_conflict() => Err(e),

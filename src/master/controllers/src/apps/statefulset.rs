@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
-use kontiki_json::{Value, json};
+use kontiki_api::{model, object};
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, EventRecorder, InformerEvent, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -136,6 +136,7 @@ impl Reconciler<ControllerKey> for StatefulSetController {
         let result = self.execute_all(&set, &plan.commands).await;
         let status = plan.status;
         if status != set.status {
+            let status = model!(apps_v1::StatefulSetStatus, status);
             self.sets.patch_status(&set, &status).await?;
         }
         result?;
@@ -218,11 +219,13 @@ impl StatefulSetController {
                     self.recorder
                         .warning(owner.object_ref(), "ConflictingController", text);
                 }
-                let patch = json!({"metadata": {"ownerReferences": change.owners}});
+                let patch = model!(core_v1::PersistentVolumeClaim, {
+                    "metadata": {"ownerReferences": change.owners},
+                });
                 self.claims.patch(claim, patch).await
             }
             StatefulSetCommand::SetIdentityLabels(pod, labels) => {
-                let patch = json!({"metadata": {"labels": labels}});
+                let patch = model!(core_v1::Pod, {"metadata": {"labels": labels}});
                 let written = self.pods.patch(pod, patch).await;
                 self.record_pod_event(owner, "Update", &pod.metadata.name, written.as_ref().err());
                 written

@@ -6,8 +6,9 @@ mod plan;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::object::{self, time_text};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::batch_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{Action, CallError, DeleteOptions, EventRecorder, ObjectRef, Reconciler};
@@ -73,7 +74,8 @@ impl Reconciler<ControllerKey> for CronJobController {
             plan.status.last_schedule_time = Some(time_text(scheduled));
         }
         if plan.status != cron_job.status {
-            self.cron_jobs.patch_status(&cron_job, &plan.status).await?;
+            let status = model!(batch_v1::CronJobStatus, plan.status);
+            self.cron_jobs.patch_status(&cron_job, &status).await?;
         }
         Ok(Action::from(plan.requeue_after))
     }
@@ -159,7 +161,7 @@ fn new_job(cron_job: &CronJob, scheduled: Timestamp) -> Value {
         .annotations()
         .insert(SCHEDULED_TIMESTAMP, time);
     let owner = Owner::new(known::cronjobs(), &cron_job.metadata);
-    let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {
+    let mut job = model!(batch_v1::Job, {"apiVersion": "batch/v1", "kind": "Job", "metadata": {
         "name": plan::job_name(cron_job, scheduled), "namespace": cron_job.metadata.namespace,
         "ownerReferences": [owner.controller_ref()],
     }});

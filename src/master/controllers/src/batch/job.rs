@@ -17,8 +17,9 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::batch_v1::JobConditionType;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::names::GENERATE_NAME_BYTES_MAX;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{Container, PodTemplateSpec};
 use kontiki_model::{FieldMut, metadata_mut};
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
@@ -190,7 +191,7 @@ impl JobController {
             let update = self
                 .with_pods_and_outcome(&job, |pods, outcome| plan::plan_status(pods, outcome, now));
             if update.status != job.status {
-                let patch = json!({ "status": update.status });
+                let patch = model!(batch_v1::Job, { "status": update.status });
                 let written = self.jobs.patch_subresource(&job, "status", patch);
                 let m = &job.metadata;
                 let current = match written.await? {
@@ -278,8 +279,10 @@ fn pod_template(job: &Job) -> Value {
 
 fn add_index_variable(mut container: FieldMut<'_, Container>) {
     let path = format!("metadata.labels['{COMPLETION_INDEX}']");
-    let variable =
-        json!({"name": COMPLETION_INDEX_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let variable = model!(core_v1::EnvVar, {
+        "name": COMPLETION_INDEX_VARIABLE,
+        "valueFrom": {"fieldRef": {"fieldPath": path}},
+    });
     let env = container.read().env();
     if !env
         .iter()

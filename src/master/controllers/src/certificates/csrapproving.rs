@@ -15,10 +15,10 @@ use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
 use kontiki_api::certificates_v1::RequestConditionType;
 use kontiki_api::core_v1::{ConditionStatus, NodeConditionType};
+use kontiki_api::model;
 use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_base::Clock;
-use kontiki_json::json;
-use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
+use kontiki_model::authorization_v1::SubjectAccessReview;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_reconcile::{
@@ -252,20 +252,18 @@ impl CsrApprovingController {
         permission: ApprovalPermission,
     ) -> Result<bool, CallError> {
         let requester = &csr.spec;
-        let mut spec = json!({
+        let spec = model!(authorization_v1::SubjectAccessReviewSpec, {
             "user": requester.username, "uid": requester.uid, "groups": requester.groups,
             "resourceAttributes": {
                 "group": "certificates.k8s.io", "resource": "certificatesigningrequests",
                 "subresource": permission.subresource(), "verb": "create",
             },
+            "extra"?: Some(&requester.extra).filter(|extra| extra.is_object()),
         });
-        if requester.extra.is_object() {
-            SubjectAccessReviewSpec::of_mut(&mut spec)
-                .extra()
-                .set_json(requester.extra.clone());
-        }
         let r = known::subjectaccessreviews();
-        let review = json!({"apiVersion": r.api_version(), "kind": r.kind, "spec": spec});
+        let review = model!(authorization_v1::SubjectAccessReview, {
+            "apiVersion": r.api_version(), "kind": r.kind, "spec": spec,
+        });
         let response = self.requests.client.create(r, "", &review).await?;
         Ok(SubjectAccessReview::of(&response).status().allowed().get())
     }
@@ -278,7 +276,7 @@ impl CsrApprovingController {
         message: &str,
     ) -> Result<Action, CallError> {
         let status = csr.status_with_condition(kind, reason, message, self.clock.now());
-        let patch = json!({"status": status});
+        let patch = model!(certificates_v1::CertificateSigningRequest, {"status": status});
         self.requests
             .patch_subresource(csr, "approval", patch)
             .await?;
@@ -335,7 +333,7 @@ mod tests {
     use bytes::Bytes;
     use kontiki_api::Resource;
     use kontiki_base::{SystemClock, Tasks};
-    use kontiki_json::Value;
+    use kontiki_json::{Value, json};
     use kontiki_pki::CertificateProfile;
     use kontiki_reconcile::fake::FakeApi;
     use kontiki_reconcile::{

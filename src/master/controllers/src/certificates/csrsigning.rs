@@ -9,8 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::certificates_v1::RequestConditionType;
+use kontiki_api::model;
 use kontiki_base::{Clock, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
 use kontiki_pki::{Ca, MACHINE_API_DNS_NAME};
 use kontiki_reconcile::{Action, CallError, Reconciler};
@@ -147,7 +148,11 @@ impl Reconciler<String> for CsrSigningController {
         let status = match plan(&csr, self.duration, now) {
             None => return Ok(Action::AwaitChange),
             Some(CsrSigningCommand::Sign(policy)) => match sign(&self.ca, &csr, &policy) {
-                Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
+                Ok(pem) => {
+                    model!(certificates_v1::CertificateSigningRequestStatus, {
+                        "certificate": STANDARD.encode(pem),
+                    })
+                }
                 Err(e) => failed_status(&csr, &error_chain(&e), now),
             },
             Some(CsrSigningCommand::Fail(why)) => failed_status(&csr, &why, now),
@@ -179,11 +184,11 @@ fn sign(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::testing::Wait;
+    use kontiki_json::json;
     use kontiki_pki::{CertificateProfile, tls};
     use kontiki_reconcile::SharedInformerFactory;
     use kontiki_reconcile::fake::FakeApi;
-
-    use kontiki_base::testing::Wait;
 
     use super::*;
     use crate::views::Condition;

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::{Feature, ObjectMeta, view};
-use kontiki_json::json;
+use kontiki_api::{Feature, ObjectMeta, model, view};
 use kontiki_pki::trust_bundle;
 use kontiki_reconcile::{Action, Api, CallError, Reconciler, Selection, impl_view};
 use sha2::{Digest, Sha256};
@@ -78,12 +77,17 @@ impl Reconciler<String> for TrustBundlePublisher {
             return Ok(Action::RequeueAfter(VERSION_CHECK_INTERVAL));
         }
         self.bundles.wait_for_sync().await;
-        let spec = json!({"signerName": SIGNER, "trustBundle": self.pem});
+        let spec = model!(certificates_v1::ClusterTrustBundleSpec, {
+            "signerName": SIGNER, "trustBundle": self.pem,
+        });
         match self.bundles.get("", &self.name) {
             Some(bundle) if bundle.spec.trust_bundle == self.pem => {}
-            Some(bundle) => self.bundles.patch(&bundle, json!({"spec": spec})).await?,
+            Some(bundle) => {
+                let patch = model!(certificates_v1::ClusterTrustBundle, {"spec": spec});
+                self.bundles.patch(&bundle, patch).await?;
+            }
             None => {
-                let bundle = json!({
+                let bundle = model!(certificates_v1::ClusterTrustBundle, {
                     "apiVersion": "certificates.k8s.io/v1",
                     "kind": "ClusterTrustBundle",
                     "metadata": {"name": self.name},

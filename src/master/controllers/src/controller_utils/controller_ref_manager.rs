@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
-use kontiki_api::{ObjectMeta, OwnerReference, Resource};
-use kontiki_json::json;
+use kontiki_api::{ObjectMeta, OwnerReference, Resource, model};
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
     CallError, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
@@ -178,7 +177,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         owners: &[OwnerReference],
         finalizer: Option<&str>,
     ) -> Result<bool, CallError> {
-        let mut patch = json!({"metadata": {"ownerReferences": owners}});
+        let mut patch = model!(Map<meta_v1::ObjectMeta>, {"metadata": {"ownerReferences": owners}});
         if let Some(managed) = self.finalizer {
             let others = object.metadata().finalizers.iter().map(String::as_str);
             let finalizers: Vec<&str> = others.filter(|f| *f != managed).chain(finalizer).collect();

@@ -5,8 +5,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use kontiki_api::object;
-use kontiki_json::{Value, json};
+use kontiki_api::{model, object};
+use kontiki_json::Value;
 use kontiki_model::core_v1::PodTemplateSpec;
 use kontiki_model::meta_v1;
 use kontiki_reconcile::{CallError, DeleteOptions, EventRecorder, InformerEvent};
@@ -110,7 +110,7 @@ impl PodControl {
 /// `GetPodFromTemplate`).
 pub(crate) fn pod_from_template(owner: Owner<'_>, template: &Value) -> Value {
     let template = PodTemplateSpec::of(template);
-    let mut metadata = json!({
+    let mut metadata = model!(meta_v1::ObjectMeta, {
         "generateName": format!("{}-", owner.metadata.name), "namespace": owner.metadata.namespace,
         "ownerReferences": [owner.controller_ref()],
     });
@@ -121,7 +121,9 @@ pub(crate) fn pod_from_template(owner: Owner<'_>, template: &Value) -> Value {
     new.labels().copy_from(given.labels());
     new.annotations().copy_from(given.annotations());
     new.finalizers().copy_from(given.finalizers());
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template.spec().to_json()})
+    model!(core_v1::Pod, {
+        "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template.spec().to_json(),
+    })
 }
 
 /// Makes `count` calls in batches of 1, 2, 4, …, so that an error that affects all calls does not

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_model::metadata;
 use kontiki_reconcile::CallError;
 
@@ -46,10 +47,11 @@ fn plan(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionStep {
     }
 }
 
-/// The patch that restores a template, which is the content of a revision.
+/// The patch that restores a template, which is the content of a revision. It fits a DaemonSet
+/// too.
 fn template_patch(mut template: Value) -> Value {
     template["$patch"] = "replace".into();
-    json!({"spec": {"template": template}})
+    model!(apps_v1::StatefulSet, {"spec": {"template": template}})
 }
 
 impl RevisionHistory {
@@ -100,7 +102,7 @@ impl RevisionHistory {
             RevisionStep::Keep(newest) => return Ok(revisions[newest].clone()),
             RevisionStep::Renumber(older, number) => {
                 let old = revisions.remove(older);
-                let patch = json!({ "revision": number });
+                let patch = model!(apps_v1::ControllerRevision, { "revision": number });
                 self.revisions.patch(&old, patch).await?;
                 let renumbered = Arc::new(ControllerRevision {
                     revision: number,
@@ -124,11 +126,12 @@ impl RevisionHistory {
             let name = format!("{prefix}-{hash}");
             let mut labels = labels.clone();
             labels[self.hash_label] = hash.into();
-            let object = json!({
+            let object = model!(apps_v1::ControllerRevision, {
                 "apiVersion": resource.api_version(), "kind": resource.kind,
                 "metadata": {
                     "name": name, "namespace": owner.metadata.namespace, "labels": labels,
-                    "annotations": owner.metadata.annotations, "ownerReferences": [owner.controller_ref()],
+                    "annotations": owner.metadata.annotations,
+                    "ownerReferences": [owner.controller_ref()],
                 },
                 "data": data, "revision": number,
             });
@@ -173,6 +176,8 @@ impl RevisionHistory {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn revision(number: i64, image: &str) -> Arc<ControllerRevision> {

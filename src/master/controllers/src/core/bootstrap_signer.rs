@@ -7,8 +7,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::Clock;
-use kontiki_json::{Map, Value, json};
+use kontiki_json::{Map, Value};
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
 };
@@ -99,7 +100,7 @@ impl Reconciler<()> for BootstrapSigner {
         let tokens = self.tokens.list();
         let changes = plan(&info.data, tokens.iter().map(|t| &**t), self.clock.now());
         if !changes.is_empty() {
-            let patch = json!({ "data": changes });
+            let patch = model!(core_v1::ConfigMap, { "data": changes });
             self.cluster_info.patch(&info, patch).await?;
         }
         Ok(Action::AwaitChange)

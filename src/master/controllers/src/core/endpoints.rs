@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
-use kontiki_json::{Value, json};
-use kontiki_model::core_v1::{self, EndpointSubset};
-use kontiki_model::meta_v1;
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -71,44 +70,30 @@ pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
             continue;
         }
         let (ready, not_ready): (Vec<_>, Vec<_>) = endpoints.iter().partition(|(_, ready)| *ready);
-        let mut subset = json!({});
-        for (field, list) in [("addresses", ready), ("notReadyAddresses", not_ready)] {
-            if !list.is_empty() {
-                subset[field] = list.iter().map(|(e, _)| address(e)).collect();
-            }
-        }
-        if !ports.is_empty() {
-            let ports = Vec::from_iter(ports.iter().map(port));
-            EndpointSubset::of_mut(&mut subset).ports().set_json(ports);
-        }
-        subsets.push(subset);
+        let [ready, not_ready] =
+            [ready, not_ready].map(|list| Vec::from_iter(list.iter().map(|(e, _)| address(e))));
+        let ports = Vec::from_iter(ports.iter().map(port));
+        let non_empty = |list| Some(list).filter(|l: &&Vec<Value>| !l.is_empty());
+        subsets.push(model!(core_v1::EndpointSubset, {
+            "addresses"?: non_empty(&ready), "notReadyAddresses"?: non_empty(&not_ready),
+            "ports"?: non_empty(&ports),
+        }));
     }
     (subsets, truncated)
 }
 
 fn address(endpoint: &Endpoint) -> Value {
-    let mut address = json!({"ip": endpoint.addresses.first(), "targetRef": endpoint.target_ref});
-    for (field, value) in [
-        ("hostname", &endpoint.hostname),
-        ("nodeName", &endpoint.node_name),
-    ] {
-        if let Some(text) = value {
-            address[field] = text.as_str().into();
-        }
-    }
-    address
+    model!(core_v1::EndpointAddress, {
+        "ip": endpoint.addresses.first(), "targetRef": endpoint.target_ref,
+        "hostname"?: endpoint.hostname, "nodeName"?: endpoint.node_name,
+    })
 }
 
 fn port(p: &EndpointPort) -> Value {
-    let mut port = json!({"port": p.port, "protocol": p.protocol});
-    let mut fields = core_v1::EndpointPort::of_mut(&mut port);
-    if let Some(name) = p.name.as_ref().filter(|n| !n.is_empty()) {
-        fields.name().set(name);
-    }
-    if let Some(app_protocol) = &p.app_protocol {
-        fields.app_protocol().set(app_protocol);
-    }
-    port
+    model!(core_v1::EndpointPort, {
+        "port": p.port, "protocol": p.protocol, "name"?: p.name.as_ref().filter(|n| !n.is_empty()),
+        "appProtocol"?: p.app_protocol,
+    })
 }
 
 #[async_trait]
@@ -154,13 +139,16 @@ impl Reconciler<ControllerKey> for EndpointsController {
         let over_capacity = truncated.then_some("truncated");
         let written = match current {
             None => {
-                let mut metadata = json!({"namespace": key.0, "name": key.1, "labels": labels});
-                if let Some(value) = over_capacity {
-                    meta_v1::ObjectMeta::of_mut(&mut metadata)
-                        .annotations()
-                        .insert(OVER_CAPACITY, value);
-                }
-                let body = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets});
+                let annotations =
+                    over_capacity.map(|value| model!(Map<str>, {OVER_CAPACITY: value}));
+                let body = model!(core_v1::Endpoints, {
+                    "apiVersion": "v1", "kind": "Endpoints",
+                    "metadata": {
+                        "namespace": key.0, "name": key.1, "labels": labels,
+                        "annotations"?: annotations,
+                    },
+                    "subsets": subsets,
+                });
                 self.endpoints.create(&key.0, &body).await.map(drop)
             }
             Some(e) => {
@@ -169,10 +157,14 @@ impl Reconciler<ControllerKey> for EndpointsController {
                 if e.subsets == subsets && m.labels == labels && annotation == over_capacity {
                     return Ok(Action::AwaitChange);
                 }
-                let label_patch = replace_map_patch(m.labels.keys(), json!(labels));
-                let annotations = json!({OVER_CAPACITY: over_capacity});
-                let metadata = json!({"labels": label_patch, "annotations": annotations});
-                let patch = json!({"metadata": metadata, "subsets": subsets});
+                let label_patch = replace_map_patch(m.labels.keys(), model!(Map<str>, labels));
+                let patch = model!(core_v1::Endpoints, {
+                    "metadata": {
+                        "labels": label_patch,
+                        "annotations": {OVER_CAPACITY: over_capacity},
+                    },
+                    "subsets": subsets,
+                });
                 self.endpoints.patch(&e, patch).await
             }
         };
@@ -185,6 +177,8 @@ impl Reconciler<ControllerKey> for EndpointsController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn pod(n: usize, ready: bool) -> Arc<Pod> {

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use kontiki_api::{ObjectMeta, OwnerReference, Resource, catalogue};
+use kontiki_api::{ObjectMeta, OwnerReference, Resource, catalogue, model};
 use kontiki_base::error_chain;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{
     Action, AnyInformer, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
     MetadataEvent, NO_SUBRESOURCE, ObjectRef, OwnershipView, PatchKind, Reconciler, Selection,
@@ -24,7 +24,6 @@ use crate::context::ControllerContext;
 use crate::custom_resources::{self, WatchedVersions};
 use crate::monitored_resources::{is_monitored, monitored_resources};
 use crate::views::PartialObjectMetadata;
-use crate::writes::uid_and_version_precondition;
 
 pub use graph::{
     FOREGROUND_FINALIZER, GarbageCollectorCommand, ORPHAN_FINALIZER, ObjectNode, OwnerGraph,
@@ -377,8 +376,10 @@ impl GarbageCollector {
         if owners.len() == m.owner_references.len() {
             return Ok(());
         }
-        self.patch_metadata(node, &m, "ownerReferences", json!(owners))
-            .await
+        let metadata = model!(meta_v1::ObjectMeta, {
+            "uid": m.uid, "resourceVersion": m.resource_version, "ownerReferences": owners,
+        });
+        self.patch_metadata(node, &metadata).await
     }
 
     async fn remove_finalizer(&self, node: &ObjectNode, finalizer: &str) -> Result<(), CallError> {
@@ -389,8 +390,10 @@ impl GarbageCollector {
         if finalizers.len() == m.finalizers.len() {
             return Ok(());
         }
-        self.patch_metadata(node, &m, "finalizers", json!(finalizers))
-            .await
+        let metadata = model!(meta_v1::ObjectMeta, {
+            "uid": m.uid, "resourceVersion": m.resource_version, "finalizers": finalizers,
+        });
+        self.patch_metadata(node, &metadata).await
     }
 
     /// Reads the current metadata of an object from the API; `None` if the object no longer exists.
@@ -401,17 +404,9 @@ impl GarbageCollector {
         Ok(current.map(|m| m.metadata).filter(|m| m.uid == node.uid))
     }
 
-    async fn patch_metadata(
-        &self,
-        node: &ObjectNode,
-        meta: &ObjectMeta,
-        field: &str,
-        value: Value,
-    ) -> Result<(), CallError> {
-        let mut metadata = uid_and_version_precondition(meta);
-        metadata[field] = value;
+    async fn patch_metadata(&self, node: &ObjectNode, metadata: &Value) -> Result<(), CallError> {
         let object_key = (node.namespace.as_str(), node.name.as_str());
-        let patch = json!({ "metadata": metadata });
+        let patch = model!(Map<meta_v1::ObjectMeta>, { "metadata": metadata });
         let result = self
             .client
             .patch(
@@ -426,7 +421,7 @@ impl GarbageCollector {
             tracing::debug!(
                 resource = node.resource.plural,
                 name = node.name,
-                field,
+                %patch,
                 error = error_chain(e),
                 "failed to patch the metadata of an object"
             );

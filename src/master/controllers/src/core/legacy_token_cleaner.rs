@@ -10,9 +10,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_base::Clock;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::pod_references::referenced_objects;
 use kontiki_reconcile::{Action, CallError, Informer, ListParams, Reconciler, WorkQueue};
@@ -126,7 +127,9 @@ impl Reconciler<()> for LegacyTokenCleaner {
             if command == LegacyTokenCommand::Delete {
                 self.secrets.delete_if_same_uid(&secret).await?;
             } else {
-                let patch = json!({"metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}}});
+                let patch = model!(core_v1::Secret, {
+                    "metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}},
+                });
                 self.secrets.patch(&secret, patch).await?;
             }
         }
@@ -154,6 +157,8 @@ fn date_of(time: Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::core_v1::{ConditionStatus, NamespaceConditionType};
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, model};
 use kontiki_base::Backoff;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
@@ -226,7 +226,7 @@ impl Reconciler<String> for NamespaceController {
         );
         let mut observed = ns.metadata.clone();
         if conditions != ns.status.conditions {
-            let patch = json!({"status": {"conditions": conditions}});
+            let patch = model!(core_v1::Namespace, {"status": {"conditions": conditions}});
             let written = self.namespaces.patch_subresource(&ns, "status", patch);
             let Some(written) = written.await? else {
                 return Ok(Action::AwaitChange);
@@ -262,7 +262,7 @@ impl Reconciler<String> for NamespaceController {
             core_v1::Namespace::of_mut(&mut body)
                 .spec()
                 .finalizers()
-                .set_json(json!(finalizers));
+                .set_json(model!(List<core_v1::FinalizerName>, finalizers));
             let object_key = ("", key.as_str());
             self.client
                 .update(known::namespaces(), object_key, "finalize", &body)

@@ -9,11 +9,11 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::model;
 use kontiki_api::object::time_text;
 use kontiki_api::taints::Taint;
 use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_fencing::{Fencer, NodeLease, Progress};
-use kontiki_json::json;
 use kontiki_reconcile::views::OUT_OF_SERVICE;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
@@ -147,7 +147,7 @@ impl NodeFencingController {
         let is_same_kind = |t: &Taint| t.key == taint.key && t.effect == taint.effect;
         if !node.spec.taints.iter().any(is_same_kind) {
             let taints = Vec::from_iter(node.spec.taints.iter().chain([&taint]));
-            let patch = json!({"spec": {"taints": taints}});
+            let patch = model!(core_v1::Node, {"spec": {"taints": taints}});
             self.nodes.patch(node, patch).await?;
             let message = "The node has been silent for longer than its watchdog allows; its pods are deleted";
             tracing::warn!("{message}");
@@ -173,7 +173,7 @@ impl NodeFencingController {
         if others.len() == node.spec.taints.len() {
             return Ok(());
         }
-        let patch = json!({"spec": {"taints": others}});
+        let patch = model!(core_v1::Node, {"spec": {"taints": others}});
         self.nodes.patch(node, patch).await?;
         let reference = ObjectRef::new(known::nodes(), &node.metadata);
         let message = "The node is back in service";

@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
-use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
@@ -190,13 +190,15 @@ impl NodeIpamController {
     async fn allocate(&self, node: &NodeView, new: &[IpNet]) -> Result<(), CallError> {
         let mut ranges = node.spec.pod_cidrs.clone();
         ranges.extend(new.iter().map(ToString::to_string));
-        let spec = json!({"podCIDR": ranges.first(), "podCIDRs": ranges});
-        self.nodes.patch(node, json!({ "spec": spec })).await
+        let patch =
+            model!(core_v1::Node, {"spec": {"podCIDR": ranges.first(), "podCIDRs": ranges}});
+        self.nodes.patch(node, patch).await
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use proptest::prelude::*;
 
     use super::*;

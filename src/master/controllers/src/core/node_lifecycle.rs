@@ -12,10 +12,10 @@ use std::time::Duration;
 use self::heartbeats::Heartbeats;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
 use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
+use kontiki_api::{model, object};
 use kontiki_fencing::NodeLease;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{self, ConditionStatus, NodeConditionType, PodConditionType};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, InformerEvent, ObjectRef, Reconciler, Selection, WorkQueue,
@@ -186,7 +186,7 @@ impl Reconciler<String> for NodeLifecycleController {
             if self.has_unobserved_renewal(key).await? {
                 return Ok(Action::RequeueAfter(NODE_MONITOR_PERIOD));
             }
-            let status = json!({"conditions": conditions});
+            let status = model!(core_v1::NodeStatus, {"conditions": conditions});
             self.nodes.patch_status(&node, &status).await?;
             self.recorder.normal(
                 ObjectRef::new(known::nodes(), &node.metadata),
@@ -204,7 +204,7 @@ impl Reconciler<String> for NodeLifecycleController {
         }
         let may_evict = self.health.lock().may_evict(&node);
         if let Some(taints) = desired_taints(&node, may_evict, now) {
-            let patch = json!({"spec": {"taints": taints}});
+            let patch = model!(core_v1::Node, {"spec": {"taints": taints}});
             self.nodes.patch(&node, patch).await?;
         }
         if node.is_ready() {
@@ -256,7 +256,7 @@ impl NodeLifecycleController {
                 current.metadata().uid().get(),
                 current.metadata().resource_version().get(),
             );
-            let patch = json!({"metadata": {"uid": uid, "resourceVersion": version},
+            let patch = model!(core_v1::Pod, {"metadata": {"uid": uid, "resourceVersion": version},
                 "status": {"conditions": current.status().conditions().items()}});
             if if_exists(self.pods.patch_by_name(pod_key, "status", &patch).await)?.is_some() {
                 let pod_ref = self.pods.object_ref(pod);

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::error_chain;
-use kontiki_json::json;
 use kontiki_model::core_v1::PodStatus;
 use kontiki_reconcile::{Client, DeleteOptions, if_exists};
 
@@ -148,7 +148,8 @@ pub(super) async fn force_delete(
                 break;
             }
             let m = &pod.metadata;
-            let mut status = json!({"phase": "Failed", "observedGeneration": m.generation});
+            let mut status =
+                model!(core_v1::PodStatus, {"phase": "Failed", "observedGeneration": m.generation});
             if let Some((reason, message)) = disruption {
                 let condition = disruption_target_condition(m, reason, message, now);
                 PodStatus::of_mut(&mut status)
@@ -177,9 +178,8 @@ pub(super) async fn force_delete(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::ObjectMeta;
-
     use super::*;
+    use kontiki_api::ObjectMeta;
 
     fn pod(name: &str, node: &str, phase: &str) -> Arc<Pod> {
         let metadata = ObjectMeta {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::{Quantity, Resource};
-use kontiki_json::{Value, json};
+use kontiki_api::{Quantity, Resource, model};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{ResourceQuotaSpec, ResourceQuotaStatus};
 use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_model::resource_list::{self, ResourceList};
@@ -220,11 +220,13 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
         let old = ResourceQuotaStatus::of(&quota.status);
         let is_new = old.hard().amounts() != hard || !old.hard().is_set();
         if is_new || old.used().amounts() != used {
-            let status = json!({
+            let status = model!(core_v1::ResourceQuotaStatus, {
                 "hard": replace_map_patch(old.hard().keys(), resource_list::to_json(&hard)),
                 "used": replace_map_patch(old.used().keys(), resource_list::to_json(&used)),
             });
-            let patch = json!({"metadata": uid_and_version_precondition(&quota.metadata), "status": status});
+            let patch = model!(core_v1::ResourceQuota, {
+                "metadata": uid_and_version_precondition(&quota.metadata), "status": status,
+            });
             let quota_key = (key.0.as_str(), key.1.as_str());
             let written =
                 self.client

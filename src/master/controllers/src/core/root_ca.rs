@@ -3,7 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Informer, NO_SUBRESOURCE, Reconciler, Selection};
 
 use crate::cached_client::CachedClient;
@@ -63,11 +64,11 @@ pub fn plan(
     map: Option<&ConfigMap>,
     ca_pem: &str,
 ) -> Option<RootCaCommand> {
-    let data = json!({ CA_KEY: ca_pem });
+    let data = model!(Map<str>, { CA_KEY: ca_pem });
     match map {
         _ if !namespace.is_some_and(Namespace::is_active) => None,
         None => Some(RootCaCommand::Create(data)),
-        Some(m) if json!(m.data) == data => None,
+        Some(m) if model!(Map<str>, m.data) == data => None,
         Some(m) => Some(RootCaCommand::Update(replace_map_patch(
             m.data.keys(),
             data,
@@ -91,15 +92,20 @@ impl Reconciler<String> for RootCaPublisher {
         ) {
             None => return Ok(Action::AwaitChange),
             Some(RootCaCommand::Create(data)) => {
-                let metadata = json!({"namespace": key, "name": CONFIG_MAP_NAME, "annotations": {DESCRIPTION: DESCRIPTION_TEXT}});
-                let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+                let metadata = model!(meta_v1::ObjectMeta, {
+                    "namespace": key, "name": CONFIG_MAP_NAME,
+                    "annotations": {DESCRIPTION: DESCRIPTION_TEXT},
+                });
+                let body = model!(core_v1::ConfigMap, {
+                    "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data,
+                });
                 self.maps.create(key, &body).await
             }
             Some(RootCaCommand::Update(data)) => {
                 let metadata = map
                     .map(|m| uid_and_version_precondition(&m.metadata))
                     .unwrap_or_default();
-                let patch = json!({"metadata": metadata, "data": data});
+                let patch = model!(core_v1::ConfigMap, {"metadata": metadata, "data": data});
                 let map_key = (key.as_str(), CONFIG_MAP_NAME);
                 self.maps
                     .patch_by_name(map_key, NO_SUBRESOURCE, &patch)
@@ -115,6 +121,8 @@ impl Reconciler<String> for RootCaPublisher {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

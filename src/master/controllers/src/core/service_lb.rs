@@ -13,10 +13,11 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::ServiceType;
+use kontiki_api::model;
 use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
 use kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION;
 use kontiki_base::{DualStack, IpFamily};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::meta_v1;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
@@ -128,7 +129,9 @@ impl Reconciler<ControllerKey> for Withdrawal {
     async fn reconcile(&self, (namespace, name): &ControllerKey) -> Result<Action, CallError> {
         let service = self.0.get(namespace, name);
         if service.is_some_and(|s| s.metadata.annotations.contains_key(ANNOUNCED_BY_ANNOTATION)) {
-            let patch = json!({"metadata": {"annotations": {ANNOUNCED_BY_ANNOTATION: null}}});
+            let patch = model!(core_v1::Service, {
+                "metadata": {"annotations": {ANNOUNCED_BY_ANNOTATION: null}},
+            });
             self.0
                 .patch_by_name((namespace, name), NO_SUBRESOURCE, &patch)
                 .await?;
@@ -262,7 +265,7 @@ impl ServiceLbController {
         // see it.
         let announced_by = service_meta.annotations.get(ANNOUNCED_BY_ANNOTATION);
         if announced_by != plan.announced_by.as_ref() {
-            let mut patch = json!({"metadata": metadata});
+            let mut patch = model!(core_v1::Service, {"metadata": metadata});
             kontiki_model::metadata_mut(&mut patch)
                 .annotations()
                 .insert(ANNOUNCED_BY_ANNOTATION, plan.announced_by.as_deref());
@@ -281,10 +284,13 @@ impl ServiceLbController {
         let ingress: Vec<Value> = plan
             .ingress
             .iter()
-            .map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"}))
+            .map(|ip| model!(core_v1::LoadBalancerIngress, {"ip": ip.to_string(), "ipMode": "VIP"}))
             .collect();
-        let status = json!({"ingress": Some(ingress).filter(|i| !i.is_empty())});
-        let patch = json!({"metadata": metadata, "status": {"loadBalancer": status}});
+        let status = model!(core_v1::LoadBalancerStatus, {
+            "ingress": Some(ingress).filter(|i| !i.is_empty()),
+        });
+        let patch =
+            model!(core_v1::Service, {"metadata": metadata, "status": {"loadBalancer": status}});
         self.services
             .patch_by_name(service_key, "status", &patch)
             .await?;
@@ -295,6 +301,8 @@ impl ServiceLbController {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use kontiki_json::json;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::NamespacePhase;
-use kontiki_json::json;
+use kontiki_api::model;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler, Selection};
 
 use crate::cached_client::CachedClient;
@@ -62,7 +62,10 @@ impl Reconciler<String> for ServiceAccountsController {
         if !needs_account(self.namespaces.get("", key).as_deref(), has_account) {
             return Ok(Action::AwaitChange);
         }
-        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"namespace": key, "name": ACCOUNT_NAME}});
+        let account = model!(core_v1::ServiceAccount, {
+            "apiVersion": "v1", "kind": "ServiceAccount",
+            "metadata": {"namespace": key, "name": ACCOUNT_NAME},
+        });
         match self.accounts.ensure(key, &account).await {
             Err(e) if !is_namespace_terminating(&e) => Err(e),
             _ => Ok(Action::AwaitChange),

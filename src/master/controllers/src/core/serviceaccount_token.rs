@@ -9,8 +9,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
-use kontiki_api::{ApiError, ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ApiError, ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_model::core_v1::ObjectReference;
 use kontiki_reconcile::{Action, CallError, InformerEvent, Reconciler, Selection};
 
@@ -179,9 +179,12 @@ impl TokensController {
         if data.is_empty() {
             return Ok(None);
         }
-        let annotations = json!({SERVICE_ACCOUNT_NAME_ANNOTATION: account.metadata.name, ACCOUNT_UID_ANNOTATION: account.metadata.uid});
+        let annotations = model!(Map<str>, {
+            SERVICE_ACCOUNT_NAME_ANNOTATION: account.metadata.name,
+            ACCOUNT_UID_ANNOTATION: account.metadata.uid,
+        });
         Ok(Some(
-            json!({"metadata": {"annotations": annotations}, "data": data}),
+            model!(core_v1::Secret, {"metadata": {"annotations": annotations}, "data": data}),
         ))
     }
 
@@ -196,7 +199,7 @@ impl TokensController {
                 continue;
             }
             let remaining: Vec<&Value> = account.secrets.iter().filter(|s| !is_secret(s)).collect();
-            let patch = json!({ "secrets": remaining });
+            let patch = model!(core_v1::ServiceAccount, { "secrets": remaining });
             self.accounts.patch(&account, patch).await?;
         }
         Ok(())

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::TaintEffect;
+use kontiki_api::model;
 use kontiki_api::taints::Taint;
-use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
@@ -209,7 +209,7 @@ impl Reconciler<ControllerKey> for TaintEvictionController {
                     message,
                     now,
                 );
-                let status = json!({"conditions": [condition]});
+                let status = model!(core_v1::PodStatus, {"conditions": [condition]});
                 merge_pod_status(&self.pods.client, &pod.metadata, &status).await?;
                 let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("Marking for deletion Pod {}/{}", key.0, key.1);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_json::json;
+use kontiki_api::model;
 use kontiki_reconcile::{Action, CallError, InformerEvent, Reconciler, WorkQueue};
 use parking_lot::Mutex;
 
@@ -113,7 +113,7 @@ impl Reconciler<String> for TtlController {
             (!size.matches_annotation(&node)).then(|| size.ttl())
         };
         if let Some(ttl) = ttl {
-            let patch = json!({"metadata": {"annotations": {ANNOTATION: ttl}}});
+            let patch = model!(core_v1::Node, {"metadata": {"annotations": {ANNOTATION: ttl}}});
             self.nodes.patch(&node, patch).await?;
         }
         Ok(Action::AwaitChange)

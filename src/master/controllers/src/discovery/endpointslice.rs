@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_json::json;
+use kontiki_api::model;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
@@ -205,11 +205,12 @@ impl EndpointSliceController {
             } => {
                 let (r, m) = (known::endpointslices(), &service.metadata);
                 let owner = Owner::new(known::services(), m);
-                let slice = json!({
+                let slice = model!(discovery_v1::EndpointSlice, {
                     "apiVersion": r.api_version(), "kind": r.kind,
                     "metadata": {
                         "generateName": format!("{}-", m.name), "namespace": m.namespace,
-                        "labels": slice_labels(service), "ownerReferences": [owner.controller_ref()],
+                        "labels": slice_labels(service),
+                        "ownerReferences": [owner.controller_ref()],
                     },
                     "addressType": address_type, "ports": ports, "endpoints": endpoints,
                 });
@@ -217,8 +218,11 @@ impl EndpointSliceController {
             }
             EndpointSliceCommand::Update { slice, endpoints } => {
                 let old_labels = slice.metadata.labels.keys();
-                let labels = replace_map_patch(old_labels, json!(slice_labels(service)));
-                let patch = json!({"metadata": {"labels": labels}, "endpoints": endpoints});
+                let labels = replace_map_patch(old_labels, model!(Map<str>, slice_labels(service)));
+                let patch = model!(discovery_v1::EndpointSlice, {
+                    "metadata": {"labels": labels},
+                    "endpoints": endpoints,
+                });
                 self.slices.patch(&slice, patch).await
             }
             EndpointSliceCommand::Delete(slice) => self.slices.delete_if_same_uid(&slice).await,

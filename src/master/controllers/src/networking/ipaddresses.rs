@@ -8,8 +8,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler, WorkQueue};
 
 use crate::cached_client::CachedClient;
@@ -102,12 +102,16 @@ pub fn plan(
 ) -> Option<IpAddressCommand> {
     let Some(object) = object else {
         let m = &service?.metadata;
-        let parent =
-            json!({"group": "", "resource": "services", "namespace": m.namespace, "name": m.name});
+        let parent = model!(networking_v1::ParentReference, {
+            "group": "", "resource": "services", "namespace": m.namespace, "name": m.name,
+        });
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
-        return Some(IpAddressCommand::Create(json!({
+        return Some(IpAddressCommand::Create(model!(networking_v1::IPAddress, {
             "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
-            "metadata": {"name": ip, "labels": {IP_FAMILY_LABEL: family, MANAGED_BY.0: MANAGED_BY.1}},
+            "metadata": {
+                "name": ip,
+                "labels": {IP_FAMILY_LABEL: family, MANAGED_BY.0: MANAGED_BY.1},
+            },
             "spec": {"parentRef": parent},
         })));
     };
@@ -152,6 +156,8 @@ impl Reconciler<String> for IpAddressController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

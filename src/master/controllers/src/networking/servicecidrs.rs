@@ -13,9 +13,8 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::core_v1::ConditionStatus;
-use kontiki_api::{ObjectMeta, view};
+use kontiki_api::{ObjectMeta, model, view};
 use kontiki_base::Clock;
-use kontiki_json::json;
 use kontiki_reconcile::{Action, CallError, Informer, InformerEvent, Reconciler, WorkQueue};
 
 use crate::cached_client::CachedClient;
@@ -189,7 +188,7 @@ impl Reconciler<String> for ServiceCidrController {
                 let mut all = cidr.status.conditions.clone();
                 all.retain(|c| c.kind != condition.kind);
                 all.push(condition);
-                let status = json!({"conditions": all});
+                let status = model!(networking_v1::ServiceCIDRStatus, {"conditions": all});
                 self.cidrs.patch_status(&cidr, &status).await?;
             }
         }
@@ -199,6 +198,8 @@ impl Reconciler<String> for ServiceCidrController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn cidr(name: &str, range: &str, deleted: Option<&str>) -> Arc<ServiceCidr> {

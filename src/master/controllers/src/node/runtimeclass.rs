@@ -6,8 +6,9 @@
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
+use kontiki_api::model;
 use kontiki_api::names::dns1123_label_errors;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::views::RUNTIME_LABEL_PREFIX;
 use kontiki_reconcile::{Action, CallError, InformerEvent, Reconciler, WorkQueue};
 
@@ -51,7 +52,7 @@ fn runtimes(node: &NodeView) -> Vec<String> {
 
 fn runtime_class(name: &str) -> Value {
     let label = format!("{RUNTIME_LABEL_PREFIX}{name}");
-    json!({
+    model!(node_v1::RuntimeClass, {
         "apiVersion": "node.k8s.io/v1",
         "kind": "RuntimeClass",
         "metadata": {"name": name},

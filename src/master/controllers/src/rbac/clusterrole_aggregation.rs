@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -85,7 +85,8 @@ impl Reconciler<()> for ClusterRoleAggregationController {
         // same pass.
         for role in self.roles.list() {
             if let Some(rules) = plan(&role, &self.roles.list()) {
-                self.roles.patch(&role, json!({"rules": rules})).await?;
+                let patch = model!(rbac_v1::ClusterRole, {"rules": rules});
+                self.roles.patch(&role, patch).await?;
             }
         }
         Ok(Action::AwaitChange)
@@ -94,6 +95,8 @@ impl Reconciler<()> for ClusterRoleAggregationController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn role(v: Value) -> Arc<ClusterRole> {

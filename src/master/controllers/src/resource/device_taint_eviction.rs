@@ -11,11 +11,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions;
 use kontiki_api::core_v1::TaintEffect;
 use kontiki_api::object::time_text;
 use kontiki_api::taints::Taint;
-use kontiki_json::json;
+use kontiki_api::{conditions, model};
 use kontiki_reconcile::devices::{AllocatedDevice, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind, Reconciler,
@@ -260,7 +259,7 @@ impl Reconciler<String> for RuleReconciler {
         }
         let mut all = rule.status.conditions.clone();
         if conditions::set(&mut all, rule_status::condition(&rule, &impact, now)) {
-            let status = json!({"conditions": all});
+            let status = model!(resource_v1::DeviceTaintRuleStatus, {"conditions": all});
             controller.rules.patch_status(&rule, &status).await?;
         }
         Ok(Action::AwaitChange)
@@ -328,10 +327,17 @@ impl DeviceTaintEvictionController {
             "DeviceTaintManagerEviction",
             "Marking for deletion",
         );
-        let patch = json!({"metadata": {"uid": m.uid}, "status": {"conditions": [{
-            "type": "DisruptionTarget", "status": "True", "reason": "DeletionByDeviceTaintManager",
-            "message": "Device Taint manager: deleting due to NoExecute taint", "lastTransitionTime": time_text(now),
-        }]}});
+        let patch = model!(core_v1::Pod, {
+            "metadata": {"uid": m.uid},
+            "status": {
+                "conditions": [{
+                    "type": "DisruptionTarget", "status": "True",
+                    "reason": "DeletionByDeviceTaintManager",
+                    "message": "Device Taint manager: deleting due to NoExecute taint",
+                    "lastTransitionTime": time_text(now),
+                }],
+            },
+        });
         let (client, key) = (&self.pods.client, (m.namespace.as_str(), m.name.as_str()));
         let written = client.patch(known::pods(), key, "status", PatchKind::Strategic, &patch);
         if_exists(written.await)?;
@@ -341,7 +347,7 @@ impl DeviceTaintEvictionController {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_json::{Value, from_value};
+    use kontiki_json::{Value, from_value, json};
 
     use super::*;
 

@@ -5,8 +5,8 @@ pub mod plan;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
@@ -166,15 +166,13 @@ impl ResourceClaimController {
             }
         }
         if entries.iter().ne(pod.resource_claims()) {
-            let statuses =
-                entries
-                    .iter()
-                    .filter(|e| e.has_status)
-                    .map(|e| match &e.resource_claim_name {
-                        Some(claim) => json!({"name": e.name, "resourceClaimName": claim}),
-                        None => json!({"name": e.name}),
-                    });
-            let status = json!({"resourceClaimStatuses": statuses.collect::<Vec<_>>()});
+            let statuses = entries.iter().filter(|e| e.has_status).map(|e| {
+                model!(core_v1::PodResourceClaimStatus, {
+                    "name": e.name, "resourceClaimName"?: e.resource_claim_name,
+                })
+            });
+            let status =
+                model!(core_v1::PodStatus, {"resourceClaimStatuses": statuses.collect::<Vec<_>>()});
             self.pods.patch_status(pod, &status).await?;
         }
         Ok(())
@@ -234,7 +232,9 @@ impl ResourceClaimController {
                 && claim.can_be_reserved()
                 && entry.check_owner(m, &claim.metadata).is_ok()
             {
-                let status = json!({"reservedFor": claim.consumers_including_pod(m)});
+                let status = model!(resource_v1::ResourceClaimStatus, {
+                    "reservedFor": claim.consumers_including_pod(m),
+                });
                 self.claims.patch_status(&claim, &status).await?;
             }
         }
@@ -288,12 +288,13 @@ impl ResourceClaimController {
             None => {}
             Some(ClaimStep::KeepConsumers(remaining)) => {
                 let remaining = Some(remaining).filter(|r| !r.is_empty());
-                let status = json!({"reservedFor": remaining});
+                let status = model!(resource_v1::ResourceClaimStatus, {"reservedFor": remaining});
                 self.claims.patch_status(&claim, &status).await?;
             }
             Some(ClaimStep::Deallocate) => {
-                let status = json!({"allocation": null, "reservedFor": null, "devices": null});
-                let patch = json!({"status": status});
+                let patch = model!(resource_v1::ResourceClaim, {
+                    "status": {"allocation": null, "reservedFor": null, "devices": null},
+                });
                 let written = self.claims.patch_subresource(&claim, "status", patch);
                 let written: Option<ResourceClaim> = written
                     .await?

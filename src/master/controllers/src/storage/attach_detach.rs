@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PodPhase;
+use kontiki_api::model;
 use kontiki_base::Clock;
-use kontiki_json::json;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, EventType, Informer, InformerEvent, ObjectRef, Reconciler,
     WorkQueue, run,
@@ -295,7 +295,7 @@ impl AttachDetachController {
         desired: &[DesiredVolume],
     ) -> Result<(), CallError> {
         if let Some(node) = node.filter(|n| n.status.volumes_attached != plan.volumes_attached) {
-            let status = json!({"volumesAttached": plan.volumes_attached});
+            let status = model!(core_v1::NodeStatus, {"volumesAttached": plan.volumes_attached});
             self.nodes.patch_status(node, &status).await?;
             let listed = &node.status.volumes_attached;
             let newly_attached: BTreeSet<&str> = plan
@@ -341,7 +341,7 @@ impl AttachDetachController {
             }
             let r = self.attachments.resource;
             let csi = desired_volume.volume.spec.csi.clone().unwrap_or_default();
-            let object = json!({
+            let object = model!(storage_v1::VolumeAttachment, {
                 "apiVersion": r.api_version(), "kind": r.kind,
                 "metadata": {"name": attachment_name(&desired_volume.volume, node_name)},
                 "spec": {

@@ -3,7 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{self, PersistentVolumeClaimTemplate};
 use kontiki_model::{Field, metadata};
 use kontiki_reconcile::{
@@ -71,15 +72,14 @@ fn may_have_ephemeral_volume(pod: &Pod) -> bool {
 /// The claim of a volume of a pod, as upstream's controller creates it.
 fn new_claim(pod: &Pod, name: &str, template: Field<'_, PersistentVolumeClaimTemplate>) -> Value {
     let m = &pod.metadata;
-    json!({
+    model!(core_v1::PersistentVolumeClaim, {
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {
-            "name": name,
-            "namespace": m.namespace,
-            "labels": template.metadata().labels().json(),
+            "name": name, "namespace": m.namespace, "labels": template.metadata().labels().json(),
             "annotations": template.metadata().annotations().json(),
             "ownerReferences": [{
-                "apiVersion": "v1", "kind": "Pod", "name": m.name, "uid": m.uid, "controller": true, "blockOwnerDeletion": true,
+                "apiVersion": "v1", "kind": "Pod", "name": m.name, "uid": m.uid,
+                "controller": true, "blockOwnerDeletion": true,
             }],
         },
         "spec": template.spec().json(),

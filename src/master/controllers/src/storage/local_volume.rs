@@ -4,11 +4,10 @@
 //! PersistentVolumes. A *discard* is the removal of a directory.
 
 use async_trait::async_trait;
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PersistentVolumeReclaimPolicy;
 use kontiki_api::local_volumes::{COPY_SOURCE_ANNOTATION, CopyResult, VOLUME_NAME_PREFIX};
-use kontiki_json::json;
+use kontiki_api::{ObjectMeta, model};
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -109,9 +108,11 @@ impl Reconciler<String> for LocalVolumeController {
             let metadata = match plan(&volume, results.as_ref()) {
                 None => continue,
                 Some(VolumeStep::MarkCopied) => {
-                    json!({"annotations": {COPY_SOURCE_ANNOTATION: null}})
+                    model!(meta_v1::ObjectMeta, {"annotations": {COPY_SOURCE_ANNOTATION: null}})
                 }
-                Some(VolumeStep::RemoveFinalizer) => json!({"finalizers": null}),
+                Some(VolumeStep::RemoveFinalizer) => {
+                    model!(meta_v1::ObjectMeta, {"finalizers": null})
+                }
                 Some(VolumeStep::RemoveDirectory) => {
                     requests.directories_to_discard.insert(directory);
                     continue;
@@ -126,7 +127,7 @@ impl Reconciler<String> for LocalVolumeController {
                     continue;
                 }
             };
-            let patch = json!({ "metadata": metadata });
+            let patch = model!(core_v1::PersistentVolume, { "metadata": metadata });
             self.volumes.patch(&volume, patch).await?;
         }
         if let Some(node) = node {
@@ -158,6 +159,8 @@ impl LocalVolumeController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

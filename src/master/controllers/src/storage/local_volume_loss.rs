@@ -4,14 +4,14 @@
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::{self, Condition, StatusCondition};
 use kontiki_api::local_volumes::{
     CONFIRM_LOSS_ANNOTATION, DATA_LOST, DIRECTORIES_ANNOTATION, DIRECTORY_MISSING, FINALIZER,
     NODE_GONE, STATE_ANNOTATION, UNRECORDED_TIME, VolumeState, confirm_loss_command, has_directory,
 };
 use kontiki_api::well_known::HOSTNAME_LABEL;
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model};
+use kontiki_json::Value;
 use kontiki_model::core_v1::PersistentVolumeClaimCondition;
 use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, Reconciler};
 
@@ -136,7 +136,8 @@ fn plan(
     if conditions::find(&all, DATA_LOST).is_some_and(is_same) {
         return None;
     }
-    conditions::set(&mut all, json!(condition));
+    let condition = model!(core_v1::PersistentVolumeClaimCondition, condition);
+    conditions::set(&mut all, condition);
     Some(Step::SetConditions(all, Some(message)))
 }
 
@@ -175,8 +176,9 @@ impl Reconciler<String> for LossController {
         let step = plan(&volume.metadata, claim.as_deref(), node, Timestamp::now());
         match (step, claim.as_deref()) {
             (Some(Step::Record(state)), claim) => {
-                let annotations = json!({STATE_ANNOTATION: state.as_str()});
-                let patch = json!({"metadata": {"annotations": annotations}});
+                let annotations = model!(Map<str>, {STATE_ANNOTATION: state.as_str()});
+                let patch =
+                    model!(core_v1::PersistentVolume, {"metadata": {"annotations": annotations}});
                 self.volumes.patch(volume, patch).await?;
                 if let Some(claim) = claim.filter(|_| state == VolumeState::LossConfirmed) {
                     let text = format!("the volume {name} starts empty");
@@ -185,7 +187,8 @@ impl Reconciler<String> for LossController {
                 }
             }
             (Some(Step::SetConditions(conditions, loss)), Some(claim)) => {
-                let status = json!({"conditions": conditions});
+                let status =
+                    model!(core_v1::PersistentVolumeClaimStatus, {"conditions": conditions});
                 self.claims.patch_status(claim, &status).await?;
                 if let Some(message) = loss {
                     let claim = self.claims.object_ref(claim);
@@ -193,7 +196,9 @@ impl Reconciler<String> for LossController {
                 }
             }
             (Some(Step::RemoveConfirmation), Some(claim)) => {
-                let patch = json!({"metadata": {"annotations": {CONFIRM_LOSS_ANNOTATION: null}}});
+                let patch = model!(core_v1::PersistentVolumeClaim, {
+                    "metadata": {"annotations": {CONFIRM_LOSS_ANNOTATION: null}},
+                });
                 self.claims.patch(claim, patch).await?;
             }
             _ => {}
@@ -208,6 +213,8 @@ impl Reconciler<String> for LossController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     const SINCE: &str = "2027-01-01T00:00:00Z";

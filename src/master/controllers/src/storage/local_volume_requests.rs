@@ -9,7 +9,7 @@ use kontiki_api::local_volumes::{
     self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
     parse_by_directory_name, parse_directory_names,
 };
-use kontiki_json::json;
+use kontiki_api::model;
 use kontiki_reconcile::{CallError, Informer};
 
 use crate::cached_client::CachedClient;
@@ -64,7 +64,7 @@ impl DirectoryRequests {
             .iter()
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
-            let patch = json!({"metadata": {"annotations": desired}});
+            let patch = model!(core_v1::Node, {"metadata": {"annotations": desired}});
             nodes.patch(node, patch).await?;
         }
         Ok(())

@@ -17,9 +17,8 @@ use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes::{
     BUILT_IN_CLASS_NAME, PROVISIONER, SNAPSHOT_DIRECTORY_PREFIX, SNAPSHOT_GROUP,
 };
-use kontiki_api::{ObjectMeta, Quantity, Resource};
+use kontiki_api::{ObjectMeta, Quantity, Resource, model};
 use kontiki_base::Clock;
-use kontiki_json::json;
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, Reconciler, Selection, View,
@@ -82,7 +81,7 @@ struct SnapshotController {
 /// Installs the CustomResourceDefinitions and the default VolumeSnapshotClass, and starts the
 /// controller.
 pub fn start(context: &ControllerContext) {
-    let class = json!({
+    let class = model!("VolumeSnapshotClass", {
         "apiVersion": format!("{SNAPSHOT_GROUP}/v1"), "kind": "VolumeSnapshotClass",
         "metadata": {"name": BUILT_IN_CLASS_NAME, "annotations": {IS_DEFAULT_CLASS: "true"}},
         "driver": PROVISIONER, "deletionPolicy": "Delete",
@@ -260,7 +259,9 @@ impl SnapshotController {
                 self.contents.ensure("", &content).await?;
             }
             Some(SnapshotStep::BindContent(content)) => {
-                let patch = json!({"spec": {"volumeSnapshotRef": {"uid": m.uid}}});
+                let patch = model!("VolumeSnapshotContent", {
+                    "spec": {"volumeSnapshotRef": {"uid": m.uid}},
+                });
                 self.contents.patch(content, patch).await?;
             }
             Some(SnapshotStep::DeleteContent(content)) => {

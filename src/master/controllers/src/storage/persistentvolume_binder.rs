@@ -14,9 +14,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
-use kontiki_json::json;
+use kontiki_api::{local_volumes, model};
 use kontiki_model::core_v1::{
     PersistentVolumeClaimPhase, PersistentVolumeClaimStatus, PersistentVolumePhase,
     PersistentVolumeReclaimPolicy,
@@ -185,7 +184,7 @@ impl VolumeBinder {
         }
         if claim.status.phase != PersistentVolumeClaimPhase::Pending {
             // The watch event of this write triggers the next step.
-            let status = json!({"phase": "Pending"});
+            let status = model!(core_v1::PersistentVolumeClaimStatus, {"phase": "Pending"});
             return self.claims.patch_status(claim, &status).await;
         }
         if !claim.spec.volume_name.is_empty() {
@@ -194,7 +193,9 @@ impl VolumeBinder {
         match class {
             _ if claim.class().is_empty() => {
                 if let Some(class) = default_class(claim, &self.classes.list()) {
-                    let patch = json!({"spec": {"storageClassName": class}});
+                    let patch = model!(core_v1::PersistentVolumeClaim, {
+                        "spec": {"storageClassName": class},
+                    });
                     return self.claims.patch(claim, patch).await;
                 }
                 let text =
@@ -250,7 +251,7 @@ impl VolumeBinder {
             ),
         };
         if claim.status.phase != PersistentVolumeClaimPhase::Lost {
-            let status = json!({"phase": "Lost"});
+            let status = model!(core_v1::PersistentVolumeClaimStatus, {"phase": "Lost"});
             self.claims.patch_status(claim, &status).await?;
             self.record_claim_event(claim, EventType::Warning, reason, text);
         }
@@ -275,11 +276,11 @@ impl VolumeBinder {
         let m = &claim.metadata;
         let reserved = volume.spec.claim_ref.as_ref();
         if reserved.is_none_or(|r| r.uid != m.uid) {
-            let reference = json!({
-                "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace, "name": m.name, "uid": m.uid,
-                "resourceVersion": m.resource_version,
+            let reference = model!(core_v1::ObjectReference, {
+                "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace,
+                "name": m.name, "uid": m.uid, "resourceVersion": m.resource_version,
             });
-            let mut patch = json!({"spec": {"claimRef": reference}});
+            let mut patch = model!(core_v1::PersistentVolume, {"spec": {"claimRef": reference}});
             if reserved.is_none() {
                 metadata_mut(&mut patch)
                     .annotations()
@@ -298,7 +299,9 @@ impl VolumeBinder {
         }
         let is_complete = m.annotations.contains_key(BIND_COMPLETED);
         if !is_complete || claim.spec.volume_name.is_empty() {
-            let mut patch = json!({"spec": {"volumeName": volume.metadata.name}});
+            let mut patch = model!(core_v1::PersistentVolumeClaim, {
+                "spec": {"volumeName": volume.metadata.name},
+            });
             metadata_mut(&mut patch)
                 .annotations()
                 .insert(BIND_COMPLETED, "yes");
@@ -314,7 +317,9 @@ impl VolumeBinder {
             c.metadata.uid == m.uid && c.status.phase != PersistentVolumeClaimPhase::Bound
         }) {
             let (capacity, modes) = (&volume.spec.capacity, &volume.spec.access_modes);
-            let mut status = json!({"phase": "Bound", "accessModes": modes, "capacity": capacity});
+            let mut status = model!(core_v1::PersistentVolumeClaimStatus, {
+                "phase": "Bound", "accessModes": modes, "capacity": capacity,
+            });
             let attributes_class = &volume.spec.volume_attributes_class_name;
             // After the first binding, the resizer of the CSI driver writes this field.
             if claim.status.phase != PersistentVolumeClaimPhase::Lost
@@ -361,9 +366,14 @@ impl VolumeBinder {
                     .annotations
                     .contains_key(BOUND_BY_CONTROLLER);
                 let patch = if by_controller {
-                    json!({"spec": {"claimRef": null}, "metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}})
+                    model!(core_v1::PersistentVolume, {
+                        "spec": {"claimRef": null},
+                        "metadata": {"annotations": {BOUND_BY_CONTROLLER: null}},
+                    })
                 } else {
-                    json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}})
+                    model!(core_v1::PersistentVolume, {
+                        "spec": {"claimRef": {"uid": null, "resourceVersion": null}},
+                    })
                 };
                 self.volumes.patch(volume, patch).await?;
             }
@@ -386,7 +396,7 @@ impl VolumeBinder {
         phase: PersistentVolumePhase,
     ) -> Result<(), CallError> {
         if volume.status.phase != phase {
-            let status = json!({"phase": phase, "message": null});
+            let status = model!(core_v1::PersistentVolumeStatus, {"phase": phase, "message": null});
             self.volumes.patch_status(volume, &status).await?;
         }
         Ok(())

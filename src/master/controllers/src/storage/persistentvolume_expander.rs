@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PersistentVolumeClaimPhase;
-use kontiki_api::local_volumes;
 use kontiki_api::object::time_text;
+use kontiki_api::{local_volumes, model};
 use kontiki_base::Clock;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -78,19 +78,21 @@ impl Reconciler<ControllerKey> for VolumeExpander {
         }
         let size = claim.spec.resources.requests.get("storage");
         if volume.capacity() < claim.requested_size() {
-            let patch = json!({"spec": {"capacity": {"storage": size}}});
+            let patch =
+                model!(core_v1::PersistentVolume, {"spec": {"capacity": {"storage": size}}});
             self.volumes.patch(&volume, patch).await?;
         }
         let conditions = &claim.status.conditions;
         if kontiki_api::conditions::find(conditions, RESIZE_PENDING_CONDITION).is_some() {
             return Ok(Action::AwaitChange);
         }
-        let pending = json!({
-            "type": RESIZE_PENDING_CONDITION, "status": "True", "lastTransitionTime": time_text(self.clock.now()),
+        let pending = model!(core_v1::PersistentVolumeClaimCondition, {
+            "type": RESIZE_PENDING_CONDITION, "status": "True",
+            "lastTransitionTime": time_text(self.clock.now()),
             "message": "Waiting for user to (re-)start a pod to finish file system resize of volume on node.",
         });
         let conditions: Vec<&Value> = conditions.iter().chain([&pending]).collect();
-        let status = json!({
+        let status = model!(core_v1::PersistentVolumeClaimStatus, {
             "conditions": conditions,
             "allocatedResources": {"storage": size},
             "allocatedResourceStatuses": {"storage": "NodeResizePending"},

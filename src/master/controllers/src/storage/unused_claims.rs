@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::Feature;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::{ConditionStatus, PersistentVolumeClaimPhase};
-use kontiki_json::{Value, json};
+use kontiki_api::{Feature, model};
+use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -78,7 +78,8 @@ fn plan(claim: &PersistentVolumeClaim, is_used: bool, now: Timestamp) -> Option<
         return None;
     }
     let condition = Condition::new(UNUSED, status, reason, message, now);
-    conditions::set(&mut all, json!(condition));
+    let condition = model!(core_v1::PersistentVolumeClaimCondition, condition);
+    conditions::set(&mut all, condition);
     Some(all)
 }
 
@@ -95,7 +96,8 @@ impl Reconciler<ControllerKey> for UnusedClaims {
             let users = pods_using_pvc(&self.pods, namespace, name);
             let is_used = users.iter().any(|pod| !pod.is_terminated());
             if let Some(conditions) = plan(&claim, is_used, self.context.clock.now()) {
-                let status = json!({ "conditions": conditions });
+                let status =
+                    model!(core_v1::PersistentVolumeClaimStatus, { "conditions": conditions });
                 self.claims.patch_status(&claim, &status).await?;
             }
         }

@@ -14,9 +14,11 @@ use kontiki_api::apiextensions_v1::CustomResourceDefinitionConditionType::Storag
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::ConditionStatus;
-use kontiki_api::{ObjectMeta, Resource, view};
-use kontiki_json::{Value, json};
-use kontiki_model::apiextensions_v1::CustomResourceDefinition as Definition;
+use kontiki_api::{ObjectMeta, Resource, model, view};
+use kontiki_json::Value;
+use kontiki_model::apiextensions_v1::{
+    CustomResourceDefinition as Definition, CustomResourceDefinitionCondition,
+};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, InformerEvent, ListParams, NO_SUBRESOURCE, PatchKind,
     Reconciler, WorkQueue,
@@ -123,7 +125,7 @@ fn definition_patch(crd: &Value, stage: Stage<'_>, now: Timestamp) -> Option<Val
     let generation = meta.generation().get();
     let began = Definition::of(crd).status().conditions();
     let began = began.find(|c| c.type_().is(StorageMigrating) && c.status().get() == "True");
-    let mut status = json!({});
+    let mut stored_versions = None;
     let (reason, message) = match stage {
         Stage::Running(name) => ("MigrationRunning", format!("Migration {name} is running")),
         _ if !began.is_set() => return None,
@@ -132,7 +134,7 @@ fn definition_patch(crd: &Value, stage: Stage<'_>, now: Timestamp) -> Option<Val
             // After a change of the definition, objects may have been written in any version.
             let outcome = if began.observed_generation().get() == generation {
                 let storage = spec.versions().find(|v| v.storage().get());
-                status["storedVersions"] = json!([storage.name().get()]);
+                stored_versions = Some([storage.name().get()]);
                 "and the stored versions have been updated"
             } else {
                 "but the stored versions have not been updated due to a generation mismatch"
@@ -142,13 +144,20 @@ fn definition_patch(crd: &Value, stage: Stage<'_>, now: Timestamp) -> Option<Val
         }
     };
     let is_running = ConditionStatus::from(matches!(stage, Stage::Running(_)));
-    let mut condition = Condition::new(StorageMigrating, is_running, reason, message, now);
-    (condition.other).insert("observedGeneration".into(), generation.into());
+    let condition = Condition::new(StorageMigrating, is_running, reason, message, now);
     let mut all = conditions::of(crd).to_vec();
-    conditions::set(&mut all, json!(condition));
-    status["conditions"] = all.into();
-    let precondition = json!({"resourceVersion": meta.resource_version().get()});
-    Some(json!({"metadata": precondition, "status": status}))
+    let mut condition = model!(
+        apiextensions_v1::CustomResourceDefinitionCondition,
+        condition
+    );
+    CustomResourceDefinitionCondition::of_mut(&mut condition)
+        .observed_generation()
+        .set(generation);
+    conditions::set(&mut all, condition);
+    Some(model!(apiextensions_v1::CustomResourceDefinition, {
+        "metadata": {"resourceVersion": meta.resource_version().get()},
+        "status": {"storedVersions"?: stored_versions, "conditions": all},
+    }))
 }
 
 /// Whether another attempt would fail as well. 410 is an expired list.
@@ -234,7 +243,9 @@ impl Migrator {
             let stage = failure.as_ref().map_or(Stage::Succeeded, |_| Stage::Failed);
             self.report_in_definition(&migration.key(), stage).await?;
             let conditions = current.finished(failure.as_deref(), self.context.clock.now());
-            let status = json!({ "conditions": conditions });
+            let status = model!(storagemigration_v1::StorageVersionMigrationStatus, {
+                "conditions": conditions,
+            });
             self.migrations.patch_status(&current, &status).await?;
         }
         Ok(Action::AwaitChange)
@@ -278,8 +289,9 @@ impl Migrator {
             self.report_in_definition(&migration.key(), stage).await?;
             // The first list can fail for a long time, as while a conversion webhook is down.
             let message = "The migration is running: 0 objects are done".to_owned();
-            let status =
-                json!({"conditions": migration.running(message, self.context.clock.now())});
+            let status = model!(storagemigration_v1::StorageVersionMigrationStatus, {
+                "conditions": migration.running(message, self.context.clock.now()),
+            });
             self.migrations.patch_status(migration, &status).await?;
         }
         let mut params = ListParams {
@@ -294,7 +306,9 @@ impl Migrator {
             }
             let message = format!("The migration is running: {done} objects are done");
             let conditions = current.running(message, self.context.clock.now());
-            let status = json!({"conditions": conditions, "resourceVersion": began_at});
+            let status = model!(storagemigration_v1::StorageVersionMigrationStatus, {
+                "conditions": conditions, "resourceVersion": began_at,
+            });
             self.migrations.patch_status(&current, &status).await?;
             for item in &page.items {
                 self.rewrite(resource, item, &began_at).await?;
@@ -322,7 +336,8 @@ impl Migrator {
             return Ok(());
         }
         let (client, key) = (&self.migrations.client, (&*m.namespace, &*m.name));
-        let patch = json!({"metadata": {"resourceVersion": m.resource_version}});
+        let patch =
+            model!(Map<meta_v1::ObjectMeta>, {"metadata": {"resourceVersion": m.resource_version}});
         let written = client.patch(resource, key, NO_SUBRESOURCE, PatchKind::Merge, &patch);
         match written.await {
             // Another client has written or deleted it.

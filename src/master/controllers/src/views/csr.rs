@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use kontiki_api::certificates_v1::{KeyUsage, RequestConditionType};
 use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::object::time_text;
-use kontiki_api::{ObjectMeta, OpenEnum, conditions, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, OpenEnum, conditions, model, view};
+use kontiki_json::Value;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::CertificateUsage;
 
@@ -90,7 +90,7 @@ impl CertificateSigningRequest {
             last_update_time: Some(time_text(now)),
             ..Condition::new(kind, ConditionStatus::True, reason, message, now)
         });
-        json!({"conditions": conditions})
+        model!(certificates_v1::CertificateSigningRequestStatus, {"conditions": conditions})
     }
 
     /// The certificate request (PKCS #10) as PEM.
@@ -125,6 +125,7 @@ impl CertificateSigningRequest {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use kontiki_json::json;
     use kontiki_pki::CertificateProfile;
     use kontiki_pki::rotation::generate_request;
 

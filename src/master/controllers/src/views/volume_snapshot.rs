@@ -30,9 +30,39 @@ fn resource(plural: &'static str, kind: &'static str, scope: SnapshotScope) -> &
 /// A VolumeSnapshot.
 #[view(of = "VolumeSnapshot")]
 pub struct VolumeSnapshot {
-    pub metadata: ObjectMeta,
+    pub metadata: VolumeSnapshotMetadata,
     pub spec: VolumeSnapshotSpec,
     pub status: VolumeSnapshotStatus,
+}
+
+/// The metadata of a VolumeSnapshot, with the managers of its fields.
+#[view(of = meta_v1::ObjectMeta)]
+pub struct VolumeSnapshotMetadata {
+    #[serde(flatten)]
+    common: ObjectMeta,
+    managed_fields: Vec<ManagedFieldsEntry>,
+}
+
+#[view(of = meta_v1::ManagedFieldsEntry)]
+struct ManagedFieldsEntry {
+    manager: String,
+    fields_v1: kontiki_json::Value,
+}
+
+impl VolumeSnapshotMetadata {
+    /// Whether another field manager has written `status.error.message`.
+    pub(crate) fn is_error_managed_by_other_than(&self, manager: &str) -> bool {
+        let mut others = self.managed_fields.iter().filter(|e| e.manager != manager);
+        others.any(|e| !e.fields_v1["f:status"]["f:error"]["f:message"].is_null())
+    }
+}
+
+impl std::ops::Deref for VolumeSnapshotMetadata {
+    type Target = ObjectMeta;
+
+    fn deref(&self) -> &ObjectMeta {
+        &self.common
+    }
 }
 
 /// The spec of a VolumeSnapshot.

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model};
+use kontiki_json::Value;
 use kontiki_reconcile::devices::{
     CLAIM_FINALIZER, DeviceClass, DeviceRequest, ExactDeviceRequest, RequestMapping, ResourceClaim,
 };
@@ -97,16 +97,24 @@ impl ExtendedClaim {
             .iter()
             .flat_map(DeviceRequest::alternatives);
         let requests = requests.map(|(name, r)| {
-            json!({"name": name, "exactly": {"deviceClassName": r.device_class_name, "allocationMode": "ExactCount", "count": r.count}})
+            model!(resource_v1::DeviceRequest, {
+                "name": name,
+                "exactly": {
+                    "deviceClassName": r.device_class_name, "allocationMode": "ExactCount",
+                    "count": r.count,
+                },
+            })
         });
-        json!({
+        model!(resource_v1::ResourceClaim, {
             "apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
             "metadata": {
-                "name": claim_name(pod),
-                "namespace": pod.namespace,
+                "name": claim_name(pod), "namespace": pod.namespace,
                 "annotations": {EXTENDED_RESOURCE_CLAIM_ANNOTATION: "true"},
                 "finalizers": [CLAIM_FINALIZER],
-                "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid, "controller": true}],
+                "ownerReferences": [{
+                    "apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid,
+                    "controller": true,
+                }],
             },
             "spec": {"devices": {"requests": requests.collect::<Vec<_>>()}},
         })
@@ -194,6 +202,8 @@ pub fn extended_claim_for_node(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
     use crate::plugins::testing::{node, pod};
 

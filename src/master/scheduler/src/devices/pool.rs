@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
-use kontiki_api::{ObjectMeta, Quantity};
+use kontiki_api::{ObjectMeta, Quantity, model};
 use kontiki_cel::SelectableDevice;
-use kontiki_json::json;
 use kontiki_reconcile::devices::{Device, NodeSelection, ResourceSlice};
 
 /// Identifies a pool.
@@ -77,7 +76,9 @@ impl PoolDevice {
     pub(super) fn selector_input(&self) -> &SelectableDevice {
         self.selector_input.get_or_init(|| {
             let d = self.spec();
-            let attributes = d.attributes.iter().map(|(n, a)| (n.as_str(), json!(a)));
+            let attributes = d.attributes.iter();
+            let attributes =
+                attributes.map(|(n, a)| (n.as_str(), model!(resource_v1::DeviceAttribute, a)));
             let capacity = d.capacity.iter();
             let capacity = capacity.map(|(n, c)| (n.as_str(), c.value.0.to_string()));
             let driver = &self.slice.spec.driver;

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::ConditionStatus;
+use kontiki_api::model;
 use kontiki_base::error_chain;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::devices::{AllocationResult, CLAIM_FINALIZER, ResourceClaim};
 use kontiki_reconcile::{CallError, EventType, PatchKind};
@@ -177,10 +178,10 @@ impl SchedulingLoop {
             let written = match allocation {
                 None if claim.is_reserved_for(&pod.metadata.uid) => return Ok(()),
                 None => {
-                    let status =
-                        json!({"reservedFor": claim.consumers_including_pod(&pod.metadata)});
-                    self.patch_claim(&claim, "status", json!({"status": status}))
-                        .await
+                    let consumers = claim.consumers_including_pod(&pod.metadata);
+                    let patch =
+                        model!(resource_v1::ResourceClaim, {"status": {"reservedFor": consumers}});
+                    self.patch_claim(&claim, "status", patch).await
                 }
                 Some(allocation) => self.write_allocation(pod, claim, allocation).await,
             };
@@ -211,14 +212,17 @@ impl SchedulingLoop {
         if !claim.has_scheduler_finalizer() {
             let mut finalizers = claim.metadata.finalizers.clone();
             finalizers.push(CLAIM_FINALIZER.to_owned());
-            let patch = json!({"metadata": {"finalizers": finalizers}});
+            let patch =
+                model!(resource_v1::ResourceClaim, {"metadata": {"finalizers": finalizers}});
             claim = self.patch_claim(&claim, "", patch).await?;
         }
         allocation.allocation_timestamp = kontiki_api::object::time_text(self.clock.now())
             .parse()
             .ok();
         let consumers = claim.consumers_including_pod(&pod.metadata);
-        let patch = json!({"status": {"allocation": allocation, "reservedFor": consumers}});
+        let patch = model!(resource_v1::ResourceClaim, {
+            "status": {"allocation": allocation, "reservedFor": consumers},
+        });
         let written = self.patch_claim(&claim, "status", patch).await;
         if written.as_ref().is_err_and(may_have_been_applied) {
             self.keep_assumed_after_lost_response(&claim);
@@ -331,12 +335,14 @@ impl SchedulingLoop {
         let mut others = claim.status.reserved_for.clone();
         others.retain(|c| c.uid != metadata.uid);
         let status = if others.is_empty() {
-            json!({"allocation": null, "reservedFor": null, "devices": null})
+            model!(resource_v1::ResourceClaimStatus, {
+                "allocation": null, "reservedFor": null, "devices": null,
+            })
         } else {
-            json!({"reservedFor": others})
+            model!(resource_v1::ResourceClaimStatus, {"reservedFor": others})
         };
-        self.patch_claim(claim, "status", json!({"status": status}))
-            .await?;
+        let patch = model!(resource_v1::ResourceClaim, {"status": status});
+        self.patch_claim(claim, "status", patch).await?;
         Ok(others.is_empty())
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PersistentVolumeClaimPhase;
-use kontiki_json::json;
+use kontiki_api::model;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{
     BOUND_BY_CONTROLLER, PersistentVolume, PersistentVolumeClaim, SELECTED_NODE,
@@ -157,12 +157,14 @@ impl SchedulingLoop {
         claim: &PersistentVolumeClaim,
     ) -> Result<(), CallError> {
         let (volume_meta, claim_meta) = (&volume.metadata, &claim.metadata);
-        let reference = json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim_meta.namespace, "name": claim_meta.name,
-            "uid": claim_meta.uid, "resourceVersion": claim_meta.resource_version,
+        let reference = model!(core_v1::ObjectReference, {
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim_meta.namespace,
+            "name": claim_meta.name, "uid": claim_meta.uid,
+            "resourceVersion": claim_meta.resource_version,
         });
-        let mut patch = json!({
-            "metadata": {"uid": volume_meta.uid, "resourceVersion": volume_meta.resource_version}, "spec": {"claimRef": reference},
+        let mut patch = model!(core_v1::PersistentVolume, {
+            "metadata": {"uid": volume_meta.uid, "resourceVersion": volume_meta.resource_version},
+            "spec": {"claimRef": reference},
         });
         if volume.spec.claim_ref.is_none() {
             metadata_mut(&mut patch)
@@ -189,9 +191,12 @@ impl SchedulingLoop {
         node: &str,
     ) -> Result<(), CallError> {
         let metadata = &claim.metadata;
-        let patch = json!({"metadata": {
-            "uid": metadata.uid, "resourceVersion": metadata.resource_version, "annotations": {SELECTED_NODE: node},
-        }});
+        let patch = model!(core_v1::PersistentVolumeClaim, {
+            "metadata": {
+                "uid": metadata.uid, "resourceVersion": metadata.resource_version,
+                "annotations": {SELECTED_NODE: node},
+            },
+        });
         let (r, at) = (
             known::persistentvolumeclaims(),
             (&*metadata.namespace, &*metadata.name),

@@ -4,8 +4,7 @@
 //! Invariant: the status of a pod names the claim only while the claim exists.
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
-use kontiki_json::json;
+use kontiki_api::{model, object};
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{CallError, DeleteOptions};
 
@@ -65,8 +64,10 @@ impl SchedulingLoop {
         status: Option<&ExtendedResourceClaimStatus>,
     ) -> Result<(), CallError> {
         let m = &pod.metadata;
-        let patch =
-            json!({"metadata": {"uid": m.uid}, "status": {"extendedResourceClaimStatus": status}});
+        let patch = model!(core_v1::Pod, {
+            "metadata": {"uid": m.uid},
+            "status": {"extendedResourceClaimStatus": status},
+        });
         self.patch_status(pod, &patch).await
     }
 

@@ -4,7 +4,8 @@
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_model::core_v1::{ConditionStatus, PodConditionType, PodStatus};
 use kontiki_reconcile::{CallError, PatchKind};
 
@@ -55,27 +56,25 @@ impl SchedulingLoop {
         if conditions.is_none() && same_node {
             return Ok(());
         }
-        let mut status = json!({});
-        let mut fields = PodStatus::of_mut(&mut status);
-        if let Some(conditions) = conditions {
-            fields.conditions().set_json(json!(conditions));
-        }
+        let mut status = model!(core_v1::PodStatus, {"conditions"?: conditions});
         if !same_node {
             let name = Some(nominated).filter(|n| !n.is_empty());
-            fields.nominated_node_name().set_json(name);
+            PodStatus::of_mut(&mut status)
+                .nominated_node_name()
+                .set_json(name);
         }
         self.patch_status_if_unchanged(pod, &status).await
     }
 
     /// Removes the nominated node of a pod.
     pub(super) async fn clear_nomination(&self, pod: &Pod) -> Result<(), CallError> {
-        self.patch_status_if_unchanged(pod, &json!({"nominatedNodeName": null}))
-            .await
+        let status = model!(core_v1::PodStatus, {"nominatedNodeName": null});
+        self.patch_status_if_unchanged(pod, &status).await
     }
 
     async fn patch_status_if_unchanged(&self, pod: &Pod, status: &Value) -> Result<(), CallError> {
         let m = &pod.metadata;
-        let patch = json!({
+        let patch = model!(core_v1::Pod, {
             "metadata": {"uid": m.uid, "resourceVersion": m.resource_version}, "status": status,
         });
         self.patch_status(pod, &patch).await

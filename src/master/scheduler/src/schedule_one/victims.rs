@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
+use kontiki_api::{model, object};
 use kontiki_base::error_chain;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{self, PodConditionType};
 use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, DeleteOptions, EventType};
@@ -73,7 +73,7 @@ impl SchedulingLoop {
                 break;
             };
             let revision = metadata(&current).resource_version().json();
-            let patch = json!({
+            let patch = model!(core_v1::Pod, {
                 "metadata": {"uid": m.uid, "resourceVersion": revision},
                 "status": {"conditions": conditions},
             });
@@ -96,7 +96,7 @@ fn with_disruption_target(pod: &Value, scheduler: &str, now: &str) -> Option<Vec
     }
     let mut conditions = pod.status().conditions().items().to_vec();
     kontiki_api::conditions::remove(&mut conditions, DISRUPTION_TARGET);
-    let mut condition = json!({
+    let mut condition = model!(core_v1::PodCondition, {
         "type": DISRUPTION_TARGET, "status": "True", "reason": PREEMPTION_REASON,
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
         "lastProbeTime": null, "lastTransitionTime": now,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::taints::{NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated};
-use kontiki_api::{ObjectMeta, view};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model, view};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{PodTemplateSpec, TaintEffect};
 use kontiki_reconcile::pod::constraints::Affinity;
 
@@ -53,7 +53,8 @@ pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
     let network = is_host_network.then_some((NETWORK_UNAVAILABLE, TaintEffect::NoSchedule));
 
     for (key, effect) in TOLERATIONS.into_iter().chain(network) {
-        let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
+        let toleration =
+            model!(core_v1::Toleration, {"key": key, "operator": "Exists", "effect": effect});
         // Replaces a toleration of the same taint: its `tolerationSeconds` would get the pod
         // evicted.
         pod.spec()
@@ -66,8 +67,11 @@ pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
 
 /// Makes a pod run on this node only: its required node affinity is replaced.
 pub(super) fn assign_to_node(pod: &mut Value, node: &str) {
-    let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-    let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
+    let field = model!(core_v1::NodeSelectorRequirement, {
+        "key": "metadata.name", "operator": "In",
+        "values": [node],
+    });
+    let required = model!(core_v1::NodeSelector, {"nodeSelectorTerms": [{"matchFields": [field]}]});
     PodTemplateSpec::of_mut(pod)
         .spec()
         .affinity()
@@ -111,6 +115,8 @@ impl Placement {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn fit(spec: &Value, node: &Value) -> NodeFit {

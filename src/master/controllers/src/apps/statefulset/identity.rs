@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::{ObjectMeta, Resource, object};
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, Resource, model, object};
+use kontiki_json::Value;
 use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
 
@@ -120,8 +120,11 @@ pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal:
     }
     let mut volumes: Vec<Value> = Vec::new();
     for template in &set.spec.volume_claim_templates {
-        let claim = json!({"claimName": claim_name(&set.metadata, template, ordinal)});
-        volumes.push(json!({"name": object::name(template), "persistentVolumeClaim": claim}));
+        let claim = claim_name(&set.metadata, template, ordinal);
+        volumes.push(model!(core_v1::Volume, {
+            "name": object::name(template),
+            "persistentVolumeClaim": {"claimName": claim},
+        }));
     }
     let is_replaced = |name| {
         set.spec
@@ -146,6 +149,8 @@ pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal:
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn set() -> StatefulSet {

@@ -7,8 +7,8 @@ use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, int, time_text};
-use kontiki_api::{Feature, KubernetesVersion};
-use kontiki_json::{Value, json};
+use kontiki_api::{Feature, KubernetesVersion, OpenEnum, model};
+use kontiki_json::Value;
 use kontiki_model::autoscaling_v2::{self, MetricSourceType, MetricSpec};
 
 use super::behavior::{ReplicaProposal, ScalingHistory};
@@ -300,7 +300,8 @@ impl ScalingPlan {
                     }
                 }
                 Err(failure) => {
-                    statuses.push(json!({"type": ""}));
+                    let kind = OpenEnum::<MetricSourceType>::default();
+                    statuses.push(model!(autoscaling_v2::MetricStatus, {"type": kind}));
                     self.warnings.push((failure.reason, failure.cause.clone()));
                     failures.push(failure);
                 }
@@ -375,20 +376,19 @@ impl ScalingPlan {
 
     /// The merge patch for the status; `None` if the status is up to date.
     pub(super) fn status_patch(&self, hpa: &HorizontalPodAutoscaler) -> Option<Value> {
-        let mut status = json!({
+        let status = model!(autoscaling_v2::HorizontalPodAutoscalerStatus, {
             "currentReplicas": Some(self.current_replicas).filter(|n| *n != 0),
             "desiredReplicas": self.desired_replicas,
             "currentMetrics": self.metrics,
             "conditions": self.conditions,
             "lastScaleTime": self.last_scale_time,
+            "observedGeneration"?: self.generation,
         });
-        if let Some(generation) = self.generation {
-            status["observedGeneration"] = generation.into();
-        }
         let fields = status.as_object().into_iter().flatten();
         let mut is_same =
             fields.map(|(key, new)| hpa.status.get(key).unwrap_or(&Value::Null) == new);
-        (!is_same.all(|same| same)).then(|| json!({"status": status}))
+        (!is_same.all(|same| same))
+            .then(|| model!(autoscaling_v2::HorizontalPodAutoscaler, {"status": status}))
     }
 
     /// The status of a condition, with its reason.

@@ -2,13 +2,12 @@
 //! upstream's metric names and errors. No I/O.
 
 use jiff::Timestamp;
-use kontiki_api::Quantity;
-use kontiki_json::{Value, json};
+use kontiki_api::{Quantity, model};
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::autoscaling_v2::{
-    ContainerResourceMetricSource, ContainerResourceMetricStatus, ExternalMetricSource,
-    MetricSourceType, MetricSpec, MetricTargetType, MetricValueStatus, ObjectMetricSource,
-    PodsMetricSource,
+    ContainerResourceMetricSource, ExternalMetricSource, MetricSourceType, MetricSpec,
+    MetricTargetType, MetricValueStatus, ObjectMetricSource, PodsMetricSource,
 };
 use kontiki_model::meta_v1;
 
@@ -209,8 +208,9 @@ impl ProposalContext<'_> {
         let proposal = self
             .propose_from_pod_metrics(measured, target)
             .map_err(failed)?;
-        let mut current =
-            json!({"averageValue": usage_text(resource, proposal.average_milli_value)});
+        let mut current = model!(autoscaling_v2::MetricValueStatus, {
+            "averageValue": usage_text(resource, proposal.average_milli_value),
+        });
         if let Some(utilization) = proposal.utilization {
             MetricValueStatus::of_mut(&mut current)
                 .average_utilization()
@@ -223,14 +223,16 @@ impl ProposalContext<'_> {
             }
             _ => format!("{resource} container resource utilization (percentage of request)"),
         };
-        let mut status = json!({"name": resource, "current": current});
         let status = if kind == MetricSourceType::Resource {
-            json!({"type": "Resource", "resource": status})
+            model!(autoscaling_v2::MetricStatus, {
+                "type": "Resource",
+                "resource": {"name": resource, "current": current},
+            })
         } else {
-            ContainerResourceMetricStatus::of_mut(&mut status)
-                .container()
-                .set(container);
-            json!({"type": "ContainerResource", "containerResource": status})
+            model!(autoscaling_v2::MetricStatus, {
+                "type": "ContainerResource",
+                "containerResource": {"name": resource, "current": current, "container": container},
+            })
         };
         Ok(Proposal {
             replicas: proposal.replicas,
@@ -272,11 +274,16 @@ impl ProposalContext<'_> {
             resource: "",
         };
         let proposal = self.propose_from_pod_metrics(measured, target)?;
-        let current = json!({"averageValue": milli_text(proposal.average_milli_value)});
+        let current = model!(autoscaling_v2::MetricValueStatus, {
+            "averageValue": milli_text(proposal.average_milli_value),
+        });
         Ok(Proposal {
             replicas: proposal.replicas,
             name: format!("pods metric {name}"),
-            status: json!({"type": "Pods", "pods": {"metric": source.metric().json(), "current": current}}),
+            status: model!(autoscaling_v2::MetricStatus, {
+                "type": "Pods",
+                "pods": {"metric": source.metric().json(), "current": current},
+            }),
         })
     }
 
@@ -312,21 +319,27 @@ impl ProposalContext<'_> {
             Some(target) => {
                 let replicas = self.replicas_for_value_target(usage as f64 / target as f64)?;
                 let name = format!("{kind} metric {name}");
-                (replicas, json!({"value": milli_text(usage)}), name)
+                let current =
+                    model!(autoscaling_v2::MetricValueStatus, {"value": milli_text(usage)});
+                (replicas, current, name)
             }
             None => {
                 let (replicas, usage) =
                     self.replicas_for_average_target(usage, average.unwrap_or(0));
                 let selector = selector_text(source.metric().selector());
                 let name = format!("external metric {name}({selector})");
-                (replicas, json!({"averageValue": milli_text(usage)}), name)
+                let current =
+                    model!(autoscaling_v2::MetricValueStatus, {"averageValue": milli_text(usage)});
+                (replicas, current, name)
             }
         };
-        let status = json!({"describedObject": object.json(), "metric": source.metric().json(), "current": current});
+        let status = model!(autoscaling_v2::ObjectMetricStatus, {
+            "describedObject": object.json(), "metric": source.metric().json(), "current": current,
+        });
         Ok(Proposal {
             replicas,
             name,
-            status: json!({"type": "Object", "object": status}),
+            status: model!(autoscaling_v2::MetricStatus, {"type": "Object", "object": status}),
         })
     }
 
@@ -359,19 +372,25 @@ impl ProposalContext<'_> {
         let (replicas, current) = match average {
             Some(target) => {
                 let (replicas, usage) = self.replicas_for_average_target(usage, target);
-                (replicas, json!({"averageValue": milli_text(usage)}))
+                let current =
+                    model!(autoscaling_v2::MetricValueStatus, {"averageValue": milli_text(usage)});
+                (replicas, current)
             }
             None => {
                 let target = value.unwrap_or(0);
                 let replicas = self.replicas_for_value_target(usage as f64 / target as f64)?;
-                (replicas, json!({"value": milli_text(usage)}))
+                let current =
+                    model!(autoscaling_v2::MetricValueStatus, {"value": milli_text(usage)});
+                (replicas, current)
             }
         };
-        let status = json!({"metric": source.metric().json(), "current": current});
+        let status = model!(autoscaling_v2::ExternalMetricStatus, {
+            "metric": source.metric().json(), "current": current,
+        });
         Ok(Proposal {
             replicas,
             name: format!("external metric {name}({selector})"),
-            status: json!({"type": "External", "external": status}),
+            status: model!(autoscaling_v2::MetricStatus, {"type": "External", "external": status}),
         })
     }
 

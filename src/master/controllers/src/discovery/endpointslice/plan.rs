@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_api::OpenEnum;
 use kontiki_api::core_v1::Protocol;
+use kontiki_api::discovery_v1::AddressType;
 use kontiki_api::well_known::{HEADLESS_SERVICE_LABEL, SERVICE_NAME_LABEL, ZONE_LABEL};
 use kontiki_json::Value;
 
@@ -34,7 +36,7 @@ pub enum EndpointSliceCommand {
     /// Create a slice.
     Create {
         /// `IPv4` or `IPv6`.
-        address_type: String,
+        address_type: OpenEnum<AddressType>,
         /// The ports of the slice.
         ports: Vec<EndpointPort>,
         /// The endpoints of the slice.
@@ -157,7 +159,7 @@ fn plan_group(
             .drain(..SLICE_ENDPOINTS_MAX.min(remaining.len()))
             .collect();
         commands.push(EndpointSliceCommand::Create {
-            address_type: group.0.clone(),
+            address_type: group.0.as_str().into(),
             ports: group.1.clone(),
             endpoints,
         });
@@ -165,7 +167,7 @@ fn plan_group(
     let is_placeholder = desired.is_empty();
     if is_placeholder && planned.is_empty() {
         commands.push(EndpointSliceCommand::Create {
-            address_type: group.0.clone(),
+            address_type: group.0.as_str().into(),
             ports: group.1.clone(),
             endpoints: Vec::new(),
         });
@@ -396,7 +398,7 @@ mod tests {
                 } => {
                     *serial += 1;
                     let mut s = EndpointSlice {
-                        address_type: address_type.as_str().into(),
+                        address_type,
                         ports,
                         endpoints,
                         ..EndpointSlice::default()

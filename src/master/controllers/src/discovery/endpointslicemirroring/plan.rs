@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::discovery_v1::AddressType;
+use kontiki_api::model;
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_base::budget::Budget;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::Field;
 use kontiki_model::core_v1::{self, EndpointAddress, EndpointSubset};
 
@@ -293,10 +294,11 @@ pub(super) fn slice_object(endpoints: &Endpoints, slice: &SliceContent) -> Value
     let m = &endpoints.metadata;
     let owner = Owner::new(known::endpoints(), m);
     let r = known::endpointslices();
-    json!({
+    model!(discovery_v1::EndpointSlice, {
         "apiVersion": r.api_version(), "kind": r.kind,
         "metadata": {
-            "namespace": m.namespace, "labels": labels(endpoints), "annotations": annotations(endpoints),
+            "namespace": m.namespace, "labels": labels(endpoints),
+            "annotations": annotations(endpoints),
             "ownerReferences": [owner.controller_ref()],
         },
         "addressType": slice.address_type, "ports": slice.ports, "endpoints": slice.endpoints,
@@ -305,6 +307,8 @@ pub(super) fn slice_object(endpoints: &Endpoints, slice: &SliceContent) -> Value
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn endpoints(subsets: &Value) -> Endpoints {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_model::disruption;
 use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 
@@ -44,7 +45,7 @@ pub(super) fn plan(
 ) -> DisruptionPlan {
     let mut status = budget.status.clone();
     if !status.is_object() {
-        status = json!({});
+        status = model!(policy_v1::PodDisruptionBudgetStatus, {});
     }
     let expected = match expected {
         Ok(n) => n,
@@ -103,7 +104,9 @@ pub(super) fn plan(
     counts.expected_pods().set(expected.into());
     counts.disruptions_allowed().set(allowed.into());
     counts.observed_generation().set(budget.metadata.generation);
-    counts.disrupted_pods().set_json(json!(disrupted));
+    counts
+        .disrupted_pods()
+        .set_json(model!(Map<Time>, disrupted));
     disruption::set_disruption_allowed_condition(&mut status, None, now);
     result.patch = status_patch(&budget.status, status);
     result
@@ -131,11 +134,13 @@ fn status_patch(old: &Value, mut new: Value) -> Option<Value> {
             status.disrupted_pods().insert(name, Value::Null);
         }
     }
-    Some(json!({"status": new}))
+    Some(model!(policy_v1::PodDisruptionBudget, {"status": new}))
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn now() -> Timestamp {

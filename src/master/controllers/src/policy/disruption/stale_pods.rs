@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::object;
-use kontiki_json::json;
+use kontiki_api::{model, object};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler};
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of};
@@ -58,11 +57,11 @@ impl Reconciler<ControllerKey> for StalePodDisruptions {
             let delay = stale_at.duration_since(now).unsigned_abs();
             return Ok(Action::RequeueAfter(delay));
         }
-        let condition = json!({
+        let condition = model!(core_v1::PodCondition, {
             "type": "DisruptionTarget", "status": "False", "reason": "", "message": "",
             "lastTransitionTime": object::time_text(now),
         });
-        let status = json!({"conditions": [condition]});
+        let status = model!(core_v1::PodStatus, {"conditions": [condition]});
         merge_pod_status(&self.client, &pod.metadata, &status).await?;
         Ok(Action::AwaitChange)
     }

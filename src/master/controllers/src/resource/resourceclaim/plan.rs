@@ -1,8 +1,8 @@
 //! Builds ResourceClaims from templates, and decides when a claim is deallocated or deleted. No
 //! I/O.
 
-use kontiki_api::ObjectMeta;
-use kontiki_json::{Value, json};
+use kontiki_api::{ObjectMeta, model};
+use kontiki_json::Value;
 use kontiki_model::resource_v1::ResourceClaimTemplateSpec;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::devices::{CLAIM_FINALIZER, ClaimConsumer, ResourceClaim};
@@ -32,16 +32,19 @@ pub fn claim_from_template(pod: &ObjectMeta, entry: &str, template: &Value) -> V
         };
         prefix = format!("{}-{}", shortened(&pod.name), shortened(entry));
     }
-    let mut claim = json!({
+    let spec = ResourceClaimTemplateSpec::of(template).spec().json();
+    let mut claim = model!(resource_v1::ResourceClaim, {
         "apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
         "metadata": {
-            "generateName": prefix,
-            "namespace": pod.namespace,
+            "generateName": prefix, "namespace": pod.namespace,
             "labels": metadata(template).labels().json(),
             "annotations": metadata(template).annotations().json(),
-            "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid, "controller": true}],
+            "ownerReferences": [{
+                "apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid,
+                "controller": true,
+            }],
         },
-        "spec": ResourceClaimTemplateSpec::of(template).spec().json().unwrap_or(&json!({})),
+        "spec": spec.unwrap_or(&model!(resource_v1::ResourceClaimSpec, {})),
     });
     metadata_mut(&mut claim)
         .annotations()
@@ -91,11 +94,15 @@ pub fn next_claim_write(
 pub fn remove_finalizer_patch(claim: &ResourceClaim) -> Value {
     let mut others = claim.metadata.finalizers.clone();
     others.retain(|f| f != CLAIM_FINALIZER);
-    json!({"metadata": {"finalizers": Some(others).filter(|o| !o.is_empty())}})
+    model!(resource_v1::ResourceClaim, {
+        "metadata": {"finalizers": Some(others).filter(|o| !o.is_empty())},
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn claim(metadata: Value, is_allocated: bool, consumers: &[&str]) -> ResourceClaim {

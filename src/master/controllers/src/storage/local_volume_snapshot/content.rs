@@ -3,8 +3,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::local_volumes::{CopyResult, SNAPSHOT_DIRECTORY_PREFIX, VOLUME_NAME_PREFIX};
+use kontiki_api::model;
 use kontiki_api::object::time_text;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 
 use super::{FINALIZER, has_finalizer};
 use crate::storage::local_volume_requests::DirectoryResults;
@@ -100,8 +101,10 @@ pub(super) fn plan(
             .error
             .as_ref()
             .is_none_or(|e| e.message != message);
-        let status =
-            json!({"readyToUse": false, "error": {"message": message, "time": time_text(now)}});
+        let status = model!("VolumeSnapshotContent.status", {
+            "readyToUse": false,
+            "error": {"message": message, "time": time_text(now)},
+        });
         Vec::from_iter(is_new.then_some(ContentStep::SetStatus(status)))
     };
     let Some(SnapshotLocation {
@@ -121,10 +124,14 @@ pub(super) fn plan(
         (Some(source), None) => (source, Vec::new()),
         (Some(source), Some(CopyResult::Failed(why))) => (source, failure(why)),
         (None, _) | (_, Some(CopyResult::Done)) => {
-            return vec![ContentStep::SetStatus(json!({
-                "readyToUse": true, "error": null, "snapshotHandle": format!("{node}/{directory}"),
-                "creationTime": i64::try_from(now.as_nanosecond()).ok(), "restoreSize": source.and_then(size_bytes),
-            }))];
+            return vec![ContentStep::SetStatus(
+                model!("VolumeSnapshotContent.status", {
+                    "readyToUse": true, "error": null,
+                    "snapshotHandle": format!("{node}/{directory}"),
+                    "creationTime": i64::try_from(now.as_nanosecond()).ok(),
+                    "restoreSize": source.and_then(size_bytes),
+                }),
+            )];
         }
     };
     steps.push(ContentStep::Copy {
@@ -136,6 +143,8 @@ pub(super) fn plan(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn steps(

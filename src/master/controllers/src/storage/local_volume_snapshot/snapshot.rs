@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_api::Quantity;
 use kontiki_api::core_v1::PersistentVolumeClaimPhase;
 use kontiki_api::local_volumes::{BUILT_IN_CLASS_NAME, PROVISIONER};
 use kontiki_api::object::time_text;
-use kontiki_json::{Value, json};
+use kontiki_api::{Quantity, model};
+use kontiki_json::Value;
 
-use super::{FINALIZER, IS_DEFAULT_CLASS, has_finalizer};
+use super::{FINALIZER, IS_DEFAULT_CLASS, NAME, has_finalizer};
 use crate::storage::local_volume_requests::local_volume_node;
 use crate::views::{
     PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
@@ -85,12 +85,14 @@ pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
             .finalizers
             .iter()
             .any(|f| f.starts_with("snapshot.storage.kubernetes.io/"));
+        let is_foreign = has_upstream_finalizer || m.is_error_managed_by_other_than(NAME);
         let old_error = snapshot.status.error.as_ref();
-        let is_new = old_error.is_none_or(|e| {
-            e.message != message && !has_upstream_finalizer && !e.message.starts_with("Failed to ")
+        let is_new = old_error.is_none_or(|e| e.message != message && !is_foreign);
+        let status = model!("VolumeSnapshot.status", {
+            "readyToUse": false,
+            "error": {"message": message, "time": time_text(input.now)},
         });
-        let error = json!({"message": message, "time": time_text(input.now)});
-        is_new.then(|| SnapshotStep::SetStatus(json!({"readyToUse": false, "error": error})))
+        is_new.then_some(SnapshotStep::SetStatus(status))
     })
 }
 
@@ -136,7 +138,7 @@ fn plan_content<'a>(
         (None, None) => {
             let class = default_class(input.classes).ok_or("cannot find default snapshot class")?;
             return Ok(SnapshotStep::Patch(
-                json!({"spec": {"volumeSnapshotClassName": class}}),
+                model!("VolumeSnapshot", {"spec": {"volumeSnapshotClassName": class}}),
             ));
         }
     };
@@ -160,15 +162,22 @@ fn plan_content<'a>(
         VolumeSnapshot::resource(),
         VolumeSnapshot::resource().api_version(),
     );
-    Ok(SnapshotStep::CreateContent(json!({
-        "apiVersion": api_version, "kind": VolumeSnapshotContent::resource().kind,
-        "metadata": {"name": snapshot.content_name(), "finalizers": [FINALIZER]},
-        "spec": {
-            "driver": PROVISIONER, "deletionPolicy": class.deletion_policy, "volumeSnapshotClassName": class.metadata.name,
-            "source": {"volumeHandle": format!("{node}/{}", volume.metadata.name)}, "sourceVolumeMode": "Filesystem",
-            "volumeSnapshotRef": {"apiVersion": api_version, "kind": r.kind, "namespace": m.namespace, "name": m.name, "uid": m.uid},
-        },
-    })))
+    Ok(SnapshotStep::CreateContent(
+        model!("VolumeSnapshotContent", {
+            "apiVersion": api_version, "kind": VolumeSnapshotContent::resource().kind,
+            "metadata": {"name": snapshot.content_name(), "finalizers": [FINALIZER]},
+            "spec": {
+                "driver": PROVISIONER, "deletionPolicy": class.deletion_policy,
+                "volumeSnapshotClassName": class.metadata.name,
+                "source": {"volumeHandle": format!("{node}/{}", volume.metadata.name)},
+                "sourceVolumeMode": "Filesystem",
+                "volumeSnapshotRef": {
+                    "apiVersion": api_version, "kind": r.kind, "namespace": m.namespace,
+                    "name": m.name, "uid": m.uid,
+                },
+            },
+        }),
+    ))
 }
 
 /// The newest default class of the driver. The built-in class is used only if there is no other
@@ -211,15 +220,22 @@ fn plan_status<'a>(
         .creation_time
         .and_then(|nanos| Timestamp::from_nanosecond(nanos.into()).ok());
     let error = status.error.as_ref();
-    Ok(Some(SnapshotStep::SetStatus(json!({
-        "boundVolumeSnapshotContentName": name, "readyToUse": is_ready, "creationTime": created.map(time_text),
-        "restoreSize": status.restore_size.map(|bytes| Quantity::from_bytes(bytes).to_string()),
-        "error": error.map(|e| json!({"message": e.message, "time": time_text(input.now)})),
-    }))))
+    Ok(Some(SnapshotStep::SetStatus(
+        model!("VolumeSnapshot.status", {
+            "boundVolumeSnapshotContentName": name, "readyToUse": is_ready,
+            "creationTime": created.map(time_text),
+            "restoreSize": status.restore_size.map(|bytes| Quantity::from_bytes(bytes).to_string()),
+            "error": error.map(|e| model!("VolumeSnapshot.status.error", {
+                "message": e.message, "time": time_text(input.now),
+            })),
+        }),
+    )))
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     /// The step for a snapshot of a claim that does not exist, as text.
@@ -268,6 +284,11 @@ mod tests {
         assert!(planned_step_text(&local_snapshot, None).contains("the claim data does not exist"));
         local_snapshot["status"] =
             json!({"error": {"message": "Failed to create snapshot content with error"}});
+        let fields = json!({"f:status": {"f:error": {"f:message": {}}}});
+        let managed_by = |manager| json!([{"manager": manager, "fieldsV1": fields}]);
+        local_snapshot["metadata"]["managedFields"] = managed_by(NAME);
+        assert!(planned_step_text(&local_snapshot, None).contains("the claim data does not exist"));
+        local_snapshot["metadata"]["managedFields"] = managed_by("snapshot-controller");
         assert_eq!(planned_step_text(&local_snapshot, None), "None");
         local_snapshot["status"] =
             json!({"boundVolumeSnapshotContentName": "snapcontent-u", "readyToUse": true});

@@ -1,7 +1,7 @@
 //! Delegates the provisioning of a PersistentVolumeClaim to an external provisioner, such as a CSI
 //! driver, by annotating the claim.
 
-use kontiki_json::json;
+use kontiki_api::model;
 use kontiki_reconcile::{CallError, EventType};
 
 use super::VolumeBinder;
@@ -29,7 +29,8 @@ impl VolumeBinder {
                 .iter()
                 .map(|key| ((*key).to_owned(), provisioner.into()))
                 .collect();
-            let patch = json!({"metadata": {"annotations": annotations}});
+            let patch =
+                model!(core_v1::PersistentVolumeClaim, {"metadata": {"annotations": annotations}});
             self.claims.patch(claim, patch).await?;
         }
         let text = format!(

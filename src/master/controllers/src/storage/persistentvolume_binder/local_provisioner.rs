@@ -3,9 +3,8 @@
 
 use kontiki_api::core_v1::{PersistentVolumeMode, PersistentVolumeReclaimPolicy};
 use kontiki_api::local_volumes::{self, NODE_ANNOTATION, STATE_ANNOTATION, VolumeState};
+use kontiki_api::model;
 use kontiki_api::well_known::HOSTNAME_LABEL;
-use kontiki_json::json;
-use kontiki_model::core_v1;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::SELECTED_NODE;
 use kontiki_reconcile::volumes::is_for_many_nodes;
@@ -96,12 +95,14 @@ impl VolumeBinder {
                 "the node {node} has no directory for local volumes"
             ));
             // Removing the annotation makes the scheduler select another node.
-            let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
+            let patch = model!(core_v1::PersistentVolumeClaim, {
+                "metadata": {"annotations": {SELECTED_NODE: null}},
+            });
             return self.claims.patch(claim, patch).await;
         };
         let m = &claim.metadata;
         let name = format!("{}{}", local_volumes::VOLUME_NAME_PREFIX, m.uid);
-        let mut volume = json!({
+        let mut volume = model!(core_v1::PersistentVolume, {
             "apiVersion": "v1", "kind": "PersistentVolume",
             "metadata": {
                 "name": name,
@@ -113,26 +114,21 @@ impl VolumeBinder {
             },
             "spec": {
                 "capacity": {"storage": spec.resources.requests.get("storage")},
-                "accessModes": spec.access_modes,
-                "volumeMode": "Filesystem",
+                "accessModes": spec.access_modes, "volumeMode": "Filesystem",
                 "storageClassName": class.metadata.name,
                 "persistentVolumeReclaimPolicy":
                     class.reclaim_policy.or(PersistentVolumeReclaimPolicy::Delete),
                 "local": {"path": format!("{directory}/{name}")},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [
-                    {"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]}]},
-                ]}},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
+                    {"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]},
+                ]}]}},
                 "claimRef": {
-                    "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace, "name": m.name, "uid": m.uid,
+                    "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace,
+                    "name": m.name, "uid": m.uid,
                 },
+                "mountOptions"?: Some(&class.mount_options).filter(|o| !o.is_empty()),
             },
         });
-        if !class.mount_options.is_empty() {
-            core_v1::PersistentVolume::of_mut(&mut volume)
-                .spec()
-                .mount_options()
-                .set_json(json!(class.mount_options));
-        }
         if let Some(source) = source {
             metadata_mut(&mut volume)
                 .annotations()

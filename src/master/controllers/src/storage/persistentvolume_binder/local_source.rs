@@ -1,9 +1,8 @@
 //! Resolves the data source of a claim (another claim or a VolumeSnapshot) to the node and
 //! directory that its new local volume is copied from, and annotates the claim with that node.
 
-use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{DATA_SOURCE_NODE_ANNOTATION, PROVISIONER};
-use kontiki_json::json;
+use kontiki_api::{Quantity, model};
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
 use kontiki_reconcile::{CallError, EventType};
 
@@ -63,8 +62,12 @@ impl VolumeBinder {
             .map(String::as_str);
         if annotated != node || (selected.is_some() && selected != node) {
             // Removing the selected node makes the scheduler place the pod again.
-            let annotations = json!({DATA_SOURCE_NODE_ANNOTATION: node, SELECTED_NODE: selected.filter(|_| selected == node)});
-            let patch = json!({"metadata": {"annotations": annotations}});
+            let annotations = model!(Map<str>, {
+                DATA_SOURCE_NODE_ANNOTATION: node,
+                SELECTED_NODE: selected.filter(|_| selected == node),
+            });
+            let patch =
+                model!(core_v1::PersistentVolumeClaim, {"metadata": {"annotations": annotations}});
             self.claims.patch(claim, patch).await?;
             return Ok(None);
         }

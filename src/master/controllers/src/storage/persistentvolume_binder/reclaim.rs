@@ -2,8 +2,7 @@
 //! marks it `Released` or `Failed`.
 
 use kontiki_api::core_v1::{PersistentVolumePhase, PersistentVolumeReclaimPolicy};
-use kontiki_api::local_volumes;
-use kontiki_json::json;
+use kontiki_api::{local_volumes, model};
 use kontiki_reconcile::CallError;
 
 use super::{PROVISIONED_BY, VolumeBinder};
@@ -47,7 +46,9 @@ impl VolumeBinder {
         match plan(volume) {
             Reclaim::Fail(..) if volume.status.phase == PersistentVolumePhase::Failed => {}
             Reclaim::Fail(reason, message) => {
-                let status = json!({"phase": "Failed", "message": message});
+                let status = model!(core_v1::PersistentVolumeStatus, {
+                    "phase": "Failed", "message": message,
+                });
                 self.volumes.patch_status(volume, &status).await?;
                 self.recorder
                     .warning(self.volumes.object_ref(volume), reason, message);
@@ -75,6 +76,8 @@ impl VolumeBinder {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

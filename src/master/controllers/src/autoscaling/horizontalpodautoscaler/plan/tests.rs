@@ -2,6 +2,7 @@
 //! metrics. The numbers in a `MetricMeasurement` are thousandths of the metric's unit.
 
 use jiff::SignedDuration;
+use kontiki_json::json;
 
 use super::super::pods::{PodMetric, PodMetrics};
 use super::*;
