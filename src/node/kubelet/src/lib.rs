@@ -12,6 +12,7 @@
 //! restart. While the API server is unavailable, pods keep running with their last known spec. A
 //! worker never waits for a long operation. This crate depends on no particular API server or
 //! network, only on [`kontiki_reconcile::Api`] and CRI.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
 
 use std::fs::Permissions;
 use std::net::{IpAddr, SocketAddr};

@@ -185,7 +185,7 @@ impl Provider {
         let response = serde_json::from_slice::<Response>(&output).ok();
         let response = response.filter(|r| r.api_version == API_VERSION);
         let response = response.ok_or("its answer is not a CredentialProviderResponse")?;
-        let auth = json!(response.auth.unwrap_or_default()).to_string();
+        let auth = Value::serialized(&response.auth.unwrap_or_default()).to_string();
         let data: ConfigData = [(".dockercfg".to_owned(), auth.into_bytes())].into();
         let duration = response
             .cache_duration
@@ -204,6 +204,10 @@ impl Provider {
         Ok(data)
     }
 
+    #[allow(
+        clippy::disallowed_macros,
+        reason = "the protocol of the plugins is no API object"
+    )]
     async fn run(&self, bin_dir: &Path, image: &str) -> std::io::Result<Vec<u8>> {
         let mut child = Command::new(bin_dir.join(&self.name))
             .args(&self.args)

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::object::micro_time_text;
 use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
 use kontiki_base::{Backoff, Tasks, error_chain};
-use kontiki_json::json;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::{CallError, PatchKind};
 
@@ -71,12 +71,12 @@ fn advice(error: &CallError) -> &'static str {
 
 async fn renew(node: &WorkerContext) -> Result<(), CallError> {
     let (name, leases) = (node.config.node_name.as_str(), known::leases());
-    let spec = json!({
+    let spec = model!(coordination_v1::LeaseSpec, {
         "holderIdentity": name,
         "leaseDurationSeconds": LEASE_DURATION_SECONDS,
         "renewTime": micro_time_text(node.clock.now()),
     });
-    let patch = json!({"spec": spec});
+    let patch = model!(coordination_v1::Lease, {"spec": spec});
     let (client, key) = (&node.client, (NODE_LEASE_NAMESPACE, name));
     let patched = client.patch(leases, key, "", PatchKind::Merge, &patch);
     match patched.await {
@@ -85,7 +85,7 @@ async fn renew(node: &WorkerContext) -> Result<(), CallError> {
     }
     // The Node object owns the Lease, so that both are deleted together.
     let owner: OwnershipView = client.get(known::nodes(), "", name).await?;
-    let lease = json!({
+    let lease = model!(coordination_v1::Lease, {
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
         "metadata": {"name": name, "namespace": NODE_LEASE_NAMESPACE, "ownerReferences": [

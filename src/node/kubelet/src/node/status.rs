@@ -9,11 +9,12 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
-use kontiki_api::{ObjectMeta, Quantity, view};
+use kontiki_api::taints::Taint;
+use kontiki_api::{ObjectMeta, Quantity, model, view};
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_config::SettingValue;
-use kontiki_json::{Value, json};
-use kontiki_model::core_v1::{self, ConditionStatus, NodeSpec, NodeStatus};
+use kontiki_json::Value;
+use kontiki_model::core_v1::{self, ConditionStatus, NodeAddressType, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::ObjectRef;
 use kontiki_reconcile::views::RUNTIME_LABEL_PREFIX;
 use kontiki_reconcile::{CallError, PatchKind};
@@ -105,7 +106,7 @@ fn status(
     kubelet_port: u16,
 ) -> Value {
     let resources = |cpu_millis: i64, memory_bytes: i64, disk: i64| {
-        let mut amounts = json!({
+        let mut amounts = model!(Map<Quantity>, {
             "cpu": Quantity::from_millis(cpu_millis).to_string(),
             "memory": format!("{}Ki", memory_bytes / 1024),
             "ephemeral-storage": disk.to_string(),
@@ -120,10 +121,12 @@ fn status(
     let images: Vec<Value> = runtime
         .images
         .iter()
-        .map(|(names, size)| json!({"names": names, "sizeBytes": size}))
+        .map(|(names, size)| model!(core_v1::ContainerImage, {"names": names, "sizeBytes": size}))
         .collect();
-    json!({
-        "capacity": resources(i64::from(machine.cpus) * 1000, machine.memory_bytes, machine.disk_bytes),
+    let cpu_millis = i64::from(machine.cpus) * 1000;
+    let swap = model!(core_v1::NodeSwapStatus, {"capacity": machine.swap_bytes});
+    model!(core_v1::NodeStatus, {
+        "capacity": resources(cpu_millis, machine.memory_bytes, machine.disk_bytes),
         "allocatable": resources(
             machine.allocatable_cpu_millis(config),
             machine.allocatable_memory_bytes(config),
@@ -143,7 +146,7 @@ fn status(
             "operatingSystem": "linux",
             "architecture": machine.architecture,
             "runningInUserNamespace": machine.is_in_user_namespace,
-            "swap": (machine.swap_bytes > 0).then(|| json!({"capacity": machine.swap_bytes})),
+            "swap": (machine.swap_bytes > 0).then_some(swap),
         },
         "images": images,
         "declaredFeatures": DECLARED_FEATURES,
@@ -397,20 +400,25 @@ async fn report(
     let node = match client.get::<NodeView>(nodes, "", name).await {
         Ok(n) => n,
         Err(e) if e.is_not_found() => {
-            let taints: Vec<Value> = config
-                .node_taints
-                .iter()
-                .map(|t| json!({"key": t.key, "value": t.value, "effect": t.effect}))
-                .collect();
+            let taint = |t: &Taint| {
+                model!(core_v1::Taint, {
+                    "key": t.key, "value": t.value, "effect": t.effect,
+                })
+            };
+            let taints = Vec::from_iter(config.node_taints.iter().map(taint));
             let annotations: BTreeMap<&String, &String> = config
                 .node_annotations
                 .iter()
                 .map(|(k, v)| (k, v))
                 .collect();
-            let mut object = json!({
+            let mut object = model!(core_v1::Node, {
                 "apiVersion": "v1",
                 "kind": "Node",
-                "metadata": {"name": config.node_name, "labels": context.machine.node_labels(config), "annotations": annotations},
+                "metadata": {
+                    "name": config.node_name,
+                    "labels": context.machine.node_labels(config),
+                    "annotations": annotations,
+                },
                 "spec": {},
             });
             let mut node = core_v1::Node::of_mut(&mut object);
@@ -436,7 +444,7 @@ async fn report(
     let lacks_provider_id =
         !config.provider_id.is_empty() && !NodeSpec::of(&node.spec).provider_id().is_set();
     if !missing.is_empty() || lacks_provider_id {
-        let mut patch = json!({"metadata": {"labels": missing}});
+        let mut patch = model!(core_v1::Node, {"metadata": {"labels": missing}});
         if lacks_provider_id {
             core_v1::Node::of_mut(&mut patch)
                 .spec()
@@ -466,10 +474,13 @@ async fn report(
     }
     let (error, now) = (runtime.error.as_deref(), context.clock.now());
     let conditions = conditions(&node.status.conditions, error, health, now);
-    new.conditions().set_json(json!(conditions));
+    new.conditions()
+        .set_json(model!(List<core_v1::NodeCondition>, conditions));
     // The status repeats conditions that other components own, so it must not overwrite a newer
     // version.
-    let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
+    let patch = model!(core_v1::Node, {
+        "metadata": {"resourceVersion": resource_version}, "status": status,
+    });
     let patched = client.patch(nodes, ("", name), "status", PatchKind::Merge, &patch);
     patched.await
 }
@@ -517,18 +528,24 @@ fn label_changes(
 }
 
 fn addresses(config: &KubeletConfig) -> Vec<Value> {
+    let address = |kind: NodeAddressType, address: String| {
+        model!(core_v1::NodeAddress, {
+            "type": kind, "address": address,
+        })
+    };
     let internal = config.node_ips().into_iter();
-    let internal = internal.map(|ip| json!({"type": "InternalIP", "address": ip}));
+    let internal = internal.map(|ip| address(NodeAddressType::InternalIP, ip.to_string()));
     let external = config.external_ips.iter();
     internal
-        .chain(external.map(|ip| json!({"type": "ExternalIP", "address": ip})))
-        .chain([json!({"type": "Hostname", "address": config.node_name})])
+        .chain(external.map(|ip| address(NodeAddressType::ExternalIP, ip.to_string())))
+        .chain([address(NodeAddressType::Hostname, config.node_name.clone())])
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use kontiki_base::Metrics;
+    use kontiki_json::json;
     use kontiki_reconcile::fake::FakeApi;
 
     use super::*;

@@ -5,8 +5,9 @@
 use std::collections::HashMap;
 
 use jiff::Timestamp;
+use kontiki_api::model;
 use kontiki_api::object::time_text;
-use kontiki_json::{Map, Value, json};
+use kontiki_json::{Map, Value};
 use kontiki_model::core_v1::{self, PodPhase, RecursiveReadOnlyMode, VolumeMountStatus};
 
 use crate::resources::allocation::PodResources;
@@ -91,26 +92,31 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     let first_computed = input.state.status.first_computed;
     let start = input.pod.status.start_time.clone();
     let start = start.unwrap_or_else(|| time_text(first_computed.map_or(input.now, |(at, _)| at)));
-    let mut out = json!({
+    let mut out = model!(core_v1::PodStatus, {
         "phase": phase,
-        "qosClass": Qos::of(input.pod).as_str(),
+        "qosClass": Qos::of(input.pod).class(),
         "observedGeneration": input.pod.metadata.generation,
         "startTime": start,
         "hostIP": input.host_ips.first(),
     });
     let mut status = core_v1::PodStatus::of_mut(&mut out);
-    let host_ips = input.host_ips.iter().map(|ip| json!({"ip": ip}));
+    let host_ips = input
+        .host_ips
+        .iter()
+        .map(|ip| model!(core_v1::HostIP, {"ip": ip}));
     status.host_ips().set_json(Vec::from_iter(host_ips));
     let ips = input.observed().ips();
     // Without a sandbox the pod has no addresses, and the merge patch then keeps the previous
     // addresses.
     if let Some(first) = ips.first() {
         status.pod_ip().set(first);
-        let pod_ips = ips.iter().map(|ip| json!({"ip": ip}));
+        let pod_ips = ips.iter().map(|ip| model!(core_v1::PodIP, {"ip": ip}));
         status.pod_ips().set_json(Vec::from_iter(pod_ips));
     }
     let conditions = conditions(input, phase, &init, &main);
-    status.conditions().set_json(json!(conditions));
+    status
+        .conditions()
+        .set_json(model!(List<core_v1::PodCondition>, conditions));
     // A pod that the node has rejected gets no container statuses: clients would show a waiting
     // container instead of the reason for the rejection.
     let has_reason = input.state.failure.is_some() || input.pod.status.reason.is_some();
@@ -123,11 +129,15 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     }
     if let Some(allocated) = &spec.resources {
         let applied = input.applied_resources.pod.as_ref().unwrap_or(allocated);
-        status.resources().set_json(json!(applied));
+        status
+            .resources()
+            .set_json(model!(core_v1::ResourceRequirements, applied));
     }
     let requests = crate::pod::view::resources::pod_requests(input.pod);
     if !requests.is_empty() {
-        status.allocated_resources().set_json(json!(requests));
+        status
+            .allocated_resources()
+            .set_json(model!(Map<Quantity>, requests));
     }
     if !ephemeral.is_empty() {
         status.ephemeral_container_statuses().set_json(ephemeral);
@@ -236,7 +246,8 @@ fn phase_of_containers(input: &StatusInput<'_>) -> PodPhase {
 }
 
 fn running_state(status: &ContainerStatus) -> Value {
-    json!({"running": {"startedAt": time_text(status.started_at.unwrap_or(status.created_at))}})
+    let started_at = time_text(status.started_at.unwrap_or(status.created_at));
+    model!(core_v1::ContainerState, {"running": {"startedAt": started_at}})
 }
 
 fn terminated_state(input: &StatusInput<'_>, status: &ContainerStatus) -> Value {
@@ -246,13 +257,13 @@ fn terminated_state(input: &StatusInput<'_>, status: &ContainerStatus) -> Value 
         ("", _) => "Error",
         (r, _) => r,
     };
-    let mut t = json!({
+    let mut state = model!(core_v1::ContainerState, {"terminated": {
         "exitCode": status.exit_code,
         "reason": reason,
         "startedAt": status.started_at.map(time_text),
         "finishedAt": status.finished_at.map(time_text),
         "containerID": runtime_id(&status.id),
-    });
+    }});
     let messages = &input.state.runtime.termination_messages;
     let message = messages
         .get(&status.id)
@@ -260,11 +271,12 @@ fn terminated_state(input: &StatusInput<'_>, status: &ContainerStatus) -> Value 
         .cloned()
         .unwrap_or_else(|| status.message.clone());
     if !message.is_empty() {
-        core_v1::ContainerStateTerminated::of_mut(&mut t)
+        core_v1::ContainerState::of_mut(&mut state)
+            .terminated()
             .message()
             .set(&message);
     }
-    json!({"terminated": t})
+    state
 }
 
 fn runtime_id(id: &str) -> String {
@@ -273,20 +285,20 @@ fn runtime_id(id: &str) -> String {
 
 fn waiting_state(input: &StatusInput<'_>, container: &Container) -> Value {
     if let Some(f) = input.state.start_failure(&container.name) {
-        let mut v = json!({"reason": f.reason.reason});
+        let mut v = model!(core_v1::ContainerStateWaiting, {"reason": f.reason.reason});
         if !f.reason.message.is_empty() {
             core_v1::ContainerStateWaiting::of_mut(&mut v)
                 .message()
                 .set(&f.reason.message);
         }
-        return json!({"waiting": v});
+        return model!(core_v1::ContainerState, {"waiting": v});
     }
     let reason = if input.pod.spec.init_containers.is_empty() {
         "ContainerCreating"
     } else {
         "PodInitializing"
     };
-    json!({"waiting": {"reason": reason}})
+    model!(core_v1::ContainerState, {"waiting": {"reason": reason}})
 }
 
 fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
@@ -299,7 +311,8 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
         // The pod's restart policy does not apply, so an exit is final.
         Some(latest) if latest.state == ContainerState::Exited => {
             new.state().set_json(terminated_state(input, latest));
-            new.last_state().set_json(json!({}));
+            new.last_state()
+                .set_json(model!(core_v1::ContainerState, {}));
             return status;
         }
         Some(_) => {}
@@ -367,7 +380,10 @@ fn container_status(
         .restart_at
         .get(&container.name)
         .filter(|at| **at > input.now);
-    let mut last_state = previous.map_or_else(|| json!({}), |p| terminated_state(input, p));
+    let mut last_state = previous.map_or_else(
+        || model!(core_v1::ContainerState, {}),
+        |p| terminated_state(input, p),
+    );
     let probes = latest
         .and_then(|s| input.probes.get(&s.id))
         .cloned()
@@ -388,11 +404,14 @@ fn container_status(
                 .duration_since(s.finished_at.unwrap_or(input.now))
                 .as_secs();
             last_state = state;
-            state = json!({"waiting": {
-                "reason": "CrashLoopBackOff",
-                "message": format!("back-off {delay}s restarting failed container={} pod={}_{}({})",
-                    container.name, input.pod.metadata.name, input.pod.metadata.namespace, input.pod.metadata.uid),
-            }});
+            let (name, pod) = (&container.name, &input.pod.metadata);
+            let message = format!(
+                "back-off {delay}s restarting failed container={name} pod={}_{}({})",
+                pod.name, pod.namespace, pod.uid
+            );
+            state = model!(core_v1::ContainerState, {
+                "waiting": {"reason": "CrashLoopBackOff", "message": message},
+            });
         } else if input.state.start_failure(&container.name).is_some()
             && s.should_be_restarted(input.pod, container)
         {
@@ -402,7 +421,8 @@ fn container_status(
             // The restart rule `RestartAllContainers` has been triggered since this container was
             // created.
             last_state = state;
-            state = json!({"waiting": {"reason": "RestartingAllContainers"}});
+            state =
+                model!(core_v1::ContainerState, {"waiting": {"reason": "RestartingAllContainers"}});
         } else if is_restarted_despite_policy(input, container, s) {
             last_state = state;
             state = waiting_state(input, container);
@@ -427,13 +447,15 @@ fn container_status(
     } else {
         is_running && probes.started && probes.ready && input.state.shutdown.is_none()
     };
-    let mut out = json!({
+    let image = latest.map(|s| &s.image).filter(|image| !image.is_empty());
+    let written_count = last_written.map_or(0, |recorded| recorded.restart_count);
+    let mut out = model!(core_v1::ContainerStatus, {
         "name": container.name,
-        "image": latest.map(|s| s.image.as_str()).filter(|s| !s.is_empty()).unwrap_or(&container.image),
+        "image": image.unwrap_or(&container.image),
         "imageID": latest.map(|s| s.image_ref.as_str()).unwrap_or_default(),
         "ready": ready,
         "started": is_running && (is_init || probes.started),
-        "restartCount": latest.map_or_else(|| last_written.map_or(0, |recorded| recorded.restart_count), |s| s.attempt),
+        "restartCount": latest.map_or(written_count, |s| s.attempt),
         "state": state,
         "lastState": last_state,
     });
@@ -445,7 +467,9 @@ fn container_status(
             .set_json(Vec::from_iter(mounts.map(|m| mount_status(m, features))));
     }
     if let Some(u) = latest.and_then(|s| s.user.as_ref()) {
-        let user = json!({"uid": u.uid, "gid": u.gid, "supplementalGroups": u.supplemental_groups});
+        let user = model!(core_v1::LinuxContainerUser, {
+            "uid": u.uid, "gid": u.gid, "supplementalGroups": u.supplemental_groups,
+        });
         new.user().linux().set_json(user);
     }
     if let Some(s) = latest {
@@ -458,10 +482,12 @@ fn container_status(
         let allocated = &container.resources;
         if !allocated.requests.is_empty() {
             new.allocated_resources()
-                .set_json(json!(allocated.requests));
+                .set_json(model!(Map<Quantity>, allocated.requests));
         }
-        new.resources()
-            .set_json(json!(applied.unwrap_or(allocated)));
+        new.resources().set_json(model!(
+            core_v1::ResourceRequirements,
+            applied.unwrap_or(allocated)
+        ));
     } else if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
         new.container_id()
@@ -471,7 +497,9 @@ fn container_status(
 }
 
 fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
-    let mut out = json!({"name": mount.name, "mountPath": mount.mount_path});
+    let mut out = model!(core_v1::VolumeMountStatus, {
+        "name": mount.name, "mountPath": mount.mount_path,
+    });
     if mount.read_only {
         let is_recursive_read_only = features.is_recursive_read_only(mount) == Ok(true);
         let mut new = VolumeMountStatus::of_mut(&mut out);

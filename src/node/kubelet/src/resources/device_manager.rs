@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_api::core_v1::ResourceHealthStatus;
 use kontiki_base::{CancellationToken, Tasks};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -110,11 +111,11 @@ impl DeviceResource {
     }
 
     /// The health of a device, as reported in the pod status.
-    pub(crate) fn health(&self, id: &str) -> &'static str {
+    pub(crate) fn health(&self, id: &str) -> ResourceHealthStatus {
         match (&self.plugin, self.devices.get(id)) {
-            (PluginState::Connected(_), Some(d)) if d.is_healthy => "Healthy",
-            (PluginState::Connected(_), Some(_)) => "Unhealthy",
-            _ => "Unknown",
+            (PluginState::Connected(_), Some(d)) if d.is_healthy => ResourceHealthStatus::Healthy,
+            (PluginState::Connected(_), Some(_)) => ResourceHealthStatus::Unhealthy,
+            _ => ResourceHealthStatus::Unknown,
         }
     }
 }

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::error_chain;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{self, PodStatus, ResourceHealth};
 use kontiki_reconcile::Client;
 use kontiki_reconcile::devices::{
@@ -106,7 +107,8 @@ impl DraManager {
                 resources.sort_by_key(id);
                 resources.dedup_by_key(|health| id(health));
                 let name = format!("claim:{name}/{request}");
-                let entry = json!({"name": name.trim_end_matches('/'), "resources": resources});
+                let name = name.trim_end_matches('/');
+                let entry = model!(core_v1::ResourceStatus, {"name": name, "resources": resources});
                 container.allocated_resources_status().push_json(entry);
             }
         }

@@ -3,7 +3,8 @@
 //! not started unless the runtime reports it. No I/O.
 
 use kontiki_api::core_v1::RecursiveReadOnlyMode;
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 
 use crate::pod::view::Pod;
 use crate::pod::view::volume::VolumeMount;
@@ -82,13 +83,14 @@ pub(crate) fn node_status_fields(status: &cri::StatusResponse) -> (Value, Value)
     handlers.sort_by_key(|h| &h.name);
     let handler = |h: &&cri::RuntimeHandler| {
         let f = h.features.unwrap_or_default();
-        let features = json!({"recursiveReadOnlyMounts": f.recursive_read_only_mounts, "userNamespaces": f.user_namespaces});
-        json!({"name": h.name, "features": features})
+        model!(core_v1::NodeRuntimeHandler, {"name": h.name, "features": {
+            "recursiveReadOnlyMounts": f.recursive_read_only_mounts,
+            "userNamespaces": f.user_namespaces,
+        }})
     };
     let handlers: Vec<Value> = handlers.iter().map(handler).collect();
-    let features = status
-        .features
-        .map(|f| json!({"supplementalGroupsPolicy": f.supplemental_groups_policy}));
+    let policy = status.features.map(|f| f.supplemental_groups_policy);
+    let features = policy.map(|p| model!(core_v1::NodeFeatures, {"supplementalGroupsPolicy": p}));
     (
         Some(handlers).filter(|h| !h.is_empty()).into(),
         features.into(),
@@ -97,6 +99,8 @@ pub(crate) fn node_status_fields(status: &cri::StatusResponse) -> (Value, Value)
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

@@ -12,14 +12,14 @@ use std::time::Duration;
 use http::{HeaderMap, Method};
 use kontiki_api::catalogue::{Resource, by_name, known};
 use kontiki_api::user::UserInfo;
-use kontiki_api::{ApiError, Reason};
+use kontiki_api::{ApiError, Reason, model};
 use kontiki_auth::authenticator::bearer_token;
 use kontiki_auth::expiring_cache::{CacheKey, ExpiringCache, cache_key};
 use kontiki_auth::reviews::parse_user;
 use kontiki_base::Clock;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::authentication_v1::TokenReviewStatus;
-use kontiki_model::authorization_v1::SubjectAccessReviewStatus;
+use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewStatus};
 use kontiki_reconcile::{Api, CallError, Client};
 use tokio::sync::Semaphore;
 
@@ -117,7 +117,10 @@ impl AccessControl {
         }
         let token_reviews = by_name("authentication.k8s.io", "v1", "tokenreviews");
         let resource = token_reviews.expect("it is a built-in resource");
-        let status = self.review(resource, json!({ "token": token })).await;
+        let review = model!(authentication_v1::TokenReview, {
+            "apiVersion": resource.api_version(), "kind": resource.kind, "spec": {"token": token},
+        });
+        let status = self.review(resource, review).await;
         let status = status.map_err(|e| {
             tracing::warn!(error = %e, "a token for the kubelet cannot be reviewed");
             unauthorized()
@@ -136,35 +139,37 @@ impl AccessControl {
         verb: &str,
         subresource: &str,
     ) -> Result<bool, CallError> {
-        let mut spec = json!({
-            "user": user.name, "groups": user.groups,
-            "resourceAttributes": {
-                "verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node_name,
-            },
+        let resource = known::subjectaccessreviews();
+        let mut review = model!(authorization_v1::SubjectAccessReview, {
+            "apiVersion": resource.api_version(), "kind": resource.kind,
+            "spec": {"user": user.name, "groups": user.groups, "resourceAttributes": {
+                "verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource,
+                "name": self.node_name,
+            }},
         });
-        for key in ["uid", "extra"] {
-            if let Some(value) = user.to_value().get(key) {
-                spec[key] = value.clone();
-            }
+        let mut new = SubjectAccessReview::of_mut(&mut review);
+        if !user.uid.is_empty() {
+            new.spec().uid().set(&user.uid);
         }
-        let (key, now) = (cache_key(spec.to_string()), self.clock.now());
+        for (key, values) in &user.extra {
+            new.spec().extra().insert(key, model!(List<str>, values));
+        }
+        let (key, now) = (cache_key(review.to_string()), self.clock.now());
         if let Some(is_allowed) = self.decisions.get(&key, now) {
             return Ok(is_allowed);
         }
-        let status = self.review(known::subjectaccessreviews(), spec).await?;
+        let status = self.review(resource, review).await?;
         let is_allowed = SubjectAccessReviewStatus::of(&status).allowed().get();
         let ttl = if is_allowed { ALLOWED_TTL } else { DENIED_TTL };
         self.decisions.insert(key, is_allowed, now, now + ttl);
         Ok(is_allowed)
     }
 
-    /// Creates a review with this spec, and returns its status.
-    async fn review(&self, resource: &'static Resource, spec: Value) -> Result<Value, CallError> {
+    /// Creates a review, and returns its status.
+    async fn review(&self, resource: &'static Resource, review: Value) -> Result<Value, CallError> {
         let review = async {
             let permit = self.review_permits.acquire().await;
             let _permit = permit.expect("the semaphore is never closed");
-            let review =
-                json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
             self.client.create(resource, "", &review).await
         };
         let reviewed = tokio::time::timeout(REVIEW_TIMEOUT, review).await;

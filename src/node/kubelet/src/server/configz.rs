@@ -1,4 +1,8 @@
 //! `/configz`: renders the configuration in use as upstream's `KubeletConfiguration`. No I/O.
+#![allow(
+    clippy::disallowed_macros,
+    reason = "the model has no `KubeletConfiguration`"
+)]
 
 use kontiki_api::{Quantity, go_duration};
 use kontiki_config::SettingValue;

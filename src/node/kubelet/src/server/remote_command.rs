@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, Stream, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use kontiki_api::model;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
@@ -236,7 +237,7 @@ async fn forward_output(
 /// Returns a failure status for a stream that the runtime closed without a status, which clients
 /// would treat as success.
 fn missing_status() -> Bytes {
-    let status = kontiki_json::json!({
+    let status = model!(meta_v1::Status, {
         "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,
         "message": "the container runtime ended the stream without a result",
     });

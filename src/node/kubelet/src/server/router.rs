@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::{Method, Response, StatusCode};
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::{Metrics, metrics};
+use kontiki_json::Value;
 use kontiki_listener::{HttpPeer, HttpRequest};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -142,7 +143,7 @@ pub(super) async fn handle(
     if let Some(witness) = &state.witness
         && path == kontiki_fencing::WITNESS_PATH
     {
-        return response::json(&kontiki_json::json!(witness.answer()));
+        return response::json(&Value::serialized(&witness.answer()));
     }
     let route = KubeletRoute::parse(&path);
     let is_stream = matches!(route, Some(KubeletRoute::Stream(..)));
@@ -206,7 +207,7 @@ async fn dispatch(
         }
         KubeletRoute::Summary => {
             let summary = summary::handle(state, query.flag("only_cpu_and_memory"));
-            response::json(&kontiki_json::json!(Box::pin(summary).await?))
+            response::json(&Value::serialized(&Box::pin(summary).await?))
         }
         KubeletRoute::UsageHistory => response::json(&state.usage_history.samples()),
         KubeletRoute::Diagnostics(part) => {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_api::ApiError;
-use kontiki_json::{Value, json};
+use kontiki_api::{ApiError, model};
+use kontiki_json::Value;
 use kontiki_model::core_v1::PodSpec;
 
 use super::response::runtime_error;
@@ -20,9 +20,10 @@ use crate::stats_api::{
 };
 
 fn container_status(status: &ContainerStatusView) -> Value {
-    json!({
-        "name": status.name, "restartCount": status.restart_count, "ready": status.ready, "started": status.started,
-        "containerID": status.container_id, "state": status.state, "lastState": status.last_state,
+    model!(core_v1::ContainerStatus, {
+        "name": status.name, "restartCount": status.restart_count, "ready": status.ready,
+        "started": status.started, "containerID": status.container_id,
+        "state": status.state, "lastState": status.last_state,
     })
 }
 
@@ -31,31 +32,38 @@ pub(super) fn pod_list(pods: &[Arc<Pod>]) -> Value {
     let item = |p: &Arc<Pod>| {
         let containers = |list: &[crate::pod::view::Container]| -> Vec<Value> {
             list.iter()
-                .map(|c| json!({"name": c.name, "image": c.image}))
+                .map(|c| model!(core_v1::Container, {"name": c.name, "image": c.image}))
                 .collect()
         };
         let statuses =
             |list: &[ContainerStatusView]| list.iter().map(container_status).collect::<Vec<_>>();
-        let mut spec =
-            json!({"nodeName": p.spec.node_name, "containers": containers(&p.spec.containers)});
+        let mut spec = model!(core_v1::PodSpec, {
+            "nodeName": p.spec.node_name, "containers": containers(&p.spec.containers),
+        });
         if !p.spec.init_containers.is_empty() {
             PodSpec::of_mut(&mut spec)
                 .init_containers()
                 .set_json(containers(&p.spec.init_containers));
         }
-        json!({
+        model!(core_v1::Pod, {
             "metadata": p.metadata,
             "spec": spec,
             "status": {
                 "phase": Some(&p.status.phase).filter(|phase| !phase.is_empty()),
-            "podIP": p.status.pod_ip, "startTime": p.status.start_time,
+                "podIP": p.status.pod_ip, "startTime": p.status.start_time,
                 "conditions": p.status.conditions,
                 "containerStatuses": statuses(&p.status.container_statuses),
                 "initContainerStatuses": statuses(&p.status.init_container_statuses),
             },
         })
     };
-    json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods.iter().map(item).collect::<Vec<_>>()})
+    list_of(pods.iter().map(item))
+}
+
+#[allow(clippy::disallowed_macros, reason = "the model has no lists")]
+fn list_of(pods: impl Iterator<Item = Value>) -> Value {
+    let pods = Vec::from_iter(pods);
+    kontiki_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods})
 }
 
 /// The `PodList` of pods with running containers.
@@ -73,18 +81,19 @@ pub(super) async fn running_pods(runtime: &Runtime) -> Result<Value, ApiError> {
             label(POD_NAME_LABEL),
             label(POD_UID_LABEL),
         ];
-        pods.entry(pod)
-            .or_default()
-            .push(json!({"name": label(CONTAINER_NAME_LABEL), "image": image, "resources": {}}));
+        let name = label(CONTAINER_NAME_LABEL);
+        let container = model!(core_v1::Container, {"name": name, "image": image, "resources": {}});
+        pods.entry(pod).or_default().push(container);
     }
     let item = |([namespace, name, uid], containers): ([String; 3], Vec<Value>)| {
-        json!({
-            "metadata": {"name": name, "namespace": namespace, "uid": uid, "creationTimestamp": null},
+        model!(core_v1::Pod, {
+            "metadata": {
+                "name": name, "namespace": namespace, "uid": uid, "creationTimestamp": null,
+            },
             "spec": {"containers": containers}, "status": {},
         })
     };
-    let items: Vec<Value> = pods.into_iter().map(item).collect();
-    Ok(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
+    Ok(list_of(pods.into_iter().map(item)))
 }
 
 /// The statistics of all running containers as far as the runtime knows them, sorted by pod.
@@ -205,6 +214,8 @@ pub(super) fn nanos_to_seconds(nanos: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn runtime_stats(name: &str) -> cri::ContainerStats {

@@ -59,7 +59,7 @@ impl UsageHistory {
             let ((before, cpu_before, _), (time, cpu, bytes)) = (pair[0], pair[1]);
             let nanos = (time - before).as_nanos().max(1);
             let cores = cpu.saturating_sub(cpu_before) as f64 / nanos as f64;
-            kontiki_json::json!([time.elapsed().as_secs(), cores, bytes])
+            Value::serialized(&(time.elapsed().as_secs(), cores, bytes))
         };
         all.windows(2).map(sample).collect()
     }

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions;
 use kontiki_api::local_volumes::{VolumeState, is_volume_or_snapshot_name};
+use kontiki_api::{conditions, model};
 use kontiki_base::error_chain;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{
     ClaimResourceStatus, PersistentVolumeClaimCondition, PersistentVolumeClaimConditionType,
 };
@@ -358,8 +358,9 @@ impl Volumes {
         }
         let mut version = claim.metadata.resource_version.clone();
         if status.is_some_and(|s| *s == ClaimResourceStatus::NodeResizePending) {
-            let statuses = json!({"storage": ClaimResourceStatus::NodeResizeInProgress});
-            let status = json!({"allocatedResourceStatuses": statuses});
+            let status = model!(core_v1::PersistentVolumeClaimStatus, {
+                "allocatedResourceStatuses": {"storage": ClaimResourceStatus::NodeResizeInProgress},
+            });
             version = self.patch_claim_status(bound, &version, status).await?;
         }
         if let Err(e) = self
@@ -387,7 +388,7 @@ impl Volumes {
                 !RESIZE_CONDITIONS.contains(&PersistentVolumeClaimCondition::of(c).type_().get())
             })
             .collect();
-        let status = json!({
+        let status = model!(core_v1::PersistentVolumeClaimStatus, {
             "capacity": {"storage": new.get("storage")},
             "allocatedResourceStatuses": {"storage": null},
             "conditions": others,
@@ -405,7 +406,9 @@ impl Volumes {
         status: Value,
     ) -> Result<String, VolumeError> {
         let (resource, metadata) = (known::persistentvolumeclaims(), &bound.claim.metadata);
-        let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
+        let patch = model!(core_v1::PersistentVolumeClaim, {
+            "metadata": {"resourceVersion": version}, "status": status,
+        });
         let key = (&*metadata.namespace, &*metadata.name);
         let patched = self
             .client

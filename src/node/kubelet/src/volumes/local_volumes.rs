@@ -19,10 +19,10 @@ use kontiki_api::local_volumes::{
     DISCARD_RESULTS, VOLUMES_ROOT_ANNOTATION, encode_by_directory_name, parse_by_directory_name,
     parse_directory_names,
 };
+use kontiki_api::model;
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::reflink::reflink_tree;
-use kontiki_json::json;
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::volumes::PersistentVolume;
@@ -169,8 +169,9 @@ impl Reconciler<String> for LocalVolumeRequests {
             .iter()
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
-            let patch =
-                json!({"metadata": {"uid": node.metadata.uid, "annotations": result_annotations}});
+            let patch = model!(core_v1::Node, {
+                "metadata": {"uid": node.metadata.uid, "annotations": result_annotations},
+            });
             let node_key = ("", name.as_str());
             let written = self
                 .client

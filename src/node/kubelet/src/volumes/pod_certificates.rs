@@ -14,9 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
+use kontiki_api::{model, object};
 use kontiki_base::{CancellationToken, Clock, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::certificates_v1::PodCertificateRequest;
 use kontiki_pki::pod_certificate::{PodKeyType, clean_chain};
 use kontiki_reconcile::events::EventRecorder;
@@ -228,15 +228,15 @@ impl PodCertificates {
             .map_err(|e| VolumeError::Api("the service account", e))?;
         let node = self.client.get::<Value>(known::nodes(), "", node_name);
         let node = node.await.map_err(|e| VolumeError::Api("the Node", e))?;
-        let owner =
-            json!({"apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid});
-        let request = json!({
+        let request = model!(certificates_v1::PodCertificateRequest, {
             "apiVersion": "certificates.k8s.io/v1",
             "kind": "PodCertificateRequest",
             "metadata": {
                 "namespace": namespace,
                 "generateName": "req-",
-                "ownerReferences": [owner],
+                "ownerReferences": [
+                    {"apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid},
+                ],
             },
             "spec": {
                 "signerName": source.signer_name,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::{Clock, SystemClock};
-use kontiki_json::json;
 use kontiki_model::authentication_v1::TokenRequest;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
@@ -137,13 +137,15 @@ impl TokenCache {
         expiration_seconds: i64,
     ) -> Result<ServiceAccountToken, CallError> {
         let metadata = &pod.metadata;
-        let body = json!({
+        let body = model!(authentication_v1::TokenRequest, {
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
             "spec": {
                 "audiences": audience.map(|a| vec![a]).unwrap_or_default(),
                 "expirationSeconds": expiration_seconds,
-                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid},
+                "boundObjectRef": {
+                    "apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid,
+                },
             },
         });
         let account = pod
@@ -182,6 +184,7 @@ impl TokenCache {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 

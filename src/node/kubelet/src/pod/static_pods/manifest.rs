@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::object::{self, text};
-use kontiki_api::{KubernetesVersion, ObjectReader, PodReferences, UserInfo, names};
-use kontiki_json::{Value, json};
+use kontiki_api::{KubernetesVersion, ObjectReader, PodReferences, UserInfo, model, names};
+use kontiki_json::Value;
 use kontiki_model::core_v1;
 use kontiki_model::meta_v1;
 use kontiki_model::metadata;
@@ -144,7 +144,8 @@ fn set_static_pod_fields(pod: &mut Value, uid: &str, source: ManifestSource<'_>)
         "" => "default",
         namespace => namespace,
     };
-    let mut fixed = json!({"name": format!("{}-{}", object::name(pod), node.to_lowercase()), "namespace": namespace, "uid": uid});
+    let name = format!("{}-{}", object::name(pod), node.to_lowercase());
+    let mut fixed = model!(meta_v1::ObjectMeta, {"name": name, "namespace": namespace, "uid": uid});
     let mut new = meta_v1::ObjectMeta::of_mut(&mut fixed);
     new.labels().copy_from(metadata(pod).labels());
     new.annotations().copy_from(metadata(pod).annotations());
@@ -155,7 +156,7 @@ fn set_static_pod_fields(pod: &mut Value, uid: &str, source: ManifestSource<'_>)
     let mut pod = core_v1::Pod::of_mut(pod);
     pod.metadata().set_json(fixed);
     pod.spec().node_name().set(node);
-    let no_execute = json!({"operator": "Exists", "effect": "NoExecute"});
+    let no_execute = model!(core_v1::Toleration, {"operator": "Exists", "effect": "NoExecute"});
     if !pod
         .read()
         .spec()

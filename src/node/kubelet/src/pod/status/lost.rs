@@ -1,15 +1,19 @@
 //! Computes the status of containers that the runtime no longer has, from the last written status.
 //! No I/O.
 
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
+use kontiki_model::core_v1;
 
 use crate::pod::view::ContainerStatusView;
 use crate::runtime::runtime_status::ContainerStatus;
 
 /// The state of a container that vanished while it ran.
 pub(super) fn vanished_state(container_id: &str) -> Value {
-    json!({"terminated": {
-        "exitCode": crate::pod::lost_containers::EXIT_CODE, "reason": "ContainerStatusUnknown", "containerID": container_id,
+    model!(core_v1::ContainerState, {"terminated": {
+        "exitCode": crate::pod::lost_containers::EXIT_CODE,
+        "reason": "ContainerStatusUnknown",
+        "containerID": container_id,
         "message": "The container could not be located when the pod was terminated",
     }})
 }
@@ -36,7 +40,7 @@ pub(super) fn final_status(written: &ContainerStatusView) -> Option<Value> {
     if !written.typed_state().terminated().is_set() {
         return None;
     }
-    let mut out = json!({
+    let mut out = model!(core_v1::ContainerStatus, {
         "name": written.name,
         "image": written.image,
         "imageID": written.image_id,
@@ -47,13 +51,13 @@ pub(super) fn final_status(written: &ContainerStatusView) -> Option<Value> {
         "lastState": written.last_state,
         "containerID": written.container_id,
     });
-    for (name, value) in [
-        ("allocatedResources", &written.allocated_resources),
-        ("resources", &written.resources),
-    ] {
-        if !value.is_null() {
-            out[name] = value.clone();
-        }
+    let mut new = core_v1::ContainerStatus::of_mut(&mut out);
+    if !written.allocated_resources.is_null() {
+        new.allocated_resources()
+            .set_json(written.allocated_resources.clone());
+    }
+    if !written.resources.is_null() {
+        new.resources().set_json(written.resources.clone());
     }
     Some(out)
 }

@@ -1,6 +1,8 @@
 //! Tests of the computed pod status: phase, conditions and container statuses for a given state on
 //! the node. No I/O.
 
+use kontiki_json::json;
+
 use super::*;
 use crate::pod::state::{PodWorkerState, StatusReason};
 use crate::runtime::runtime_status::{RestartReason, SandboxStatus};

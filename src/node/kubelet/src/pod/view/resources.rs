@@ -117,11 +117,11 @@ impl Qos {
     }
 
     /// The class as the API writes it.
-    pub fn as_str(self) -> &'static str {
+    pub fn class(self) -> PodQOSClass {
         match self {
-            Qos::Guaranteed => "Guaranteed",
-            Qos::Burstable => "Burstable",
-            Qos::BestEffort => "BestEffort",
+            Qos::Guaranteed => PodQOSClass::Guaranteed,
+            Qos::Burstable => PodQOSClass::Burstable,
+            Qos::BestEffort => PodQOSClass::BestEffort,
         }
     }
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1;
 use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::client::DeleteOptions;
@@ -71,8 +72,9 @@ impl MirrorPods {
             node => node?,
         };
         // The API server accepts pods from a kubelet only if its Node owns them.
-        let owner = json!({
-            "apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid, "controller": true,
+        let owner = model!(meta_v1::OwnerReference, {
+            "apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid,
+            "controller": true,
         });
         let mut object = pod.object.clone();
         let mut mirror = core_v1::Pod::of_mut(&mut object);
@@ -131,7 +133,9 @@ impl MirrorPods {
         if is_written && is_unchanged(&mirror.status, &view) {
             return Ok(Action::AwaitChange);
         }
-        let patch = json!({"metadata": {"uid": metadata.uid}, "status": mirror_status.1});
+        let patch = model!(core_v1::Pod, {
+            "metadata": {"uid": metadata.uid}, "status": mirror_status.1,
+        });
         let (pods, name) = (known::pods(), (&*metadata.namespace, &*metadata.name));
         let patched = context
             .client

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::{Backoff, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::{self, PodPhase};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize as _;
@@ -316,7 +317,7 @@ async fn patch_status(client: &Client, pod: &Pod, status: &Value) -> Result<Valu
     let metadata = &pod.metadata;
     // The status repeats conditions that other components own, so it must not overwrite a newer
     // version.
-    let patch = json!({
+    let patch = model!(core_v1::Pod, {
         "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
         "status": status,
     });

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_api::model;
 use kontiki_base::Tasks;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
+use kontiki_model::core_v1::{ResourceHealth, ResourceHealthStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -61,14 +63,17 @@ impl DeviceHealth {
         let key = (device.pool.clone(), device.device.clone());
         let report = drivers.get(&device.driver).and_then(|all| all.get(&key));
         let health = match report.map(|r| r.health) {
-            Some(HealthStatus::Healthy) => "Healthy",
-            Some(HealthStatus::Unhealthy) => "Unhealthy",
-            Some(HealthStatus::Unknown) | None => "Unknown",
+            Some(HealthStatus::Healthy) => ResourceHealthStatus::Healthy,
+            Some(HealthStatus::Unhealthy) => ResourceHealthStatus::Unhealthy,
+            Some(HealthStatus::Unknown) | None => ResourceHealthStatus::Unknown,
         };
-        match report.filter(|r| !r.message.is_empty()) {
-            Some(r) => json!({"resourceID": id, "health": health, "message": r.message}),
-            None => json!({"resourceID": id, "health": health}),
+        let mut status = model!(core_v1::ResourceHealth, {"resourceID": id, "health": health});
+        if let Some(r) = report.filter(|r| !r.message.is_empty()) {
+            ResourceHealth::of_mut(&mut status)
+                .message()
+                .set(&r.message);
         }
+        status
     }
 
     /// Watches the reports of a driver until its stream ends. Does nothing if the driver is already

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_model::core_v1;
 
 use super::ResourceManager;
@@ -183,11 +184,12 @@ impl ResourceManager {
             for (name, devices) in self.container_assignment(uid, name).devices {
                 let resource = self.device_manager.resource(&name);
                 let health = |id: &String| {
-                    let health = resource.as_ref().map_or("Unknown", |r| r.health(id));
-                    json!({"resourceID": id, "health": health})
+                    let health = resource.as_ref().map(|r| r.health(id));
+                    let health = health.unwrap_or(core_v1::ResourceHealthStatus::Unknown);
+                    model!(core_v1::ResourceHealth, {"resourceID": id, "health": health})
                 };
                 let resources: Vec<Value> = devices.ids.iter().map(health).collect();
-                let entry = json!({"name": name, "resources": resources});
+                let entry = model!(core_v1::ResourceStatus, {"name": name, "resources": resources});
                 container.allocated_resources_status().push_json(entry);
             }
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use kontiki_base::FakeClock;
+use kontiki_json::json;
 use kontiki_reconcile::{ListPage, ListParams, Request, WatchParams, WatchStream};
 use parking_lot::Mutex;
 

@@ -2,15 +2,19 @@
 //! upstream's `NodeExpander` writes it. No I/O.
 
 use jiff::Timestamp;
+use kontiki_api::model;
 use kontiki_api::object::time_text;
-use kontiki_json::{Value, json};
-use kontiki_model::core_v1::{PersistentVolumeClaimCondition, PersistentVolumeClaimStatus};
+use kontiki_json::Value;
+use kontiki_model::core_v1::{
+    ClaimResourceStatus, PersistentVolumeClaimCondition,
+    PersistentVolumeClaimConditionType as ConditionType, PersistentVolumeClaimStatus,
+};
 use tonic::Code;
 
 use crate::volumes::claims::{BoundClaim, storage_quantity};
 use crate::volumes::plugins::csi::DriverError;
 
-const CONDITION: &str = "NodeResizeError";
+const CONDITION: ConditionType = ConditionType::NodeResizeError;
 /// The codes with which a driver refuses the new size.
 const INFEASIBLE_CODES: [Code; 3] = [Code::InvalidArgument, Code::OutOfRange, Code::NotFound];
 
@@ -46,7 +50,7 @@ pub(super) fn status_patch(
     let (earlier, mut conditions): (Vec<&Value>, Vec<&Value>) = status
         .conditions
         .iter()
-        .partition(|c| PersistentVolumeClaimCondition::of(c).type_().get() == CONDITION);
+        .partition(|c| PersistentVolumeClaimCondition::of(c).type_().is(CONDITION));
     if !is_infeasible
         && earlier
             .iter()
@@ -54,13 +58,19 @@ pub(super) fn status_patch(
     {
         return None;
     }
-    let condition = json!({"type": CONDITION, "status": "True", "lastTransitionTime": time_text(now), "message": message});
+    let condition = model!(core_v1::PersistentVolumeClaimCondition, {
+        "type": CONDITION, "status": "True", "lastTransitionTime": time_text(now),
+        "message": message,
+    });
     conditions.push(&condition);
-    let mut patch = json!({"conditions": conditions});
+    let mut patch = model!(core_v1::PersistentVolumeClaimStatus, {"conditions": conditions});
     if is_infeasible {
         PersistentVolumeClaimStatus::of_mut(&mut patch)
             .allocated_resource_statuses()
-            .insert("storage", "NodeResizeInfeasible");
+            .insert(
+                "storage",
+                ClaimResourceStatus::NodeResizeInfeasible.as_ref(),
+            );
     }
     Some(patch)
 }

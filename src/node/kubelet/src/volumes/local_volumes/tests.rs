@@ -9,6 +9,7 @@ use kontiki_host::cgroups::{CgroupLimits, FakeCgroups, Freezer};
 use kontiki_host::project_quotas::FakeProjectQuotas;
 use kontiki_host::reflink::ReflinkError;
 use kontiki_json::Value;
+use kontiki_json::json;
 use kontiki_reconcile::fake::FakeApi;
 
 use super::directories::CopyTree;

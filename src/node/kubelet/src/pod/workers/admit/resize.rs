@@ -107,6 +107,7 @@ impl PodAdmission {
 }
 
 /// Returns the resources of a pod's containers in the format of upstream's events.
+#[allow(clippy::disallowed_macros, reason = "the text of an event")]
 fn summary(pod: &Pod, error: Option<&str>) -> Value {
     let list = |containers: &[Container]| -> Vec<Value> {
         let entry = |c: &Container| json!({"name": c.name, "resources": c.resources});

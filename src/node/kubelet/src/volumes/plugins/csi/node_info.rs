@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{ApiError, ObjectMeta, Resource};
-use kontiki_json::{Value, json};
+use kontiki_api::{ApiError, ObjectMeta, Resource, model};
+use kontiki_json::Value;
 use kontiki_model::metadata;
 use kontiki_model::storage_v1::{CSINode, CSINodeDriver};
 use kontiki_reconcile::OwnershipView;
@@ -60,10 +60,11 @@ impl CsiPlugin {
             Err(e) if e.is_not_found() => {}
             Err(e) => return Err(e),
         }
-        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid});
-        let object = json!({
+        let object = model!(storage_v1::CSINode, {
             "apiVersion": resource.api_version(), "kind": resource.kind,
-            "metadata": {"name": name, "ownerReferences": [owner]},
+            "metadata": {"name": name, "ownerReferences": [
+                {"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid},
+            ]},
             "spec": {"drivers": []},
         });
         self.client.create(resource, "", &object).await
@@ -92,8 +93,9 @@ impl CsiPlugin {
         }
         self.set_node_id(&node, driver, Some(&info.node_id), &topology)
             .await?;
-        let mut entry = json!({
-            "name": driver, "nodeID": info.node_id, "topologyKeys": topology.keys().collect::<BTreeSet<_>>(),
+        let mut entry = model!(storage_v1::CSINodeDriver, {
+            "name": driver, "nodeID": info.node_id,
+            "topologyKeys": topology.keys().collect::<BTreeSet<_>>(),
         });
         set_allocatable(&mut entry, info);
         self.change_driver(driver, |_| Some(entry)).await
@@ -142,9 +144,11 @@ impl CsiPlugin {
         if ids == before && has_labels {
             return Ok(());
         }
-        let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
-        let patch = json!({"metadata": {
-            "resourceVersion": node.resource_version, "annotations": {NODE_ID_ANNOTATION: ids}, "labels": labels,
+        let ids = (!ids.is_empty()).then(|| Value::serialized(&ids).to_string());
+        let patch = model!(core_v1::Node, {"metadata": {
+            "resourceVersion": node.resource_version,
+            "annotations": {NODE_ID_ANNOTATION: ids},
+            "labels": labels,
         }});
         let (resource, node_key) = (known::nodes(), ("", &*self.node_name));
         let patched = self
@@ -172,7 +176,9 @@ impl CsiPlugin {
             return Ok(());
         }
         let version = metadata(&csi_node).resource_version().get();
-        let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"drivers": drivers}});
+        let patch = model!(storage_v1::CSINode, {
+            "metadata": {"resourceVersion": version}, "spec": {"drivers": drivers},
+        });
         let key = ("", &*self.node_name);
         let patched = self
             .client

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{ObjectMeta, Resource, view};
+use kontiki_api::{ObjectMeta, Resource, model, view};
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::{Backoff, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::Node;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use tokio::time::Instant;
@@ -197,7 +197,7 @@ impl CsiPlugin {
         if reported.as_ref() == Some(&names) {
             return Ok(());
         }
-        let patch = json!({"status": {"volumesInUse": names}});
+        let patch = model!(core_v1::Node, {"status": {"volumesInUse": names}});
         let (resource, key) = (known::nodes(), ("", &*self.node_name));
         self.client
             .patch(resource, key, "status", PatchKind::Merge, &patch)
