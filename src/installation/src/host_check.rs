@@ -43,9 +43,7 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
         "a node that runs pods needs more packages. On Debian: apt-get install {}",
         missing.join(" ")
     );
-    runtime::containerd_config(config)
-        .check_handlers()
-        .map_err(anyhow::Error::msg)
+    Ok(runtime::containerd_config(config).check_handlers()?)
 }
 
 /// Checks that the kernel can run pods. `mode` is that of the built-in pod network; `None` without

@@ -11,7 +11,7 @@ use kontiki_base::Tasks;
 use kontiki_config::NetworkPolicyMode;
 use kontiki_host::HostNetwork;
 use kontiki_installation::KontikiConfig;
-use kontiki_kubelet::NetworkAdmission;
+use kontiki_kubelet::{NetworkAdmission, NetworkNotReady};
 use kontiki_network::SourceFilter;
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
 use kontiki_reconcile::SharedInformerFactory;
@@ -24,12 +24,12 @@ struct PolicyAdmission {
 
 #[async_trait]
 impl NetworkAdmission for PolicyAdmission {
-    async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String> {
+    async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), NetworkNotReady> {
         let (namespace, name, uid) = (&pod.namespace, &pod.name, &pod.uid);
         let admitted = self.policies.admit_pod(namespace, name, uid, addresses);
         let (admitted, filtered) = tokio::join!(admitted, self.sources.admit(addresses));
-        admitted.map_err(|e| e.to_string())?;
-        filtered.map_err(|e| e.to_string())
+        admitted.map_err(|e| NetworkNotReady(e.into()))?;
+        filtered.map_err(|e| NetworkNotReady(e.into()))
     }
 
     fn needs_addresses_early(&self) -> bool {

@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use crate::Error;
 use crate::handlers::{self, Handlers, RUNC, toml_string};
 
 /// Paths and options of the containerd that this node runs.
@@ -81,30 +82,24 @@ impl ContainerdConfig {
     ///
     /// # Errors
     /// The message names the setting to change.
-    pub fn check_handlers(&self) -> Result<(), String> {
+    pub fn check_handlers(&self) -> Result<(), Error> {
         if let Some((name, file)) = self
             .handlers
             .iter()
             .find(|(_, f)| !handlers::is_executable(f))
         {
-            return Err(format!(
-                "the runtime {name} is missing, as {} is not an executable file; install it, or remove it from runtime.handlers",
-                file.display()
-            ));
+            let (name, binary) = (name.clone(), file.clone());
+            return Err(Error::HandlerMissing { name, binary });
         }
         let name = &self.default_handler;
         if name == RUNC || self.handlers.contains_key(name) {
             return Ok(());
         }
-        let known = Vec::from_iter(
-            [RUNC]
-                .into_iter()
-                .chain(self.handlers.keys().map(String::as_str)),
-        );
-        Err(format!(
-            "runtime.defaultHandler is {name}, and this machine has only {}; install it, or name its binary in runtime.handlers",
-            known.join(", ")
-        ))
+        let known = [RUNC.to_owned()].into_iter();
+        Err(Error::DefaultHandlerUnknown {
+            name: name.clone(),
+            known: known.chain(self.handlers.keys().cloned()).collect(),
+        })
     }
 
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the

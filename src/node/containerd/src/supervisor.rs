@@ -43,8 +43,21 @@ pub enum Error {
         package: &'static str,
     },
     /// A runtime of the settings is not installed.
-    #[error("{0}")]
-    HandlerMissing(String),
+    #[error("the runtime {name} is missing, as {} is not an executable file; install it, or remove it from runtime.handlers", binary.display())]
+    HandlerMissing {
+        /// The runtime.
+        name: String,
+        /// Its binary.
+        binary: PathBuf,
+    },
+    /// The default runtime is none of the machine's.
+    #[error("runtime.defaultHandler is {name}, and this machine has only {}; install it, or name its binary in runtime.handlers", known.join(", "))]
+    DefaultHandlerUnknown {
+        /// The default runtime.
+        name: String,
+        /// The machine's runtimes.
+        known: Vec<String>,
+    },
     /// A file or directory could not be created or written.
     #[error("cannot write {}", path.display())]
     Write {
@@ -201,7 +214,7 @@ fn check_binaries(config: &ContainerdConfig) -> Result<(), Error> {
             package: "runc",
         });
     }
-    config.check_handlers().map_err(Error::HandlerMissing)
+    config.check_handlers()
 }
 
 fn create_dir(dir: &Path) -> Result<(), Error> {

@@ -50,9 +50,10 @@ pub use config::KubeletConfig;
 use images::gc::ImageGc;
 pub use images::source::{ImageSource, ImageSourceError};
 pub use node::host::Host;
-pub use pod::network_admission::NetworkAdmission;
+pub use pod::network_admission::{NetworkAdmission, NetworkNotReady};
 use pod::workers::{PodWorkers, WorkerContext};
 use resources::eviction::{EvictionManager, VolumeGuard};
+pub use resources::resource_manager::AssignmentsError;
 use server::ServerSources;
 
 /// The kubelet could not be started.
@@ -74,8 +75,8 @@ pub enum Error {
     SwapOn,
     /// The CPU, memory or device policies do not fit the machine, or their checkpoint was written
     /// by a newer version.
-    #[error("{0}")]
-    Assignments(String),
+    #[error(transparent)]
+    Assignments(#[from] AssignmentsError),
     /// A directory cannot be created.
     #[error("cannot create {}", path.display())]
     Directory {
@@ -170,7 +171,7 @@ impl Kubelet {
         if machine.has_selinux {
             relabel_plugin_dirs(&config.root_dir);
         }
-        resources::resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
+        resources::resource_manager::check(&config, &machine)?;
         let api = informers.api().clone();
         let workers = PodWorkers::new(WorkerContext::new(
             config,

@@ -7,6 +7,11 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 
+/// Why the network of a pod is not ready for its containers.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct NetworkNotReady(pub Box<dyn std::error::Error + Send + Sync>);
+
 /// A check that the kubelet calls before each container start in a pod that does not use the host
 /// network.
 #[async_trait]
@@ -14,8 +19,8 @@ pub trait NetworkAdmission: Debug + Send + Sync {
     /// Waits until the containers of this pod may use the network with these addresses.
     ///
     /// # Errors
-    /// The network is not ready yet, and the start is retried later. The text is the reason.
-    async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String>;
+    /// The network is not ready yet, and the start is retried later.
+    async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), NetworkNotReady>;
 
     /// Whether other nodes need the address of a pod before its containers run, to accept its
     /// connections.

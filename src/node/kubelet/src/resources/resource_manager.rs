@@ -11,6 +11,7 @@
 //! prepare devices delays only the pods that request them.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use kontiki_api::Quantity;
@@ -77,33 +78,46 @@ fn node_memory(config: &KubeletConfig, machine: &MachineInfo) -> NodeMemory {
     memory_manager::detect(&dir, machine.memory_bytes)
 }
 
+/// Why the node cannot assign CPUs, memory and devices to containers.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum AssignmentsError {
+    #[error(
+        "the topology and memory managers support at most {NUMA_NODES_MAX} NUMA nodes, with numbers below 64; the machine has {nodes:?}"
+    )]
+    TooManyNumaNodes { nodes: Vec<u32> },
+    #[error("memory is reserved on NUMA node {node}, but the machine has only {nodes:?}")]
+    NoSuchNumaNode { node: u32, nodes: Vec<u32> },
+    #[error("{reserved} bytes are reserved on NUMA node {node}, which has {bytes}")]
+    ReservationTooLarge {
+        node: u32,
+        reserved: i64,
+        bytes: i64,
+    },
+    #[error("{} has format version {version}: it was written by a newer version of Kontiki", path.display())]
+    NewerCheckpoint { path: PathBuf, version: u64 },
+}
+
 /// Validates the configuration against the machine, and checks the version of the checkpoint.
-///
-/// # Errors
-/// The machine has too many NUMA nodes or lacks reserved memory, or a newer version has written the
-/// checkpoint.
-pub(crate) fn check(config: &KubeletConfig, machine: &MachineInfo) -> Result<(), String> {
+pub(crate) fn check(config: &KubeletConfig, machine: &MachineInfo) -> Result<(), AssignmentsError> {
     let (settings, memory) = (&config.settings, node_memory(config, machine));
     let is_aligning = settings.topology_manager_policy != TopologyPolicy::None
         || settings.memory_manager_policy == MemoryManagerPolicy::Static;
     let representable = NumaMask::of(memory.keys().copied()).nodes().count();
+    let nodes = Vec::from_iter(memory.keys().copied());
     if is_aligning && (memory.len() > NUMA_NODES_MAX || representable < memory.len()) {
-        return Err(format!(
-            "the topology and memory managers support at most {NUMA_NODES_MAX} NUMA nodes, with numbers below 64; the machine has {:?}",
-            memory.keys()
-        ));
+        return Err(AssignmentsError::TooManyNumaNodes { nodes });
     }
-    for (node, Size(reserved)) in &settings.reserved_memory {
-        let Some(bytes) = memory.get(node) else {
-            return Err(format!(
-                "memory is reserved on NUMA node {node}, but the machine has only {:?}",
-                memory.keys()
-            ));
+    for (&node, &Size(reserved)) in &settings.reserved_memory {
+        let Some(&bytes) = memory.get(&node) else {
+            return Err(AssignmentsError::NoSuchNumaNode { node, nodes });
         };
         if reserved > bytes {
-            return Err(format!(
-                "{reserved} bytes are reserved on NUMA node {node}, which has {bytes}"
-            ));
+            return Err(AssignmentsError::ReservationTooLarge {
+                node,
+                reserved,
+                bytes,
+            });
         }
     }
     ResourceManagerCheckpoint::check_version(&config.root_dir)

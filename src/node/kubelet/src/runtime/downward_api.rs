@@ -26,7 +26,11 @@ pub struct DownwardContext {
 ///
 /// # Errors
 /// The downward API does not support the field.
-pub fn field_value(pod: &Pod, path: &str, context: &DownwardContext) -> Result<String, String> {
+pub(crate) fn field_value(
+    pod: &Pod,
+    path: &str,
+    context: &DownwardContext,
+) -> Result<String, String> {
     let metadata = &pod.metadata;
     if let Some(key) = subscript(path, "metadata.labels") {
         return Ok(metadata.labels.get(key).cloned().unwrap_or_default());
@@ -80,7 +84,7 @@ fn format_map(map: &std::collections::BTreeMap<String, String>) -> String {
 ///
 /// # Errors
 /// The downward API does not support the resource.
-pub fn resource_value(
+pub(crate) fn resource_value(
     pod: &Pod,
     container: &Container,
     resource: &str,

@@ -88,15 +88,14 @@ impl ResourceManagerCheckpoint {
     }
 
     /// Fails if the file was written by a newer version.
-    pub(super) fn check_version(root_dir: &Path) -> Result<(), String> {
+    pub(super) fn check_version(root_dir: &Path) -> Result<(), super::AssignmentsError> {
         let path = root_dir.join(FILE);
         let text = fs::read(&path).unwrap_or_default();
         let content: kontiki_json::Value = serde_json::from_slice(&text).unwrap_or_default();
         match content["version"].as_u64() {
-            Some(version) if version > u64::from(VERSION) => Err(format!(
-                "{} has format version {version}: it was written by a newer version of Kontiki",
-                path.display()
-            )),
+            Some(version) if version > u64::from(VERSION) => {
+                Err(super::AssignmentsError::NewerCheckpoint { path, version })
+            }
             _ => Ok(()),
         }
     }

@@ -257,7 +257,9 @@ async fn exclusive_resources_are_not_resized() {
 
 #[tokio::test]
 async fn a_configuration_that_does_not_fit_the_machine_or_a_newer_checkpoint_is_refused() {
-    let error = |node: &TestNode| check(&node.config, &node.machine).err().unwrap_or_default();
+    let error = |node: &TestNode| {
+        check(&node.config, &node.machine).map_or_else(|e| e.to_string(), |()| String::new())
+    };
     assert!(error(&TestNode::new(9, TopologyPolicy::None)).contains("at most 8"));
     let mut node = TestNode::new(2, TopologyPolicy::Restricted);
     for (reserved, want) in [((2, 1), "has only [0, 1]"), ((1, 9 << 30), "which has")] {

@@ -312,7 +312,7 @@ impl PodExecutor {
         let ips = state.lock().runtime.observed.ips().to_vec();
         let ips: Vec<IpAddr> = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
         let admitted = admission.admit(&pod.metadata, &ips).await;
-        admitted.map_err(|reason| ContainerStartError::new("CreateContainerError", reason))
+        admitted.map_err(|e| ContainerStartError::new("CreateContainerError", e.to_string()))
     }
 
     async fn container_inputs(

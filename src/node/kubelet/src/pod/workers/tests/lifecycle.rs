@@ -269,7 +269,11 @@ struct ClosedNetwork {
 
 #[async_trait]
 impl crate::NetworkAdmission for ClosedNetwork {
-    async fn admit(&self, _: &ObjectMeta, _: &[std::net::IpAddr]) -> Result<(), String> {
+    async fn admit(
+        &self,
+        _: &ObjectMeta,
+        _: &[std::net::IpAddr],
+    ) -> Result<(), crate::NetworkNotReady> {
         std::future::pending().await
     }
 
