@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_lab::{Lab, LabNodeStatus, LabStatus, NodeRole};
 
+use crate::wait::Observer;
 use crate::workload::MasterAddress;
 use crate::{process, wait};
 
@@ -156,6 +157,11 @@ impl TestLab {
             );
         }
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
+    }
+
+    /// Reads and watches objects at any master.
+    pub fn observer(&self) -> Observer<'_> {
+        Observer::new(self.lab.kubeconfig(), |args| self.kubectl(args))
     }
 
     /// kubectl against any master, to be run by the caller. White space separates the arguments.

@@ -2,9 +2,9 @@
 //! for conditions, load.
 //!
 //! Entry points: [`host::TestHost`] (a namespace without a default route), [`node::TestNode`] (a
-//! `kontiki up` in it), [`lab::TestLab`] (a multi-node cluster), [`faults::run`] (clients during
-//! faults, and the checks of their history), [`conformance::run`] (upstream's specs),
-//! [`scenarios`] (programs and files of other projects).
+//! `kontiki up` in it), [`lab::TestLab`] (a multi-node cluster), [`wait::Observer`] (waits for
+//! objects), [`faults::run`] (clients during faults, and the checks of their history),
+//! [`conformance::run`] (upstream's specs), [`scenarios`] (programs and files of other projects).
 //!
 //! Invariants: no packet leaves the namespaces that this crate creates, and every process that it
 //! starts is stopped, by process id.

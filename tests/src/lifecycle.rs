@@ -13,6 +13,7 @@ use kontiki_json::{Value, json};
 use kontiki_machine::release::{KEYS_FILE, PROGRAM_FILE, program_version};
 
 use crate::lab::TestLab;
+use crate::wait::Observer;
 
 /// The version of the release to which tests upgrade.
 pub const LATER_VERSION: &str = "9.0.0";
@@ -119,6 +120,11 @@ impl<'a> Administrator<'a> {
         )
     }
 
+    /// Reads and watches objects with its kubeconfig.
+    pub fn observer(&self) -> Observer<'_> {
+        Observer::new(self.kubeconfig(), |args| self.kubectl(&args.join(" ")))
+    }
+
     /// Creates or changes the objects of a manifest.
     ///
     /// # Errors
@@ -149,10 +155,26 @@ impl<'a> Administrator<'a> {
     pub fn until<T>(&self, what: &str, mut action: impl FnMut() -> Result<T>) -> Result<T> {
         let wait = Wait::at_most(DEADLINE).every(POLL_INTERVAL);
         let result = wait.try_until_blocking(what, || action().map_err(|e| format!("{e:#}")));
-        result.with_context(|| {
-            self.kubectl("get clusterconfigs,machines.kontiki.dev -o wide")
-                .unwrap_or_default()
-        })
+        result.with_context(|| self.state_of_machines())
+    }
+
+    /// As [`Administrator::until`], for a condition on the objects that it reads through its
+    /// argument.
+    ///
+    /// # Errors
+    /// It does not hold; the message has its last error, and the state of the machines.
+    pub fn watch_until<T>(
+        &self,
+        what: &str,
+        condition: impl FnMut(&Observer<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let result = self.observer().until(what, DEADLINE, condition);
+        result.with_context(|| self.state_of_machines())
+    }
+
+    fn state_of_machines(&self) -> String {
+        let table = self.kubectl("get clusterconfigs,machines.kontiki.dev -o wide");
+        table.unwrap_or_default()
     }
 
     /// Waits until kubectl prints a text, and returns all that it prints.
@@ -160,8 +182,8 @@ impl<'a> Administrator<'a> {
     /// # Errors
     /// It does not.
     pub fn wait_for(&self, line: &str, text: &str) -> Result<String> {
-        self.until(&format!("kubectl {line} prints {text:?}"), || {
-            let output = self.kubectl(line)?;
+        self.watch_until(&format!("kubectl {line} prints {text:?}"), |api| {
+            let output = api.read_line(line)?;
             ensure!(output.contains(text), "{output}");
             Ok(output)
         })
@@ -173,10 +195,8 @@ impl<'a> Administrator<'a> {
     /// # Errors
     /// It has another reason for too long, or the change was undone.
     pub fn wait_for_state(&self, reason: &str) -> Result<String> {
-        let (found, message) = self.until(&format!("the cluster is {reason}"), || {
-            let config: Value = serde_json::from_str(
-                &self.kontiki("get --raw /apis/kontiki.dev/v1/clusterconfigs/cluster")?,
-            )?;
+        let (found, message) = self.watch_until(&format!("the cluster is {reason}"), |api| {
+            let config = api.object("clusterconfig", "cluster")?;
             let conditions = config["status"]["conditions"]
                 .as_array()
                 .into_iter()

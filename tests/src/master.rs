@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_json::Value;
 
 use crate::machine::TestMachine;
+use crate::wait::Observer;
 use crate::{process, wait};
 
 /// Deadline for a master to become ready.
@@ -112,6 +113,13 @@ impl TestMaster {
         let mut all = vec!["--kubeconfig", &config, "--cache-dir", &cache];
         all.extend(args);
         process::run("kubectl", &all)
+    }
+
+    /// Reads and watches objects at this master.
+    pub fn observer(&self) -> Observer<'_> {
+        Observer::new(self.path("config/admin.kubeconfig"), |args| {
+            self.kubectl(args)
+        })
     }
 
     /// The Raft members, as this master lists them.

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::{host, process, wait};
+use crate::wait::Observer;
+use crate::{host, process};
 
 /// Deadline for a node to become ready.
 pub const START_DEADLINE: Duration = Duration::from_secs(90);
@@ -221,24 +222,9 @@ impl TestNode {
         process::run(&self.program.display().to_string(), &all)
     }
 
-    /// Waits until kubectl's answer satisfies a condition.
-    ///
-    /// # Errors
-    /// The condition does not hold in time; the message has the last answer.
-    pub fn wait_kubectl(
-        &self,
-        args: &[&str],
-        deadline: Duration,
-        condition: impl Fn(&str) -> bool,
-    ) -> Result<String> {
-        wait::until(&format!("kubectl {}", args.join(" ")), deadline, || {
-            let text = self.kubectl(args)?;
-            if condition(&text) {
-                Ok(text)
-            } else {
-                bail!("last answer: {text}")
-            }
-        })
+    /// Reads and watches objects at this node.
+    pub fn observer(&self) -> Observer<'_> {
+        Observer::new(self.kubeconfig(), |args| self.kubectl(args))
     }
 }
 

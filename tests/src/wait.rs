@@ -1,9 +1,15 @@
 //! Polls a condition until it holds or a deadline passes. Tests use it instead of fixed sleeps.
+//! For conditions on API objects there is [`Observer`].
 
 use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_base::testing::Wait;
+
+mod observer;
+mod query;
+
+pub use observer::Observer;
 
 /// Interval between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(50);

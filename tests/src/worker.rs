@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 use crate::machine::TestMachine;
 use crate::master::TestMaster;
 use crate::process;
+use crate::wait::Observer;
 
 /// Deadline for a worker to become ready.
 const START_DEADLINE: Duration = Duration::from_secs(60);
@@ -51,16 +52,17 @@ impl TestWorker {
     /// The node does not become ready; the message has the end of its log.
     pub fn start(&mut self, args: &[&str], master: &TestMaster) -> Result<Duration> {
         let name = self.name().to_owned();
-        let before = lease_renew_time(master, &name)?;
+        let api = master.observer();
+        let before = lease_renew_time(&api, &name)?;
         let start = Instant::now();
         self.spawn(args)?;
         self.wait_until(START_DEADLINE, || {
             ensure!(
-                lease_renew_time(master, &name)? != before,
+                lease_renew_time(&api, &name)? != before,
                 "its Lease is not renewed"
             );
             let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
-            let ready = master.kubectl(&["get", "node", &name, "-o", ready])?;
+            let ready = api.read(&["get", "node", &name, "-o", ready])?;
             ensure!(ready == "True", "Ready is {ready:?}");
             Ok(())
         })?;
@@ -69,10 +71,10 @@ impl TestWorker {
 }
 
 /// The `renewTime` of a node's Lease; empty if it has none.
-fn lease_renew_time(master: &TestMaster, node: &str) -> Result<String> {
+fn lease_renew_time(api: &Observer<'_>, node: &str) -> Result<String> {
     let lease = ["get", "lease", "-n", "kube-node-lease", node];
     let time = ["--ignore-not-found", "-o", "jsonpath={.spec.renewTime}"];
-    master.kubectl(&[&lease[..], &time].concat())
+    api.read(&[&lease[..], &time].concat())
 }
 
 impl Deref for TestWorker {

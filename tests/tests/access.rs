@@ -71,12 +71,13 @@ fn create_user_kubeconfig(master: &TestMaster) -> Result<String> {
     std::fs::write(&csr, request.to_string())?;
     master.kubectl(&["apply", "-f", &csr])?;
     master.kubectl(&["certificate", "approve", "jane"])?;
-    let issued = wait::until("the certificate", DEADLINE, || {
-        let text =
-            master.kubectl(&["get", "csr", "jane", "-o", "jsonpath={.status.certificate}"])?;
-        ensure!(!text.is_empty(), "the CSR is not signed yet");
-        Ok(text)
-    })?;
+    let issued = master
+        .observer()
+        .until("the certificate", DEADLINE, |api| {
+            let text = api.read(&["get", "csr", "jane", "-o", "jsonpath={.status.certificate}"])?;
+            ensure!(!text.is_empty(), "the CSR is not signed yet");
+            Ok(text)
+        })?;
     std::fs::write(&cert, STANDARD.decode(issued)?)?;
 
     let config = path_string(master, "jane.kubeconfig");

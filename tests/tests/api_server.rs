@@ -11,6 +11,7 @@ use kontiki_json::json;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::process;
+use kontiki_tests::wait::Observer;
 use kube::api::{
     Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams,
 };
@@ -198,5 +199,56 @@ fn pods_are_checked_and_defaulted() -> Result<()> {
             "{bad:?}"
         );
         Ok(())
+    })
+}
+
+#[test]
+fn the_observer_reads_what_kubectl_prints_and_outlasts_a_restart() -> Result<()> {
+    let (_host, mut node) = start_server()?;
+    let api = Observer::new(node.kubeconfig(), |_| anyhow::bail!("kubectl is run"));
+    node.kubectl(&["create", "configmap", "a", "--from-literal=key=1"])?;
+    node.kubectl(&["create", "deployment", "web", "--image=web"])?;
+    for line in [
+        "get cm/a -o jsonpath={.data},{.data.key}/{.data.absent}{.absent[0].name}",
+        "get deployments.apps -l app=web -o=jsonpath={.items[*].spec.replicas}",
+        "get deploy web --output=jsonpath={.spec.template.spec.containers[?(@.name=='web')].image}",
+        "get namespaces -o jsonpath={.items[*].metadata.name}",
+        "get configmaps,deployments -o name",
+        "-n kube-public get pods -o name",
+        "get pods -o jsonpath={.items[0].metadata.name}",
+        "get configmap absent -o name",
+        "get configmap absent --ignore-not-found -o jsonpath={.data}.",
+    ] {
+        let printed = node.kubectl(&Vec::from_iter(line.split(' '))).ok();
+        let read = api.read_line(line);
+        ensure!(
+            read.as_ref().ok() == printed.as_ref(),
+            "{line}: {read:?}, not {printed:?}"
+        );
+    }
+
+    let mut checks = 0;
+    let never = api.until("the change", Duration::from_secs(1), |api| -> Result<()> {
+        checks += 1;
+        anyhow::bail!(
+            "it is {}",
+            api.read_line("get cm a -o jsonpath={.data.key}")?
+        )
+    });
+    let message = format!("{never:?}");
+    ensure!(
+        message.contains("it is 1") && checks <= 3,
+        "{checks} checks: {message}"
+    );
+
+    let mut has_restarted = false;
+    api.until("the new object", 6 * WATCH_DEADLINE, |api| {
+        let found = api.read_line("get configmap b -o name");
+        if !std::mem::replace(&mut has_restarted, true) {
+            node.kill()?;
+            node.restart()?;
+            node.kubectl(&["create", "configmap", "b"])?;
+        }
+        found.map(drop)
     })
 }

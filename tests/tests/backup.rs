@@ -134,20 +134,19 @@ fn check_watch_expired(master: &TestMaster, version: u64) -> Result<()> {
 
 /// Checks the endpoints of the Service `kubernetes`.
 fn check_endpoints(master: &TestMaster, address: &str) -> Result<()> {
-    kontiki_tests::wait::until("the endpoints", std::time::Duration::from_secs(60), || {
-        let slice = get_json(
-            master,
-            "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
-        )?;
-        let addresses: Vec<&str> = slice["endpoints"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|e| e["addresses"][0].as_str())
-            .collect();
-        ensure!(addresses == [address], "the addresses are {addresses:?}");
-        Ok(())
-    })
+    master
+        .observer()
+        .until("the endpoints", std::time::Duration::from_secs(60), |api| {
+            let slice = api.object("endpointslices", "kubernetes")?;
+            let addresses: Vec<&str> = slice["endpoints"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|e| e["addresses"][0].as_str())
+                .collect();
+            ensure!(addresses == [address], "the addresses are {addresses:?}");
+            Ok(())
+        })
 }
 
 #[test]
@@ -318,10 +317,12 @@ fn a_deleted_namespace_is_exported_from_a_snapshot_and_applied_again() -> Result
         r#"patch secret till -p {{"metadata":{{"ownerReferences":[{{"apiVersion":"v1","kind":"ConfigMap","name":"prices","controller":true,"uid":"{owner}"}}]}}}}"#
     ))?;
     let wait_for_pods = || {
-        kontiki_tests::wait::until("two pods", std::time::Duration::from_secs(60), || {
-            ensure!(kubectl("get pods -o name")?.lines().count() == 2);
-            Ok(())
-        })
+        master
+            .observer()
+            .until("two pods", std::time::Duration::from_secs(60), |api| {
+                ensure!(api.read_line("-n shop get pods -o name")?.lines().count() == 2);
+                Ok(())
+            })
     };
     wait_for_pods()?;
     run_admin_command(&master, &address(1), &["snapshot", "save"])?;
@@ -382,8 +383,8 @@ fn a_master_starts_without_the_credentials_of_its_bucket_and_uses_them_later() -
     let arguments = Vec::from_iter(line.split(' '));
     let deadline = std::time::Duration::from_secs(60);
     let wait_for = |master: &TestMaster, object: &str, text: &str| {
-        kontiki_tests::wait::until(text, deadline, || {
-            let found = master.kubectl(&["get", object, "-o", "json"])?;
+        master.observer().until(text, deadline, |api| {
+            let found = api.read(&["get", object, "-o", "json"])?;
             ensure!(found.contains(text), "{found}");
             Ok(())
         })

@@ -68,7 +68,8 @@ fn deployment(pod: &Value) -> Value {
 fn wait_for(node: &TestNode, object: &str, path: &str, text: &str) -> Result<String> {
     let output = format!("--output=jsonpath={path}");
     let arguments = Vec::from_iter(["get", &output].into_iter().chain(object.split(' ')));
-    node.wait_kubectl(&arguments, DEADLINE, |found| found.contains(text))
+    node.observer()
+        .wait_for(&arguments, DEADLINE, |found| found.contains(text))
 }
 
 /// Returns the ID of the pod's container.

@@ -60,8 +60,8 @@ fn a_master_restarts_only_if_it_has_to_and_can() -> Result<()> {
     // It would not start with this file.
     std::fs::write(master.path("config/config.yaml"), "kubelet: {maxPodz: 33}")?;
     patch_spec(&master, &json!({"backups": {"retention": 4}}))?;
-    wait::until("the refusal", DEADLINE, || {
-        let config = master.kubectl(&["get", "clusterconfig/cluster", "-o", "json"])?;
+    master.observer().until("the refusal", DEADLINE, |api| {
+        let config = api.read(&["get", "clusterconfig/cluster", "-o", "json"])?;
         ensure!(
             config.contains("kubelet.maxPodz: unknown field"),
             "{config}"

@@ -94,7 +94,7 @@ fn a_deleted_pod_is_replaced(node: &TestNode) -> Result<()> {
     let deleted = node.kubectl(&GET_PODS)?;
     node.kubectl(&["delete", deleted.trim(), "--timeout=60s"])?;
     // The Deployment's status may still count the deleted pod.
-    node.wait_kubectl(&GET_PODS, MINUTE, |t| {
+    node.observer().wait_for(&GET_PODS, MINUTE, |t| {
         t.lines().count() == 1 && t != deleted
     })?;
     node.kubectl(&ROLLOUT_STATUS)?;
@@ -125,9 +125,11 @@ fn check_scaling(node: &TestNode) -> Result<()> {
         "-o",
         "jsonpath={.items[*].endpoints[*].addresses[0]}",
     ];
-    node.wait_kubectl(&slice, MINUTE, |t| t.split_whitespace().count() == 3)?;
+    node.observer()
+        .wait_for(&slice, MINUTE, |t| t.split_whitespace().count() == 3)?;
     node.kubectl(&["scale", "deployment", "nginx", "--replicas", "1"])?;
-    node.wait_kubectl(&GET_PODS, MINUTE, |t| t.lines().count() == 1)?;
+    node.observer()
+        .wait_for(&GET_PODS, MINUTE, |t| t.lines().count() == 1)?;
     Ok(())
 }
 
@@ -174,7 +176,7 @@ fn check_rollouts(node: &TestNode) -> Result<()> {
         "-o",
         "jsonpath={.items[*].status.containerStatuses[0].state.waiting.reason}",
     ];
-    node.wait_kubectl(&reason, MINUTE, |t| {
+    node.observer().wait_for(&reason, MINUTE, |t| {
         t.contains("ErrImagePull") || t.contains("ImagePullBackOff")
     })?;
     let ready = node.kubectl(&[
@@ -191,7 +193,8 @@ fn check_rollouts(node: &TestNode) -> Result<()> {
 }
 
 fn check_logs_and_exec(node: &TestNode) -> Result<()> {
-    node.wait_kubectl(&GET_PODS, MINUTE, |t| t.lines().count() == 1)?;
+    node.observer()
+        .wait_for(&GET_PODS, MINUTE, |t| t.lines().count() == 1)?;
     let mut follow = node
         .kubectl_command(&["logs", "-f", "deploy/nginx", "--tail=0"])
         .stdout(Stdio::piped())
@@ -320,7 +323,7 @@ fn check_create_and_delete(node: &TestNode) -> Result<()> {
         http_get(address, "/").map(drop)
     })?;
     node.kubectl(&["-n", "tour", "delete", "deployment", "web"])?;
-    node.wait_kubectl(
+    node.observer().wait_for(
         &["-n", "tour", "get", "pods,rs", "-o", "name"],
         MINUTE,
         str::is_empty,
@@ -359,7 +362,9 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
         "-o",
         "jsonpath={.items[*].status.containerStatuses[*].containerID} {.items[*].status.containerStatuses[*].restartCount}",
     ];
-    let before = node.wait_kubectl(&started, MINUTE, |t| t.contains("containerd://"))?;
+    let before = node
+        .observer()
+        .wait_for(&started, MINUTE, |t| t.contains("containerd://"))?;
     let address: SocketAddr = (host::TEST_HOST_IP, 31045).into();
     // `deploy_sample` has waited for the other Service, whose endpoints can be programmed first.
     wait::until("the node port answers", MINUTE, || http_get(address, "/"))?;

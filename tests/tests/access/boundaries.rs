@@ -149,8 +149,9 @@ fn a_tenant_takes_no_address_or_port_of_the_cluster() -> Result<()> {
     };
     let address = |name: &str| get(name, ".status.loadBalancer.ingress[0].ip");
     let wait_for_address = |name: &str| {
-        wait::until("the address", DEADLINE, || {
-            ensure!(address(name)? == "192.0.2.1");
+        cluster.0.observer().until("the address", DEADLINE, |api| {
+            let ip = "jsonpath={.status.loadBalancer.ingress[0].ip}";
+            ensure!(api.read(&["-n", "evil", "get", "service", name, "-o", ip])? == "192.0.2.1");
             Ok(())
         })
     };

@@ -13,11 +13,13 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
 fn wait_for_field(master: &TestMaster, object: &str, field: &str, value: &str) -> Result<()> {
     let format = format!("jsonpath={{.{field}}}");
-    wait::until(object, std::time::Duration::from_secs(60), || {
-        let found = master.kubectl(&["-n", "shop", "get", object, "-o", &format])?;
-        ensure!(found == value, "{found}");
-        Ok(())
-    })
+    master
+        .observer()
+        .until(object, std::time::Duration::from_secs(60), |api| {
+            let found = api.read(&["-n", "shop", "get", object, "-o", &format])?;
+            ensure!(found == value, "{found}");
+            Ok(())
+        })
 }
 
 /// The cluster stays at the release of its data until it is upgraded to that of the program.

@@ -26,8 +26,8 @@ fn the_disk_of_the_only_master_is_no_backup_and_a_rehearsal_is_not_the_newest() 
     let mut production = TestMaster::new(&program, 1)?;
     production.start(&[&server[..], &["--controllers", "*"]].concat())?;
     let state = r#"jsonpath={.status.conditions[?(@.type=="BackedUp")]['status','reason']}"#;
-    wait::until("a snapshot", DEADLINE, || {
-        let found = production.kubectl(&["get", "clusterconfig", "cluster", "-o", state])?;
+    production.observer().until("a snapshot", DEADLINE, |api| {
+        let found = api.read(&["get", "clusterconfig", "cluster", "-o", state])?;
         ensure!(found == "False LocalOnly", "{found}");
         Ok(())
     })?;

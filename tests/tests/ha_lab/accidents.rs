@@ -48,8 +48,8 @@ fn a_machine_is_not_removed_without_intent() -> Result<()> {
     let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": "gone", "uid": "1"});
     let patch = json!({"metadata": {"ownerReferences": [owner]}});
     admin.kubectl(&format!("patch machine worker-1 --type=merge -p {patch}"))?;
-    admin.until("the machine registers again", || {
-        ensure!(uid("machine/worker-1")? != machine);
+    admin.watch_until("the machine registers again", |api| {
+        ensure!(api.read_line("get machine/worker-1 -o jsonpath={.metadata.uid}")? != machine);
         Ok(())
     })?;
     ensure!(uid("node/worker-1")? == node);

@@ -143,8 +143,8 @@ fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'
     };
     let apply = |inline| apply_as("shop", inline);
     let has_only = |wanted: &str| {
-        admin.until(wanted, || {
-            let found = admin.kubectl("-n shop get configmaps --field-selector=metadata.name!=kube-root-ca.crt -o jsonpath={.items[*].metadata.name}")?;
+        admin.watch_until(wanted, |api| {
+            let found = api.read_line("-n shop get configmaps --field-selector=metadata.name!=kube-root-ca.crt -o jsonpath={.items[*].metadata.name}")?;
             (found == wanted).then_some(()).context(found)
         })
     };

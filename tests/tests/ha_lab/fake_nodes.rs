@@ -59,9 +59,9 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
     let kubectl = |line: &str| lab.kubectl(&line.split(' ').collect::<Vec<_>>());
     kubectl("create deployment web --image=example.com/web --replicas=20")?;
     kubectl("create job batch --image=example.com/batch -- exit 0")?;
-    wait::until("the pods have run", DEADLINE, || {
-        let ready = kubectl("get deployment web -o jsonpath={.status.readyReplicas}")?;
-        let succeeded = kubectl("get job batch -o jsonpath={.status.succeeded}")?;
+    lab.observer().until("the pods have run", DEADLINE, |api| {
+        let ready = api.read_line("get deployment web -o jsonpath={.status.readyReplicas}")?;
+        let succeeded = api.read_line("get job batch -o jsonpath={.status.succeeded}")?;
         ensure!(
             ready == "20" && succeeded == "1",
             "{ready} ready, {succeeded} succeeded"
@@ -83,13 +83,13 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
         "{addresses}"
     );
     kubectl("delete deployment web")?;
-    wait::until(
+    lab.observer().until(
         "the pods are gone, and their Events are written",
         DEADLINE,
-        || {
+        |api| {
             let (pods, events) = (
-                kubectl("get pods -l app=web -o name")?,
-                kubectl("get events --field-selector=reason=Killing -o name")?,
+                api.read_line("get pods -l app=web -o name")?,
+                api.read_line("get events --field-selector=reason=Killing -o name")?,
             );
             ensure!(
                 pods.is_empty() && events.lines().count() == 20,
@@ -110,15 +110,17 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
         "patch pod stopped --subresource=status -p {disrupted}"
     ))?;
     kubectl("delete pod stopped --wait=false")?;
-    wait::until("the deleted pod has failed", DEADLINE, || {
-        let status =
-            kubectl("get pod stopped -o jsonpath={.status.phase},{.status.conditions[*].type}")?;
-        ensure!(
-            status.starts_with("Failed,") && status.contains("DisruptionTarget"),
-            "{status}"
-        );
-        Ok(())
-    })?;
+    lab.observer()
+        .until("the deleted pod has failed", DEADLINE, |api| {
+            let status = api.read_line(
+                "get pod stopped -o jsonpath={.status.phase},{.status.conditions[*].type}",
+            )?;
+            ensure!(
+                status.starts_with("Failed,") && status.contains("DisruptionTarget"),
+                "{status}"
+            );
+            Ok(())
+        })?;
 
     // Only requests of nodes get this priority level, which keeps Lease renewals from waiting
     // behind other requests.

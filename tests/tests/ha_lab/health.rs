@@ -7,7 +7,6 @@ use kontiki_containerd::pause;
 use kontiki_json::{Value, json};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::Administrator;
-use kontiki_tests::wait;
 use kontiki_vm::print_line;
 
 use super::declared::{CONFIG, STATE, refused};
@@ -21,11 +20,13 @@ fn on_worker(lab: &TestLab, script: &str) -> Result<String> {
 }
 
 fn reports(admin: &Administrator<'_>, line: &str, text: &str) -> Result<()> {
-    wait::until(text, Duration::from_secs(90), || {
-        let output = admin.kubectl(line)?;
-        ensure!(output.contains(text), "{output}");
-        Ok(())
-    })
+    admin
+        .observer()
+        .until(text, Duration::from_secs(90), |api| {
+            let output = api.read_line(line)?;
+            ensure!(output.contains(text), "{output}");
+            Ok(())
+        })
 }
 
 fn healthy(lab: &TestLab) -> Result<Administrator<'_>> {

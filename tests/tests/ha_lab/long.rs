@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_tests::lab::TestLab;
-use kontiki_tests::wait;
 
 use super::wait_for_new_leader;
 
@@ -29,15 +28,10 @@ fn kubectl(lab: &TestLab, line: &str) -> Result<String> {
 
 /// Waits until the words of kubectl's output satisfy `condition`, and returns the output.
 fn wait_for(lab: &TestLab, line: &str, condition: impl Fn(&[&str]) -> bool) -> Result<String> {
-    let waited = wait::until(line, DEADLINE, || {
-        let output = kubectl(lab, line)?;
-        let words: Vec<&str> = output.split_whitespace().collect();
-        if condition(&words) {
-            return Ok(words.join(" "));
-        }
-        std::thread::park_timeout(POLL_INTERVAL);
-        anyhow::bail!("kubectl prints {output:?}")
-    });
+    let args = Vec::from_iter(line.split_whitespace());
+    let holds = |output: &str| condition(&Vec::from_iter(output.split_whitespace()));
+    let waited = lab.observer().wait_for(&args, DEADLINE, holds);
+    let waited = waited.map(|output| Vec::from_iter(output.split_whitespace()).join(" "));
     waited.with_context(|| kubectl(lab, "get pods,events -o wide").unwrap_or_default())
 }
 

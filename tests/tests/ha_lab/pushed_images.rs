@@ -32,10 +32,10 @@ fn expect(lab: &TestLab, pod: &str, image: &str, text: &str) -> Result<()> {
     let image = format!("--image={image}");
     let run = ["run", pod, &image, "--restart=Never", "--command", "env"];
     wait::until("the pod is accepted", DEADLINE, || lab.kubectl(&run))?;
-    wait::until(text, DEADLINE, || {
-        let log = lab.kubectl(&["logs", pod]).unwrap_or_default();
+    lab.observer().until(text, DEADLINE, |api| {
+        let log = api.read(&["logs", pod]).unwrap_or_default();
         let events = format!("--field-selector=involvedObject.name={pod}");
-        let seen = log + &lab.kubectl(&["get", "events", &events])?;
+        let seen = log + &api.read(&["get", "events", &events])?;
         ensure!(seen.contains(text), "{seen}");
         Ok(())
     })

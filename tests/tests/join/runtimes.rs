@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kontiki_json::json;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
@@ -33,16 +33,13 @@ fn create_pod(master: &TestMaster, name: &str, class: &str) -> Result<()> {
 
 /// A file in the bundle of a pod's container, once that runs.
 fn read_bundle(master: &TestMaster, worker: &TestWorker, pod: &str, file: &str) -> Result<String> {
-    let id = wait::until("the pod runs", DEADLINE, || {
+    let id = master.observer().until("the pod runs", DEADLINE, |api| {
         let status = "jsonpath={.status.phase} {.status.containerStatuses[0].containerID}";
-        let status = master.kubectl(&["get", "pod", pod, "-o", status])?;
-        let id = status
-            .strip_prefix("Running containerd://")
-            .map(str::to_owned);
-        id.ok_or_else(|| {
-            anyhow::anyhow!("{}", master.kubectl(&["get", "events"]).unwrap_or_default())
-        })
-    })?;
+        let status = api.read(&["get", "pod", pod, "-o", status])?;
+        let id = status.strip_prefix("Running containerd://");
+        id.map(str::to_owned).with_context(|| status.clone())
+    });
+    let id = id.with_context(|| master.kubectl(&["get", "events"]).unwrap_or_default())?;
     let task = worker.path("run/containerd/io.containerd.runtime.v2.task/k8s.io");
     Ok(std::fs::read_to_string(task.join(id).join(file))?)
 }
@@ -102,23 +99,27 @@ fn installed_and_declared_runtimes_get_classes_whose_pods_stay_on_their_nodes() 
     )?;
     master.kubectl(&["delete", "pod", "declared", "--timeout=60s"])?;
     ensure!(runs(&kept));
-    wait::until("the label is removed", DEADLINE, || {
-        let labels = master.kubectl(&["get", "node", "w1", "--show-labels"])?;
-        ensure!(
-            labels.contains("/crun=true") && !labels.contains("declared"),
-            "{labels}"
-        );
-        Ok(())
-    })?;
+    master
+        .observer()
+        .until("the label is removed", DEADLINE, |api| {
+            let labels = api.read(&["get", "node", "w1", "--show-labels"])?;
+            ensure!(
+                labels.contains("/crun=true") && !labels.contains("declared"),
+                "{labels}"
+            );
+            Ok(())
+        })?;
     create_pod(&master, "late", "declared")?;
-    wait::until("the scheduler finds no node", DEADLINE, || {
-        let pod = master.kubectl(&["get", "pod", "late", "-o", "json"])?;
-        ensure!(
-            pod.contains("didn't match Pod's node affinity/selector"),
-            "{pod}"
-        );
-        Ok(())
-    })?;
+    master
+        .observer()
+        .until("the scheduler finds no node", DEADLINE, |api| {
+            let pod = api.read(&["get", "pod", "late", "-o", "json"])?;
+            ensure!(
+                pod.contains("didn't match Pod's node affinity/selector"),
+                "{pod}"
+            );
+            Ok(())
+        })?;
     worker.run(&["leave", "--yes", "--force"])?;
     worker.wait_for_exit()?;
     Ok(())

@@ -55,6 +55,13 @@ impl Cluster {
         self.master.kubectl(&Vec::from_iter(line.split(' ')))
     }
 
+    /// Waits until the output of kubectl has a text.
+    fn wait_for_object(&self, line: &str, text: &str) -> Result<()> {
+        let (api, args) = (self.master.observer(), Vec::from_iter(line.split(' ')));
+        api.wait_for(&args, DEADLINE, |output| output.contains(text))
+            .map(drop)
+    }
+
     fn kontiki(&self, line: &str) -> Result<String> {
         self.master.run_kontiki(&Vec::from_iter(line.split(' ')))
     }
@@ -119,17 +126,15 @@ fn a_reset_keeps_volumes_and_foreign_files_unless_it_is_told_otherwise() -> Resu
 #[test]
 fn after_the_loss_of_a_disk_the_pod_waits_until_that_is_confirmed() -> Result<()> {
     let mut cluster = Cluster::start(&[])?;
-    wait_for("Used", || {
-        cluster.kubectl("get pv -o jsonpath={..annotations}")
-    })?;
+    cluster.wait_for_object("get pv -o jsonpath={..annotations}", "Used")?;
     cluster.worker.run(&["down"])?;
     cluster.worker.wait_for_exit()?;
     cluster.worker.wipe()?;
     cluster.join()?;
     let manifest = cluster.master.path("db.json").display().to_string();
     cluster.master.kubectl(&["apply", "-f", &manifest])?;
-    wait_for("has vanished", || cluster.kubectl("get events"))?;
-    wait_for("DirectoryMissing", || cluster.kubectl(LOSS))?;
+    cluster.wait_for_object("get events", "has vanished")?;
+    cluster.wait_for_object(LOSS, "DirectoryMissing")?;
     let remedy = "kontiki volume confirm-loss data -n default";
     wait_for(remedy, || cluster.kontiki("why pod/db"))?;
     wait_for("DataLost: the data of default/data is lost", || {
@@ -142,7 +147,7 @@ fn after_the_loss_of_a_disk_the_pod_waits_until_that_is_confirmed() -> Result<()
 
     cluster.kontiki("volume confirm-loss data --yes")?;
     ensure!(cluster.append()? == "x");
-    wait_for("True", || cluster.kubectl(healthy))?;
+    cluster.wait_for_object(healthy, "True")?;
     let again = cluster
         .master
         .kontiki_failing(&["volume", "confirm-loss", "data", "--yes"])?;
@@ -153,9 +158,7 @@ fn after_the_loss_of_a_disk_the_pod_waits_until_that_is_confirmed() -> Result<()
 #[test]
 fn a_machine_with_a_volume_is_removed_only_with_the_name_of_its_claim() -> Result<()> {
     let mut cluster = Cluster::start(&[])?;
-    wait_for("kontiki.dev/remove-machine", || {
-        cluster.kubectl("get machine w1 -o yaml")
-    })?;
+    cluster.wait_for_object("get machine w1 -o yaml", "kontiki.dev/remove-machine")?;
     let annotate = |annotation: &str| {
         cluster.kubectl(&format!(
             "annotate --overwrite machine w1 kontiki.dev/{annotation}"
@@ -171,7 +174,7 @@ fn a_machine_with_a_volume_is_removed_only_with_the_name_of_its_claim() -> Resul
     }
     annotate("abandon-volumes=default/data")?;
     cluster.kubectl("delete machine w1")?;
-    wait_for("NodeGone", || cluster.kubectl(LOSS))?;
+    cluster.wait_for_object(LOSS, "NodeGone")?;
     wait_for("which is not in the cluster", || {
         cluster.kontiki("why pvc/data")
     })?;
@@ -204,14 +207,11 @@ fn a_container_that_restarts_gets_its_volume_although_it_was_unmounted() -> Resu
     process::run("umount", &[&dir.display().to_string()])?;
     fs::remove_dir(&dir)?;
     // Another name of the same image restarts the container.
-    let status = |field| {
-        cluster.kubectl(&format!(
-            "get pod/db -o jsonpath={{..containerStatuses[0].{field}}}"
-        ))
-    };
-    cluster.kubectl(&format!("set image pod/db c={}", status("imageID")?))?;
-    wait_for("1", || status("restartCount"))?;
-    wait_for("startedAt", || status("state.running"))?;
+    let status = |field| format!("get pod/db -o jsonpath={{.status.containerStatuses[0].{field}}}");
+    let image = cluster.kubectl(&status("imageID"))?;
+    cluster.kubectl(&format!("set image pod/db c={image}"))?;
+    cluster.wait_for_object(&status("restartCount"), "1")?;
+    cluster.wait_for_object(&status("state.running"), "startedAt")?;
     ensure!(fs::read_to_string(dir.join("file"))? == "x");
     Ok(())
 }
@@ -240,5 +240,5 @@ fn the_volume_of_an_administrator_holds_its_worker_and_is_lost_with_it() -> Resu
     cluster
         .worker
         .run(&["leave", "--yes", "--force", "--abandon-volumes"])?;
-    wait_for("NodeGone", || cluster.kubectl(LOSS))
+    cluster.wait_for_object(LOSS, "NodeGone")
 }

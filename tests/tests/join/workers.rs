@@ -53,8 +53,8 @@ fn run_static_pod(master: &TestMaster, worker: &TestWorker) -> Result<()> {
     std::fs::write(worker.path("config/static-pods/idle.yaml"), manifest)?;
     let mirror = format!("idle-{}", worker.name());
     let phase = ["get", "pod", &mirror, "-o", "jsonpath={.status.phase}"];
-    wait::until("the mirror pod", DEADLINE, || {
-        let phase = master.kubectl(&phase)?;
+    master.observer().until("the mirror pod", DEADLINE, |api| {
+        let phase = api.read(&phase)?;
         ensure!(phase == "Running", "{phase}");
         Ok(())
     })
@@ -279,15 +279,17 @@ fn a_worker_leaves_its_addresses_to_a_cloud_controller_and_asks_credential_provi
     worker.start(&as_strs(&line), &server)?;
     let overrides = r#"--overrides={"spec": {"nodeName": "w1"}}"#;
     server.kubectl(&["run", "private", "--image=registry.invalid/app", overrides])?;
-    wait::until("the status and the provider's failure", DEADLINE, || {
-        let events = server.kubectl(&["get", "events"])?;
-        ensure!(
-            events.contains("credential provider false: exit status: 1"),
-            "{events}"
-        );
-        ensure!(!node()?.contains("outdated"));
-        Ok(())
-    })?;
+    server
+        .observer()
+        .until("the status and the provider's failure", DEADLINE, |api| {
+            let events = api.read(&["get", "events"])?;
+            ensure!(
+                events.contains("credential provider false: exit status: 1"),
+                "{events}"
+            );
+            ensure!(!api.read_line("get node w1 -o json")?.contains("outdated"));
+            Ok(())
+        })?;
     ensure!(node()?.contains("203.0.113.9"));
     worker.run(&["leave", "--yes", "--force"])?;
     worker.wait_for_exit()?;

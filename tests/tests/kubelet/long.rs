@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait::until;
 
@@ -47,11 +47,10 @@ fn run_pod(lab: &TestLab, name: &str, script: &str) -> Result<()> {
 
 fn wait_for_jsonpath(lab: &TestLab, object: &str, fields: &str, expected: &str) -> Result<()> {
     let output = format!("--output=jsonpath={fields}");
-    until(&format!("{object} is {expected}"), DEADLINE, || {
-        let found = lab.kubectl(&["get", object, &output])?;
-        ensure!(found == expected, "the value is {found}\n{}", lab.logs());
-        Ok(())
-    })
+    let (api, args) = (lab.observer(), ["get", object, &output]);
+    let waited = api.wait_for(&args, DEADLINE, |found| found == expected);
+    let failure = || format!("{object} is not {expected}\n{}", lab.logs());
+    waited.map(drop).with_context(failure)
 }
 
 #[test]

@@ -97,7 +97,9 @@ fn snapshots_and_clones_are_point_in_time_copies() -> Result<()> {
     )?;
     for (name, _) in copies {
         let phase = ["get", "pod", name, "-o", "jsonpath={.status.phase}"];
-        let succeeded = node.wait_kubectl(&phase, DEADLINE, |phase| phase == "Succeeded");
+        let succeeded = node
+            .observer()
+            .wait_for(&phase, DEADLINE, |phase| phase == "Succeeded");
         succeeded.with_context(|| {
             node.kubectl(&["get", "events,vs,vsc,pv"])
                 .unwrap_or_default()
@@ -123,7 +125,7 @@ fn snapshots_and_clones_are_point_in_time_copies() -> Result<()> {
     let volume: Value =
         serde_json::from_str(&node.kubectl(&["get", "pv", &volume, "-o", "json"])?)?;
     node.kubectl(&["delete", "pods,pvc,vs", "--all", "--wait=false"])?;
-    node.wait_kubectl(
+    node.observer().wait_for(
         &["get", "pv,pvc,vs,vsc", "-o", "name"],
         DEADLINE,
         str::is_empty,
@@ -152,7 +154,8 @@ fn recover(node: &TestNode, deleted: &Value) -> Result<()> {
     claim["spec"]["volumeName"] = name.clone();
     apply(node, &[volume, claim, pod])?;
     let phase = ["get", "pod", "recovered", "-o", "jsonpath={.status.phase}"];
-    node.wait_kubectl(&phase, DEADLINE, |p| p == "Succeeded" || p == "Failed")?;
+    node.observer()
+        .wait_for(&phase, DEADLINE, |p| p == "Succeeded" || p == "Failed")?;
     ensure!(node.kubectl(&phase)? == "Succeeded", "the data is lost");
     Ok(())
 }

@@ -12,6 +12,7 @@ use kontiki_json::json;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
+use kontiki_tests::wait::Observer;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const PORT: u16 = 8080;
@@ -19,8 +20,8 @@ const HOST_PORT: u16 = 8081;
 const NODE_PORT: u16 = 30080;
 
 /// The two addresses at a JSONPath of an object: IPv6 (the primary family), then IPv4.
-fn addresses(lab: &TestLab, object: &str, path: &str) -> Result<[IpAddr; 2]> {
-    let text = lab.kubectl(&["get", object, "-o", &format!("jsonpath={{{path}}}")])?;
+fn addresses(api: &Observer<'_>, object: &str, path: &str) -> Result<[IpAddr; 2]> {
+    let text = api.read(&["get", object, "-o", &format!("jsonpath={{{path}}}")])?;
     let (first, second) = text
         .split_once(' ')
         .with_context(|| format!("{object} has {text:?}"))?;
@@ -34,13 +35,14 @@ fn wait_for_pod_network(
     node: &str,
 ) -> Result<(NetworkNamespaceHandle, [IpAddr; 2])> {
     let pid = lab.lab().init_pid_on_host(node)?;
-    wait::until("the pod has a network", DEADLINE, || {
-        let ips = addresses(lab, &format!("pod/{name}"), ".status.podIPs[*].ip")?;
-        Ok((
-            NetworkNamespaceHandle::for_pod(name, pid, ips[1].to_string().parse()?)?,
-            ips,
-        ))
-    })
+    lab.observer()
+        .until("the pod has a network", DEADLINE, |api| {
+            let ips = addresses(api, &format!("pod/{name}"), ".status.podIPs[*].ip")?;
+            Ok((
+                NetworkNamespaceHandle::for_pod(name, pid, ips[1].to_string().parse()?)?,
+                ips,
+            ))
+        })
 }
 
 #[test]
@@ -69,10 +71,10 @@ fn pods_services_and_dns_work_with_both_ip_families() -> Result<()> {
     let (client, _) = wait_for_pod_network(&lab, "client", "worker-1")?;
     let (web, pod_ips) = wait_for_pod_network(&lab, "web", "worker-2")?;
     let _server = HostnameServer::start_with_family(&web, IpFamily::V6, PORT)?;
-    let cluster_ips = addresses(&lab, "service/web", ".spec.clusterIPs[*]")?;
-    let host_ips = addresses(&lab, "pod/web", ".status.hostIPs[*].ip")?;
+    let cluster_ips = addresses(&lab.observer(), "service/web", ".spec.clusterIPs[*]")?;
+    let host_ips = addresses(&lab.observer(), "pod/web", ".status.hostIPs[*].ip")?;
     let other_node = addresses(
-        &lab,
+        &lab.observer(),
         "node/worker-1",
         r#".status.addresses[?(@.type=="InternalIP")].address"#,
     )?;

@@ -179,14 +179,15 @@ fn gateways_with_a_pool_are_independent() -> Result<()> {
         "kontiki",
         "kontiki.dev/gateway-addresses=nodes",
     ])?;
-    wait::until("the older Gateway has the nodes", DEADLINE, || {
-        let reasons = "-o=jsonpath={.items[*].status.listeners[0].conditions[0].reason}";
-        let reasons = lab.kubectl(&["get", "gateways", reasons])?;
-        let services = lab.kubectl(&["get", "services", "-o=name"])?;
-        ensure!(reasons.trim() == "Accepted HostnameConflict", "{reasons}");
-        ensure!(!services.contains("gateway"), "{services}");
-        Ok(())
-    })
+    lab.observer()
+        .until("the older Gateway has the nodes", DEADLINE, |api| {
+            let reasons = "-o=jsonpath={.items[*].status.listeners[0].conditions[0].reason}";
+            let reasons = api.read(&["get", "gateways", reasons])?;
+            let services = api.read(&["get", "services", "-o=name"])?;
+            ensure!(reasons.trim() == "Accepted HostnameConflict", "{reasons}");
+            ensure!(!services.contains("gateway"), "{services}");
+            Ok(())
+        })
 }
 
 /// The worker's kubelet, service proxy, DNS server and gateway share one watch of each kind.

@@ -51,11 +51,12 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
         .iter()
         .map(|pod| {
             let get = ["get", "pod", pod, "-o", "jsonpath={.status.podIP}"];
-            wait::until("the pod has an address", DEADLINE, || {
-                let ip = lab.kubectl(&get)?;
-                ensure!(!ip.is_empty(), "the pod has no IP yet");
-                Ok(ip)
-            })
+            lab.observer()
+                .until("the pod has an address", DEADLINE, |api| {
+                    let ip = api.read(&get)?;
+                    ensure!(!ip.is_empty(), "the pod has no IP yet");
+                    Ok(ip)
+                })
         })
         .collect::<Result<_>>()?;
     for (from, to) in [(0, 1), (1, 0)] {

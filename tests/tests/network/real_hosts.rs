@@ -39,6 +39,14 @@ fn start_with_pod(spec: &Value) -> Result<TestLab> {
     Ok(lab)
 }
 
+/// Waits until `kubectl get` prints a text.
+fn expect_object(lab: &TestLab, object: &str, expected: &str) -> Result<()> {
+    let args = Vec::from_iter(["get"].into_iter().chain(object.split(' ')));
+    let api = lab.observer();
+    api.wait_for(&args, DEADLINE, |text| text.contains(expected))
+        .map(drop)
+}
+
 fn expect_text(expected: &str, read: impl Fn() -> Result<String>) -> Result<()> {
     wait::until(expected, DEADLINE, || {
         let text = read()?;
@@ -140,7 +148,7 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
     )?;
 
     // Each change of iptables starts a check.
-    let conditions = || lab.kubectl(&["get", "node/worker-1", "-o=jsonpath={.status.conditions}"]);
+    let conditions = "node/worker-1 -o=jsonpath={.status.conditions}";
     let take_link = "link delete kontiki-vxlan\nlink add kontiki-vxlan type bridge";
     wait::until("the tunnel is replaced", DEADLINE, || {
         on(
@@ -149,30 +157,31 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
             &format!("echo '{take_link}' | ip -batch -"),
         )
     })?;
-    expect_text("PodNetworkNotReady", conditions)?;
+    expect_object(&lab, conditions, "PodNetworkNotReady")?;
     on(&lab, "worker-1", "ip link delete kontiki-vxlan")?;
     on(
         &lab,
         "worker-1",
         "nft 'add table inet own; add chain inet own f { type filter hook forward priority 0; policy drop; }'; iptables -F FORWARD",
     )?;
-    expect_text("`inet own` drops forwarded packets", conditions)?;
+    expect_object(&lab, conditions, "`inet own` drops forwarded packets")?;
     on(
         &lab,
         "worker-1",
         "nft 'delete table inet own; add table inet own; add chain inet own i { type filter hook input priority 0; }; add rule inet own i ct state established accept; add rule inet own i iif lo accept; add rule inet own i counter drop'; iptables -F FORWARD",
     )?;
-    expect_text("`inet own` drops incoming packets", conditions)?;
+    expect_object(&lab, conditions, "`inet own` drops incoming packets")?;
     on(
         &lab,
         "worker-1",
         "nft delete table inet own; iptables -F FORWARD",
     )?;
-    wait::until("the condition is gone", DEADLINE, || {
-        let all = conditions()?;
-        ensure!(!all.contains("FirewallBlocksPods") && !all.contains("PodNetworkNotReady"));
-        Ok(())
-    })
+    lab.observer()
+        .until("the condition is gone", DEADLINE, |api| {
+            let all = api.read_line(&format!("get {conditions}"))?;
+            ensure!(!all.contains("FirewallBlocksPods") && !all.contains("PodNetworkNotReady"));
+            Ok(())
+        })
 }
 
 #[test]
@@ -190,12 +199,14 @@ fn pods_restart_when_their_network_was_turned_off() -> Result<()> {
             ])
         })
     };
-    let pod = |path| lab.kubectl(&["get", "pod/web", &format!("-o=jsonpath={{.status.{path}}}")]);
+    let api = lab.observer();
+    let pod_ip = || api.read_line("get pod/web -o=jsonpath={.status.podIP}");
     restart_with("none")?;
-    expect_text("false", || pod("containerStatuses[0].ready"))?;
+    let ready = "pod/web -o=jsonpath={.status.containerStatuses[0].ready}";
+    expect_object(&lab, ready, "false")?;
     restart_with("kontiki")?;
     wait::until("the pod answers", DEADLINE, || {
-        let get = format!("curl -fsS --noproxy '*' -m 1 http://{}", pod("podIP")?);
+        let get = format!("curl -fsS --noproxy '*' -m 1 http://{}", pod_ip()?);
         on(&lab, "worker-1", &get).map(drop)
     })
 }
@@ -256,7 +267,7 @@ fn a_node_has_what_add_ons_read() -> Result<()> {
         )
     })?;
     let _ends_with_the_container = in_pod(": >/grow");
-    expect_text("ran out of memory", || lab.kubectl(&["get", "events"]))?;
+    expect_object(&lab, "events", "ran out of memory")?;
     ensure!(on(&lab, "worker-1", "kontiki image remove nginx:stable").is_err());
     lab.kubectl(&["delete", "pod/web", "--grace-period=1"])?;
     let images = wait::until("the image is unused", DEADLINE, || {
@@ -345,7 +356,11 @@ fn programs_of_the_host_keep_their_ports_and_stop_no_other_component() -> Result
     on_worker("busybox httpd -p 9100 -h /etc/kontiki </dev/null >/dev/null 2>&1")?;
     lab.run_subcommand("restart", &["worker-1"])?;
     let node = || lab.kubectl(&["get", "node/worker-1", "-o=json"]);
-    expect_text("set --proxy-healthz-bind-address", node)?;
+    expect_object(
+        &lab,
+        "node/worker-1 -o=json",
+        "set --proxy-healthz-bind-address",
+    )?;
     let status = on(&lab, "master-1", "kontiki status").expect_err("a component has failed");
     ensure!(
         format!("{status:#}").contains("ServiceProxyPortInUse"),
@@ -363,9 +378,9 @@ fn programs_of_the_host_keep_their_ports_and_stop_no_other_component() -> Result
     ];
     wait::until("the Service answers", DEADLINE, || lab.kubectl(&get))?;
 
-    expect_text(r#"listening-ports": "9100"#, node)?;
+    expect_object(&lab, "node/worker-1 -o=json", r#"listening-ports": "9100"#)?;
     lab.kubectl(&["create", "service", "loadbalancer", "thief", "--tcp=9100"])?;
-    expect_text("a program of a host", || lab.kubectl(&["get", "events"]))?;
+    expect_object(&lab, "events", "a program of a host")?;
 
     // Without its own proxy, the node needs no port, rejects Services, and still resolves names.
     on_worker("echo 'proxy: {mode: none}' >/etc/kontiki/config.yaml")?;

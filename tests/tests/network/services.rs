@@ -46,10 +46,12 @@ impl LabWorker {
     fn find(lab: &TestLab, number: u8) -> Result<LabWorker> {
         let (name, pod) = (format!("worker-{number}"), format!("web-{number}"));
         let pid = lab.lab().init_pid_on_host(&name)?;
-        let pod = wait::until("the pod has a network", DEADLINE, || {
-            let ip = ["get", "pod", &pod, "-o", "jsonpath={.status.podIP}"];
-            NetworkNamespaceHandle::for_pod(&pod, pid, lab.kubectl(&ip)?.parse()?)
-        })?;
+        let pod = lab
+            .observer()
+            .until("the pod has a network", DEADLINE, |api| {
+                let ip = ["get", "pod", &pod, "-o", "jsonpath={.status.podIP}"];
+                NetworkNamespaceHandle::for_pod(&pod, pid, api.read(&ip)?.parse()?)
+            })?;
         Ok(LabWorker {
             address: lab.node(&name)?.address.parse()?,
             node: NetworkNamespaceHandle::for_process(&name, pid)?,

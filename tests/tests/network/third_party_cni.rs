@@ -9,6 +9,7 @@ use kontiki_json::{Value, json};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
+use kontiki_tests::wait::Observer;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const NODE: &str = "worker-1";
@@ -22,10 +23,10 @@ fn shell(lab: &TestLab, line: &str) -> Result<String> {
 }
 
 /// The Ready condition of the node.
-fn ready_condition(lab: &TestLab) -> Result<String> {
+fn ready_condition(api: &Observer<'_>) -> Result<String> {
     let condition = r#"{.status.conditions[?(@.type=="Ready")]['status','reason','message']}"#;
     let condition = format!("jsonpath={condition}");
-    lab.kubectl(&["get", "node", NODE, "-o", &condition])
+    api.read(&["get", "node", NODE, "-o", &condition])
 }
 
 #[test]
@@ -39,11 +40,11 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
         "-p",
         patch,
     ])?;
-    wait::until(
+    lab.observer().until(
         "the node reports the missing network plugin",
         DEADLINE,
-        || {
-            let output = ready_condition(&lab)?;
+        |api| {
+            let output = ready_condition(api)?;
             let why = "NetworkReady=false reason:NetworkPluginNotReady";
             ensure!(output.starts_with("False KubeletNotReady"), "{output}");
             ensure!(output.contains(why), "{output}");
@@ -64,8 +65,8 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
     let install =
         format!("cd /etc/cni/net.d && echo '{list}' > .new && mv .new 10-foreign.conflist");
     shell(&lab, &install)?;
-    wait::until("the node is ready", DEADLINE, || {
-        let output = ready_condition(&lab)?;
+    lab.observer().until("the node is ready", DEADLINE, |api| {
+        let output = ready_condition(api)?;
         ensure!(output.starts_with("True"), "{output}");
         Ok(())
     })?;
@@ -73,11 +74,13 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
     let image = format!("--image={}", pause::IMAGE);
     lab.kubectl(&["run", "web", &image, "--image-pull-policy=Never"])?;
     let node = lab.lab().init_pid_on_host(NODE)?;
-    let pod = wait::until("the pod has a network", DEADLINE, || {
-        let ip = ["get", "pod", "web", "-o", "jsonpath={.status.podIP}"];
-        let ip = lab.kubectl(&ip)?.parse()?;
-        Ok((NetworkNamespaceHandle::for_pod("web", node, ip)?, ip))
-    })?;
+    let pod = lab
+        .observer()
+        .until("the pod has a network", DEADLINE, |api| {
+            let ip = ["get", "pod", "web", "-o", "jsonpath={.status.podIP}"];
+            let ip = api.read(&ip)?.parse()?;
+            Ok((NetworkNamespaceHandle::for_pod("web", node, ip)?, ip))
+        })?;
     let _server = HostnameServer::start(&pod.0, PORT)?;
     let server = NetworkNamespaceHandle::for_process(NODE, node)?
         .request_hostname(Protocol::Tcp, (pod.1, PORT).into())?;
@@ -110,11 +113,12 @@ fn add_ons_build_on_the_built_in_pod_network_and_other_networks_are_reported() -
     );
     shell(&lab, &install)?;
     let conflict = r#"jsonpath={.status.conditions[?(@.type=="PodNetworkConflict")].message}"#;
-    wait::until("the unused network is reported", DEADLINE, || {
-        let message = lab.kubectl(&["get", "node", NODE, "-o", conflict])?;
-        ensure!(message.contains("10-flannel.conf is ignored"), "{message}");
-        Ok(())
-    })?;
+    lab.observer()
+        .until("the unused network is reported", DEADLINE, |api| {
+            let message = api.read(&["get", "node", NODE, "-o", conflict])?;
+            ensure!(message.contains("10-flannel.conf is ignored"), "{message}");
+            Ok(())
+        })?;
 
     let image = format!("--image={}", pause::IMAGE);
     lab.kubectl(&["run", "web", &image, "--image-pull-policy=Never"])?;

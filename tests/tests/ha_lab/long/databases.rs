@@ -50,19 +50,19 @@ impl Databases {
 
     fn wait<T>(&self, what: &str, condition: impl Fn() -> Result<T>) -> Result<T> {
         let throttled = || condition().inspect_err(|_| std::thread::park_timeout(POLL_INTERVAL));
-        let state = || {
-            self.kubectl(&["get", "pods,pvc,events", "-o", "wide"])
-                .unwrap_or_default()
-        };
-        wait::until(what, DEADLINE, throttled).with_context(state)
+        wait::until(what, DEADLINE, throttled).with_context(|| self.state())
+    }
+
+    fn state(&self) -> String {
+        let table = self.kubectl(&["get", "pods,pvc,events", "-o", "wide"]);
+        table.unwrap_or_default()
     }
 
     fn wait_for_output(&self, line: &str, expected: &str) -> Result<()> {
-        self.wait(line, || {
-            let output = self.kubectl(&line.split(' ').collect::<Vec<_>>())?;
-            ensure!(output == expected, "kubectl prints {output:?}");
-            Ok(())
-        })
+        let args = Vec::from_iter(["-n", "databases"].into_iter().chain(line.split(' ')));
+        let api = self.lab.observer();
+        let waited = api.wait_for(&args, DEADLINE, |output| output.trim() == expected);
+        waited.map(drop).with_context(|| self.state())
     }
 
     /// Runs a statement through the Service, as soon as PostgreSQL answers.

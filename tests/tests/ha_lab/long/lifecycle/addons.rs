@@ -33,8 +33,8 @@ fn an_upgrade_and_a_rollback_change_no_addon() -> Result<()> {
     in_master("cd /etc/kontiki/addons; sed s/name:.a/name:\\ z/ My_App.yaml > zz.yaml")?;
     admin.wait_for("get addons", "zz")?;
     in_master("rm /etc/kontiki/addons/zz.yaml")?;
-    admin.until("only that Addon is deleted", || {
-        ensure!(admin.kubectl(addons)? == before);
+    admin.watch_until("only that Addon is deleted", |api| {
+        ensure!(api.read_line(addons)? == before);
         Ok(())
     })
 }

@@ -74,8 +74,8 @@ fn a_pod_moves_once_its_node_is_off_and_the_node_returns_without_it() -> Result<
             Ok(power)
         })?;
         ensure!(power == PowerState::Off, "the pod may run twice");
-        admin.until("the pod runs elsewhere", || {
-            let pod = admin.kubectl(POD)?;
+        admin.watch_until("the pod runs elsewhere", |api| {
+            let pod = api.read_line(POD)?;
             ensure!(pod.contains("Running") && !pod.contains(&node), "{pod}");
             Ok(())
         })?;
@@ -91,8 +91,8 @@ fn a_pod_moves_once_its_node_is_off_and_the_node_returns_without_it() -> Result<
         admin.wait_for(&taints, "out-of-service")?;
 
         lab.run_subcommand("heal", &[&node])?;
-        admin.until("the node is back in service", || {
-            let taints = admin.kubectl(&taints)?;
+        admin.watch_until("the node is back in service", |api| {
+            let taints = api.read_line(&taints)?;
             ensure!(!taints.contains("NoExecute"), "{taints}");
             Ok(())
         })?;
@@ -152,8 +152,8 @@ fn down_ends_the_pods_of_a_cut_off_node_although_its_runtime_hangs() -> Result<(
     lab.run_subcommand("cut", &[&node])?;
     let script = "touch /run/hold; pkill -KILL -f '^kontiki (agent|join)'; pkill -STOP -x containerd; timeout 15 /proc/1/exe down";
     let _hangs = lab.run_subcommand("exec", &[&node, "--", "sh", "-c", script]);
-    admin.until("the pod is given up", || {
-        ensure!(admin.kubectl(POD)? != before, "it is unchanged");
+    admin.watch_until("the pod is given up", |api| {
+        ensure!(api.read_line(POD)? != before, "it is unchanged");
         Ok(())
     })?;
     let processes = lab.run_subcommand("exec", &[&node, "--", "ps", "-eo", "stat,args"])?;
