@@ -3,7 +3,7 @@
 use std::sync::{LazyLock, OnceLock};
 
 use kontiki_api::KubernetesVersion;
-use kontiki_apiserver::BuildInfo;
+use kontiki_base::BuildInfo;
 use kontiki_machine::release::program_version;
 
 /// The newest version of Kubernetes that it serves, with Kontiki's own version as build metadata.

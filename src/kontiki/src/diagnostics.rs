@@ -8,13 +8,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::FutureExt;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::server::custom_endpoints::{
-    CustomEndpoints, EndpointRequest, EndpointResponse,
-};
 use kontiki_base::{Metrics, logging};
 use kontiki_client::{Kubeconfig, RestClient, percent_encode};
 use kontiki_config::machine::MachineRole;
 use kontiki_config::{InitSettings, Setting, Settings};
+use kontiki_customendpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use kontiki_installation::certificates::ADMIN_KUBECONFIG;
 use kontiki_installation::checks::{host, host_files};
 use kontiki_installation::{KontikiConfig, volumes_dir};

@@ -15,7 +15,7 @@ mod worker;
 
 use std::process::ExitCode;
 
-use kontiki_apiserver::BuildInfo;
+use kontiki_base::BuildInfo;
 use kontiki_cli::Program;
 use kontiki_cost::CountingAllocator;
 use kontiki_installation::version;

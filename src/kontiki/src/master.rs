@@ -15,11 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
-use kontiki_apiserver::storage::encryption::{EncryptedStore, EncryptionConfig};
 use kontiki_apiserver::storage::masters::{self, MasterRegistration, Members};
-use kontiki_apiserver::storage::service_account_keys::{
-    ServiceAccountKeys, ServiceAccountKeysConfig,
-};
 use kontiki_apiserver::{
     AdmissionConfiguration, ApiServer, KubeletAccess, RunningApiServer, SizeLimit, TokenIssuer,
 };
@@ -43,6 +39,8 @@ use kontiki_raft::{MemberProblem, RaftStore, Store, StoreFailure};
 use kontiki_reconcile::{Api, NodeEvents, SharedInformerFactory};
 use kontiki_snapshot::source::SnapshotSource;
 use kontiki_snapshot::{KeysAndSettingsSection, schedule};
+use kontiki_storage::encryption::{EncryptedStore, EncryptionConfig};
+use kontiki_storage::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
 use tokio::time::Instant;
 
 use crate::declared_node::documents::Documents;

@@ -66,7 +66,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         admission: AdmissionConfiguration::default(),
         custom_endpoints: None,
         audit: None,
-        build: kontiki_apiserver::BuildInfo::default(),
+        build: kontiki_base::BuildInfo::default(),
     };
     let tasks = Tasks::default();
     let running = ApiServer::start(config, store.clone(), &Metrics::default(), &tasks)

@@ -10,6 +10,7 @@
 mod architecture;
 pub mod backoff;
 pub mod budget;
+mod build_info;
 pub mod clock;
 pub mod connections;
 // Runs CPU-heavy work without stalling the other tasks of the async runtime.
@@ -26,6 +27,7 @@ pub mod testing;
 
 pub use architecture::{Architecture, UnknownArchitecture};
 pub use backoff::Backoff;
+pub use build_info::BuildInfo;
 pub use clock::{Clock, FakeClock, SystemClock};
 pub use cpu_bound::run_cpu_bound;
 pub use error_chain::error_chain;

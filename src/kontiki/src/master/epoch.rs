@@ -5,16 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_apiserver::storage::encryption::{EncryptedStore, EncryptionConfig};
-use kontiki_apiserver::storage::service_account_keys::{
-    ServiceAccountKeys, ServiceAccountKeysConfig,
-};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_endpoints::PushedImages;
 use kontiki_operator::RecordStore;
 use kontiki_operator::epoch::{self, MasterMemory};
 use kontiki_pki::{ClusterKeys, EncryptionKey};
 use kontiki_raft::Store;
+use kontiki_storage::encryption::{EncryptedStore, EncryptionConfig};
+use kontiki_storage::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
 
 use super::check_cluster_version;
 use super::store::OpenedStore;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_api::UserInfo;
-use kontiki_apiserver::storage::encryption::{EncryptedStore, EncryptionConfig};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::rbac::{PolicyResource, RbacAuthorizer};
 use kontiki_base::Tasks;
 use kontiki_json::json;
 use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
+use kontiki_storage::encryption::{EncryptedStore, EncryptionConfig};
 
 const WRITES: u32 = 20_000;
 const DECISIONS: u32 = 100_000;

@@ -9,17 +9,17 @@ use ipnet::IpNet;
 use kontiki_api::{ApiError, ServedVersion};
 use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 use kontiki_auth::serviceaccount::TokenIssuer;
+use kontiki_base::BuildInfo;
 use kontiki_base::DualStack;
+use kontiki_customendpoints::CustomEndpoints;
 use kontiki_json::Value;
 use kontiki_pki::RevocationList;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_reconcile::Api;
+use kontiki_storage::service_account_keys::ServiceAccountKeys;
 
 use crate::admission::AdmissionConfiguration;
 use crate::audit::AuditConfig;
-use crate::server::custom_endpoints::CustomEndpoints;
-use crate::storage::service_account_keys::ServiceAccountKeys;
-use crate::version::BuildInfo;
 
 /// Returns a file of the dashboard by its name, compressed with gzip.
 pub type DashboardFiles = fn(&str) -> Option<&'static [u8]>;

@@ -13,6 +13,9 @@ use kontiki_api::{ApiError, Resource, object};
 use kontiki_base::Clock;
 use kontiki_json::Value;
 use kontiki_raft::{Store, StoreError};
+use kontiki_storage::encryption;
+use kontiki_storage::keys;
+use kontiki_storage::stored;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -28,16 +31,13 @@ use crate::kinds::served_kinds::ServedKinds;
 use crate::metrics::ServerMetrics;
 use crate::storage::cache::Entry;
 use crate::storage::cache_feed::CacheFeed;
-use crate::storage::encryption;
-use crate::storage::keys;
-pub(crate) use crate::storage::store_error::store_api_error;
-use crate::storage::stored;
 pub(crate) use create::ensure_request_namespace;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, PodReferences};
 use kontiki_auth::authorizer::Authorizer;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 use kontiki_registry::{Context, CustomResource, WarningRecorder, unsupported_feature_warnings};
+pub(crate) use kontiki_storage::store_error::store_api_error;
 
 mod admission;
 mod authorization;

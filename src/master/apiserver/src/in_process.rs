@@ -90,7 +90,7 @@ impl InProcessApi {
         let selected_name = path.name_from_field_selector(verb, query.get("fieldSelector"));
         let attributes = path.attributes(verb, query, selected_name.as_deref());
         auditor.begin(Some(&self.user), &attributes, || RequestMetadata {
-            id: crate::uid::random(),
+            id: kontiki_storage::uid::random(),
             uri: path.uri(query),
             verb: verb.into(),
             user: Some(self.user.clone()),

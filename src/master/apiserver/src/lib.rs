@@ -29,7 +29,6 @@ pub mod storage;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod uid;
 mod version;
 
 pub use admission::{
@@ -44,4 +43,4 @@ pub use kontiki_auth::authenticator::jwt::AuthenticationConfiguration;
 pub use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 pub use kontiki_auth::serviceaccount::TokenIssuer;
 pub use start::{ApiServer, ApiServerStartError, RunningApiServer};
-pub use version::{BuildInfo, register_build_info};
+pub use version::register_build_info;

@@ -4,7 +4,6 @@
 pub(crate) mod body;
 pub(crate) mod cluster_id;
 pub(crate) mod connection;
-pub mod custom_endpoints;
 pub(crate) mod discovery;
 pub(crate) mod flowcontrol;
 pub(crate) mod health;

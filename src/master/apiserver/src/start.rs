@@ -17,6 +17,7 @@ use kontiki_auth::serviceaccount::{ServiceAccountAuthenticator, ServiceAccountTo
 use kontiki_base::{Backoff, Clock, Metrics, SystemClock, Tasks};
 use kontiki_raft::{ObserverRegistration, Range, Store, StoreError};
 use kontiki_reconcile::{Api, CallError};
+use kontiki_storage::keys;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
@@ -44,7 +45,6 @@ use crate::server::openapi::OpenApi;
 use crate::server::router::Router;
 use crate::server::sessions::Sessions;
 use crate::storage::deleted_nodes::DeletedNodes;
-use crate::storage::keys;
 use crate::tls;
 
 const CACHE_COMPACTION_INTERVAL: Duration = Duration::from_secs(60);

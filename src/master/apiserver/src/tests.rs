@@ -55,7 +55,6 @@ mod webhooks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::server::custom_endpoints::CustomEndpoints;
 use crate::{
     AdmissionConfiguration, ApiServer, ApiServerConfig, KubeletAccess, RunningApiServer,
     TokenIssuer,
@@ -67,6 +66,7 @@ use hyper_util::rt::TokioIo;
 use kontiki_base::testing::Wait;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_cost::CountingAllocator;
+use kontiki_customendpoints::CustomEndpoints;
 use kontiki_json::{Value, json};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::tls::ReloadableCertificate;

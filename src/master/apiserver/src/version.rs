@@ -2,7 +2,7 @@
 //! `kubernetes_build_info`. No I/O.
 
 use kontiki_api::KubernetesVersion;
-use kontiki_base::{Architecture, Metrics};
+use kontiki_base::{Architecture, BuildInfo, Metrics};
 use kontiki_json::{Value, json};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -10,17 +10,6 @@ use prometheus_client::metrics::gauge::Gauge;
 
 const COMPILER: &str = "rustc";
 const MAJOR: &str = "1";
-
-/// The sources that the program was built from.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct BuildInfo {
-    /// The hash of the commit.
-    pub commit: &'static str,
-    /// `clean`, or `dirty` if files differed from the commit.
-    pub tree_state: &'static str,
-    /// The time of the commit, in RFC 3339 and UTC.
-    pub date: &'static str,
-}
 
 /// The labels of `kubernetes_build_info`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -13,14 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
-use kontiki_apiserver::storage::records::NotifyingObserver;
-use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_base::{Backoff, Tasks, error_chain, files};
+use kontiki_customendpoints::{EndpointRequest, EndpointResponse};
 use kontiki_json::{Value, json};
 use kontiki_pushedimages::release::{self, ReleaseFiles};
 use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
 use kontiki_raft::{Op, Range, Store, Txn};
+use kontiki_storage::records::NotifyingObserver;
+use kontiki_storage::store_error::store_api_error;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -494,7 +494,7 @@ fn parameter<T: std::str::FromStr>(call: &EndpointRequest, name: &str) -> Result
 #[cfg(test)]
 pub(crate) mod tests {
     use futures::StreamExt;
-    use kontiki_apiserver::server::custom_endpoints::EndpointContent;
+    use kontiki_customendpoints::EndpointContent;
 
     use super::*;
 

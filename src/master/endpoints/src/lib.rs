@@ -16,11 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::TryStreamExt;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::server::custom_endpoints::{
-    CustomEndpoints, EndpointRequest, EndpointResponse,
-};
-use kontiki_apiserver::storage::encryption::EncryptedStore;
-use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
+use kontiki_customendpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use kontiki_json::{Value, json};
 use kontiki_membership::join_request::{self, JoinRequest, JoinResponse, format_member_id};
 use kontiki_membership::{ClusterSettings, cluster_version};
@@ -29,6 +25,8 @@ use kontiki_pki::ClusterKeys;
 use kontiki_raft::{ClusterError, MemberRole, MemberStatus, RaftStore, Store, StoreError};
 use kontiki_snapshot::SnapshotError;
 use kontiki_snapshot::source::SnapshotSource;
+use kontiki_storage::encryption::EncryptedStore;
+use kontiki_storage::service_account_keys::ServiceAccountKeys;
 
 pub use images::PushedImages;
 pub use server_tokens::ServerTokens;
@@ -436,10 +434,10 @@ mod tests {
                 body: body.to_string().into(),
             };
             endpoints.handle(call).await.map(|a| match a.content {
-                kontiki_apiserver::server::custom_endpoints::EndpointContent::Full(b) => {
+                kontiki_customendpoints::EndpointContent::Full(b) => {
                     serde_json::from_slice::<Value>(&b).expect("JSON")
                 }
-                kontiki_apiserver::server::custom_endpoints::EndpointContent::Stream(_) => {
+                kontiki_customendpoints::EndpointContent::Stream(_) => {
                     panic!("no stream")
                 }
             })

@@ -2,11 +2,11 @@
 //! a Secret that cannot be decrypted. Also those of the recovery file.
 
 use kontiki_api::ApiError;
-use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
-use kontiki_apiserver::storage::encryption::EncryptedStore;
+use kontiki_customendpoints::{EndpointRequest, EndpointResponse};
 use kontiki_json::{Value, json};
 use kontiki_membership::join_request::format_member_id;
 use kontiki_raft::MemberStatus;
+use kontiki_storage::encryption::EncryptedStore;
 
 use crate::{method_not_allowed, response_error, unknown_endpoint};
 

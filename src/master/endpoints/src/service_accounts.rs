@@ -2,9 +2,9 @@
 
 use kontiki_api::ApiError;
 use kontiki_api::object::time_text;
-use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
-use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
+use kontiki_customendpoints::{EndpointRequest, EndpointResponse};
 use kontiki_json::{Value, json};
+use kontiki_storage::service_account_keys::ServiceAccountKeys;
 
 use crate::{method_not_allowed, response_error, unknown_endpoint};
 

@@ -2,10 +2,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::server::custom_endpoints::{
-    CustomEndpoints, EndpointRequest, EndpointResponse,
-};
 use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, cluster_configs};
+use kontiki_customendpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use kontiki_json::{Value, json};
 use kontiki_pki::RotationPhase;
 use kontiki_reconcile::CallError;

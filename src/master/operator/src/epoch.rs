@@ -11,7 +11,6 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
-use kontiki_apiserver::storage::direct;
 use kontiki_cluster::{
     API_VERSION, CLUSTER_NAME, ClusterConfig, Machine, RevocationObject, cluster_configs, is_older,
     machines, revocations,
@@ -23,6 +22,7 @@ use kontiki_json::{Value, json};
 use kontiki_pki::{ClusterKeys, Revocation, RotationPhase, ca};
 use kontiki_raft::Store;
 use kontiki_reconcile::CallError;
+use kontiki_storage::direct;
 use sha2::{Digest, Sha256};
 
 use crate::record::{ClusterState, Epoch, Record, RecordStore, StolenKeys, UpgradeRequest};

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_api::Reason;
-use kontiki_apiserver::storage::encryption::EncryptedStore;
-use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_endpoints::PushedImages;
 use kontiki_pki::{ClusterKeys, RevocationList};
 use kontiki_pushedimages::ImageClient;
 use kontiki_raft::MemberStatus;
 use kontiki_reconcile::{Api, CallError, Client};
 use kontiki_snapshot::schedule::SnapshotSchedule;
+use kontiki_storage::encryption::EncryptedStore;
+use kontiki_storage::service_account_keys::ServiceAccountKeys;
 
 use crate::record::{RecordStore, internal, refusal};
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_cluster::gate::Baseline;
 use kontiki_cluster::{ClusterConfig, Login, Profile, RETRY_ANNOTATION};
 use kontiki_config::Settings;
@@ -16,6 +15,7 @@ use kontiki_membership::cluster_version;
 use kontiki_pki::{ClusterKeys, WrappingKey};
 use kontiki_raft::{Op, Precondition, RaftStore, Revision, Store, Txn, TxnOutcome};
 use kontiki_reconcile::CallError;
+use kontiki_storage::store_error::store_api_error;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

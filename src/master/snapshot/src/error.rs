@@ -39,7 +39,7 @@ pub enum SnapshotError {
     #[error("it does not hold the cluster's keys: it was not taken by `kontiki snapshot`")]
     NoKeys,
     #[error(transparent)]
-    UnreadableKeys(#[from] kontiki_apiserver::storage::encryption::UnreadableKeys),
+    UnreadableKeys(#[from] kontiki_storage::encryption::UnreadableKeys),
     #[error("the snapshot's keys are damaged")]
     DamagedKeys,
     #[error("the snapshot's keys cannot be decrypted")]

@@ -5,11 +5,11 @@ use std::io;
 
 use bytes::Bytes;
 use futures::Stream;
-use kontiki_apiserver::storage::encryption::{ObjectDecoder, StoredObjectName};
 use kontiki_json::Value;
 use kontiki_model::batch_v1::Job;
 use kontiki_model::core_v1::{Secret, SecretType};
 use kontiki_model::{metadata, metadata_mut};
+use kontiki_storage::encryption::{ObjectDecoder, StoredObjectName};
 
 use crate::error::Result;
 use crate::keys::RecoveryKeys;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::Stream;
-use kontiki_apiserver::storage::encryption::ObjectDecoder;
 use kontiki_base::files;
 use kontiki_raft::backup::{self, BackupSummary, StoppedStore};
 use kontiki_raft::{Member, Revision};
+use kontiki_storage::encryption::ObjectDecoder;
 
 use crate::error::{Result, SnapshotError};
 use crate::keys::RecoveryKeys;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kontiki_apiserver::{ApiServer, BuildInfo};
+use kontiki_apiserver::ApiServer;
+use kontiki_base::BuildInfo;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_raft::{Member, RaftStore, Store, StoreConfig};
 

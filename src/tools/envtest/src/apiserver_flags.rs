@@ -8,8 +8,9 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net};
 use kontiki_apiserver::{
     AdmissionConfiguration, AnonymousAccess, ApiServerConfig, AuditConfig, AuditLogConfig,
-    AuditPolicy, BuildInfo, TokenIssuer,
+    AuditPolicy, TokenIssuer,
 };
+use kontiki_base::BuildInfo;
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Ca, CertificateProfile, Identity, RevocationList};

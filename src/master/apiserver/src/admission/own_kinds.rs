@@ -39,7 +39,7 @@ fn stamp_spec(plural: &str, old: Option<&Value>, new: &mut Value) -> Result<(), 
                 "it is a copy from an earlier time or from another cluster, and would {harm}. If you want that, remove its annotation {SPEC_ID_ANNOTATION}"
             ));
         }
-        id = Some(crate::uid::random());
+        id = Some(kontiki_storage::uid::random());
     }
     if let Some(id) = id {
         metadata_mut(new)

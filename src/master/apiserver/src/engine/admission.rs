@@ -7,6 +7,7 @@ use kontiki_api::{ApiError, Resource, object};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_json::Value;
 use kontiki_raft::{Op, Precondition, Revision};
+use kontiki_storage::{keys, stored};
 
 use super::write::ExtraTxnParts;
 use super::{
@@ -18,7 +19,6 @@ use crate::admission::{
     AdmissionContext, AdmissionEffects, AdmissionOperation, AdmissionRequest, Reinvocation,
 };
 use crate::engine::managed_fields;
-use crate::storage::{keys, stored};
 
 impl Engine {
     /// Runs the mutating phase of admission.

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_json::json;
 use kontiki_model::coordination_v1::Lease;
+use kontiki_storage::stored;
 
 use super::Engine;
 use crate::kinds::kind::Kind;
 use crate::storage::cache::Entry;
-use crate::storage::stored;
 
 impl Engine {
     /// All objects of `kind` by name, if it is ComponentStatus; `None` for any other kind.

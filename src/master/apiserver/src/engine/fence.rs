@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason, view};
 use kontiki_raft::{Precondition, Revision, TxnOutcome};
+use kontiki_storage::{keys, records};
 use serde::Serialize;
 
 use super::{Engine, store_api_error};
-use crate::storage::{keys, records};
 
 /// How often the fence is written again after a conflict with another master.
 const TRIES_MAX: usize = 8;

@@ -10,6 +10,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, labels};
 use kontiki_json::Value;
 use kontiki_raft::{Range, Revision, StoreError};
+use kontiki_storage::keys;
 use serde::{Deserialize, Serialize};
 
 use super::{Engine, read, store_api_error};
@@ -17,7 +18,6 @@ use crate::engine::options::refuse_if_invalid;
 use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
 use crate::storage::cache::{CacheFilter, Entry, ResourceScope};
-use crate::storage::keys;
 
 /// How many objects are read at a time to fill a page with objects that match a selector.
 const SCAN_OBJECTS: usize = 1000;

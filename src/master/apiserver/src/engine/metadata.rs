@@ -38,7 +38,7 @@ pub(super) fn set_system_fields(object: &mut Value, kind: &Kind, now: &str) {
     remove_system_fields(object);
     let meta = get_mut(object);
     meta.insert("creationTimestamp".into(), now.into());
-    meta.insert("uid".into(), crate::uid::random().into());
+    meta.insert("uid".into(), kontiki_storage::uid::random().into());
     if kind.options.has_generation {
         meta.insert("generation".into(), 1.into());
     }

@@ -323,7 +323,7 @@ fn check_uid(new: &Value, old: &Value, target: TargetObject<'_>) -> Result<(), A
     let key = format!(
         "{}{}",
         target.kind.cache.prefix(),
-        crate::storage::keys::namespaced_name(target.namespace, target.name)
+        kontiki_storage::keys::namespaced_name(target.namespace, target.name)
     );
     let revision = object::text(old, &["metadata", "resourceVersion"]);
     Err(ApiError::conflict(

@@ -18,6 +18,9 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_json::Value;
 use kontiki_raft::StoreMetrics;
 use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
+use kontiki_storage::encryption;
+use kontiki_storage::keys;
+use kontiki_storage::stored;
 use tokio::sync::OwnedMutexGuard;
 
 use super::fence::{fence_conflict, fence_unchanged};
@@ -25,9 +28,6 @@ use super::options::WriteVerb;
 use super::{Engine, OBJECT_BYTES_MAX, RequestContext, TargetObject, store_api_error};
 use crate::kinds::kind::Kind;
 use crate::storage::deleted_nodes;
-use crate::storage::encryption;
-use crate::storage::keys;
-use crate::storage::stored;
 
 /// The lifetime of Events (upstream's `--event-ttl`).
 const EVENT_TTL: Duration = Duration::from_secs(3600);

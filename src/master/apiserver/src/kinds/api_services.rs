@@ -13,10 +13,10 @@ use kontiki_api::{Resource, catalogue, interned};
 use kontiki_json::Value;
 use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType};
 use kontiki_reconcile::WorkQueue;
+use kontiki_storage::keys;
 use parking_lot::{Mutex, RwLock};
 
 use crate::storage::cache::{CacheFollower, Entry};
-use crate::storage::keys;
 
 mod availability_metrics;
 mod documents;

@@ -20,12 +20,12 @@ use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_base::{CancellationToken, run_cpu_bound};
 use kontiki_json::Value;
 use kontiki_registry::CustomResource;
+use kontiki_storage::stored;
 
 use crate::egress::webhook_client::WebhookClient;
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::kind::Kind;
 use crate::storage::cache::{Cache, ConversionClaim, ConversionMemoryBudget, Entry, FormId};
-use crate::storage::stored;
 
 mod services;
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use kontiki_api::ApiError;
 use kontiki_apiextensions::Conversion;
 use kontiki_raft::{Precondition, Revision};
+use kontiki_storage::keys;
 
 use crate::storage::cache::FormId;
-use crate::storage::keys;
 
 // The `ConversionReview` that is exchanged with a conversion webhook.
 mod review;

@@ -17,12 +17,12 @@ use kontiki_apiextensions::{CustomResourceVersion, Definition, names};
 use kontiki_json::Value;
 use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 use kontiki_registry::{CustomResource, SharedStrategy, Strategy, strategy};
+use kontiki_storage::keys;
 use parking_lot::RwLock;
 
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::kind::{Kind, names_built_in_resource};
 use crate::storage::cache::{Cache, CacheFollower, Entry};
-use crate::storage::keys;
 
 /// The verbs of custom resources, in upstream's order.
 const VERBS: [&str; 8] = [

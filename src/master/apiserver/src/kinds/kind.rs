@@ -145,7 +145,7 @@ impl Kind {
 
     /// Decodes an object of the engine into the version that is served.
     pub(crate) fn decode_served(&self, stored: &Bytes) -> Value {
-        let mut object = crate::storage::stored::parse(stored);
+        let mut object = kontiki_storage::stored::parse(stored);
         self.convert_to_served(&mut object);
         object
     }

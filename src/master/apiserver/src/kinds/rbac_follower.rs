@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use kontiki_auth::authorizer::rbac::{PolicyResource, RbacAuthorizer};
+use kontiki_storage::keys;
 
 use crate::storage::cache::{CacheFollower, Entry};
-use crate::storage::keys;
 
 struct RbacFollower {
     rbac: Arc<RbacAuthorizer>,

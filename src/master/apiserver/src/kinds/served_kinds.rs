@@ -7,6 +7,7 @@ use kontiki_api::{KubernetesVersion, Resource, ServedVersion};
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 use kontiki_json::Value;
 use kontiki_registry::{SharedStrategy, storage_resource, strategy};
+use kontiki_storage::keys;
 use rustc_hash::FxHashMap;
 
 use crate::admission::AdmissionPolicies;
@@ -17,7 +18,6 @@ use crate::kinds::kind::{Kind, built_in_resources};
 use crate::kinds::pod_range_index::PodRangeIndex;
 use crate::kinds::rbac_follower;
 use crate::storage::cache::{Cache, CacheFilter, CacheFollower};
-use crate::storage::keys;
 
 /// The built-in kinds in one version of Kubernetes.
 #[derive(Default)]

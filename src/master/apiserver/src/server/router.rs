@@ -22,11 +22,14 @@ use kontiki_auth::authenticator::{
 use kontiki_auth::authorizer::node::node_identity;
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
+use kontiki_base::BuildInfo;
 use kontiki_base::clock::round_up_to_tick;
 use kontiki_base::{Clock, Tasks};
+use kontiki_customendpoints::{CustomEndpoints, ENDPOINTS_PATH};
 use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use kontiki_listener::HttpRequest;
 use kontiki_pki::RevocationList;
+use kontiki_storage::store_error::store_api_error;
 
 use crate::audit::RequestAudit;
 use crate::config::{DashboardFiles, Explain};
@@ -36,14 +39,12 @@ use crate::dispatch::{
 use crate::in_process::InProcessApi;
 use crate::server::sessions::Sessions;
 use crate::storage::deleted_nodes::DeletedNodes;
-use crate::storage::store_error::store_api_error;
 
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::metrics::{self, ApiRequestLabels, RequestObservation, ServerMetrics};
 use crate::server::body::{Body, WatchBody};
 use crate::server::cluster_id::ClusterId;
 use crate::server::connection::{ClientConnection, is_certificate_request};
-use crate::server::custom_endpoints::{CustomEndpoints, ENDPOINTS_PATH};
 use crate::server::discovery::{Discovery, DiscoveryCache};
 use crate::server::flowcontrol::{FlowControl, FlowControlRequest, estimated_seats};
 use crate::server::health::Health;
@@ -53,7 +54,6 @@ use crate::server::pretty;
 use crate::server::respond::{self, ResponseFormat, TerminatedByServer};
 use crate::server::watch_encoder::{WatchEncoder, error_event};
 use crate::server::websocket::Handshake;
-use crate::version::BuildInfo;
 use audit::{AUDIT_ID, AuditedClient};
 
 mod audit;

@@ -16,13 +16,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason};
 use kontiki_raft::{KeyValue, Op, Precondition, Range, Store, Txn, TxnOutcome};
+use kontiki_storage::store_error::store_api_error;
 use parking_lot::Mutex;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
-
-use crate::storage::store_error::store_api_error;
 
 /// The start of a session's bearer token.
 pub(crate) const TOKEN_PREFIX: &str = "kontiki-session.";

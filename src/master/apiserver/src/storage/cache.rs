@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use kontiki_api::ApiError;
 use kontiki_raft::{KeyValue, StoreChange};
+use kontiki_storage::keys;
+use kontiki_storage::stored::ServedJson;
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
@@ -42,8 +44,6 @@ pub(crate) use follower::CacheFollower;
 pub(crate) use reduction::Reduction;
 use watchers::Watchers;
 
-use crate::storage::keys;
-use crate::storage::stored::ServedJson;
 use kontiki_registry::SharedStrategy;
 
 /// Events that are kept for watches from an earlier revision; older revisions are answered

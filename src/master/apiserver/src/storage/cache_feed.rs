@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::thread;
 
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart, StoreChange};
+use kontiki_storage::keys;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use crate::kinds::custom_kinds::CustomKinds;
 use crate::storage::cache::{Cache, Entry};
-use crate::storage::keys;
 
 /// The entries of each resource, by its prefix.
 type EntriesByPrefix = HashMap<String, BTreeMap<Box<str>, Arc<Entry>>>;

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use crate::server::custom_endpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use kontiki_api::ApiError;
+use kontiki_customendpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use kontiki_json::{Value, json};
 use kontiki_pki::CertificateProfile;
 

@@ -3,8 +3,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use kontiki_storage::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
 
-use crate::storage::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
 use kontiki_auth::serviceaccount::NEW_KEY_SIGNING_DELAY;
 use kontiki_base::FakeClock;
 use kontiki_pki::ClusterKeys;

@@ -154,7 +154,7 @@ impl WebhookCall<'_> {
             let why = "could not create admission objects: webhook does not accept known AdmissionReview versions (v1, v1beta1)";
             return Err(CallError::Failed(why.into()));
         };
-        let uid = crate::uid::random();
+        let uid = kontiki_storage::uid::random();
         let review = ReviewRequest::new(request, self.resource, self.kinds).await?;
         let post = WebhookPost {
             body: review.encode(&uid, version),

@@ -131,7 +131,7 @@ impl Engine {
                 &mut make_workload,
             )
             .await?;
-        let workload = crate::storage::stored::parse(&written.object);
+        let workload = kontiki_storage::stored::parse(&written.object);
         Ok(omit_zero_replicas(scale_of(target.kind, &workload)))
     }
 

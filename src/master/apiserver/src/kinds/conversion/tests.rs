@@ -6,14 +6,14 @@ use async_trait::async_trait;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_json::json;
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart};
+use kontiki_storage::keys;
+use kontiki_storage::stored;
 
 use super::*;
 use crate::egress::service_endpoints::{EndpointDialer, ServiceEndpoint};
 use crate::kinds::served_kinds::ServedKinds;
 use crate::metrics::AdmissionMetrics;
 use crate::storage::cache_feed::CacheFeed;
-use crate::storage::keys;
-use crate::storage::stored;
 
 struct FailingDialer;
 

@@ -54,7 +54,7 @@ impl ConversionWebhook {
         };
         let (from, kind) = (text(first, &["apiVersion"]), text(first, &["kind"]));
         let name = format!("conversion webhook for {from}, Kind={kind}");
-        let uid = crate::uid::random();
+        let uid = kontiki_storage::uid::random();
         let post = WebhookPost {
             body: review::encode(version, &uid, api_version, &objects),
             timeout: TIMEOUT,

@@ -26,7 +26,7 @@ pub(super) struct AuditedClient<'a> {
 pub(super) fn audit_id_or_new(headers: &HeaderMap) -> HeaderValue {
     let sent_id = headers.get(AUDIT_ID).filter(|id| !id.is_empty()).cloned();
     let mut id = sent_id.unwrap_or_else(|| {
-        let id = crate::uid::random();
+        let id = kontiki_storage::uid::random();
         HeaderValue::try_from(id).expect("it has no control characters")
     });
     // Keeps the unique ID out of the connection's HPACK table, where it would evict reusable

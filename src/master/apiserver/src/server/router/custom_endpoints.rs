@@ -6,19 +6,19 @@ use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use kontiki_api::{ApiError, Reason, UserInfo};
+use kontiki_customendpoints::{CustomEndpoints, EndpointContent, EndpointRequest};
 use kontiki_listener::HttpRequest;
 use percent_encoding::percent_decode_str;
 
 use crate::engine::request::RequestQuery;
 use crate::server::body::Body;
-use crate::server::custom_endpoints::{CustomEndpoints, EndpointContent, EndpointRequest};
 use crate::server::flowcontrol::FlowControlRequest;
 use crate::server::respond;
 
 /// The maximum size of a request body.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Serves a request. `path` is the part after [`crate::server::custom_endpoints::ENDPOINTS_PATH`].
+/// Serves a request. `path` is the part after [`kontiki_customendpoints::ENDPOINTS_PATH`].
 pub(super) async fn serve(
     endpoints: &dyn CustomEndpoints,
     user: UserInfo,

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use kontiki_api::Resource;
 use kontiki_api::labels::Labels;
 use kontiki_schema::protobuf::{ProtobufError, encode_message};
+use kontiki_storage::keys;
+use kontiki_storage::stored::{self, FormatError, ServedJson};
 
 use kontiki_json::Value;
 use lz4_flex::block::{compress_with_dict, decompress_with_dict};
@@ -18,8 +20,6 @@ use lz4_flex::block::{compress_with_dict, decompress_with_dict};
 use super::conversion_budget::ConversionMemoryBudget;
 use super::reduction::Reduction;
 
-use crate::storage::keys;
-use crate::storage::stored::{self, FormatError, ServedJson};
 use forms::{FormId, Forms};
 use kontiki_registry::{SharedStrategy, Strategy};
 

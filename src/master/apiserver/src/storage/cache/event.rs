@@ -4,11 +4,11 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kontiki_storage::stored::ServedJson;
 
 use super::entry::{Entry, EntryError, EntryFormat};
 use super::reduction::Reduction;
 use crate::storage::cache::entry::forms::FormId;
-use crate::storage::stored::ServedJson;
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use kontiki_api::field::selector;
 use kontiki_api::{Resource, labels};
+use kontiki_storage::keys;
 
 use super::entry::Entry;
 use super::event::{CacheEvent, EventKind, WatcherEvent};
 use super::reduction::Reduction;
-use crate::storage::keys;
 
 /// Namespace, labels and fields that an object must have.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,9 @@
 //! Measures the bytes of cached objects, so that flow control can estimate the cost of a list. No
 //! I/O.
 
+use kontiki_storage::keys;
+
 use super::Cache;
-use crate::storage::keys;
 
 /// The maximum number of objects that are measured. A longer list is expensive in any case.
 const COUNTED_OBJECTS_MAX: usize = 1000;

@@ -8,10 +8,10 @@ use kontiki_api::field::selector;
 use kontiki_api::labels;
 use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Range, Store, Txn};
+use kontiki_storage::stored;
 
 use super::*;
 use crate::storage::cache_feed::CacheFeed;
-use crate::storage::stored;
 use kontiki_registry::Strategy;
 
 struct NodeNameStrategy;

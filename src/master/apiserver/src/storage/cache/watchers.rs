@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use kontiki_storage::keys;
 use tokio::sync::mpsc;
 
 use super::event::{CacheEvent, WatcherEvent};
 use super::filter::{CacheFilter, WatchScope};
-use crate::storage::keys;
 
 /// Watchers by their ids. Thousands of nodes watch the same resource, and can leave at once.
 type WatcherSet = BTreeMap<u64, Watcher>;

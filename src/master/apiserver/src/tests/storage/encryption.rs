@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use crate::storage::encryption::{EncryptedStore, EncryptionConfig};
 use http::Method;
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
 use kontiki_raft::{Op, Store, Txn};
+use kontiki_storage::encryption::{EncryptedStore, EncryptionConfig};
 
 use crate::tests::start_on_store;
 

@@ -171,7 +171,7 @@ async fn request_keys(
         ..RestClientConfig::default()
     })?;
     let body = Bytes::from(serde_json::to_vec(request)?);
-    let path = kontiki_apiserver::server::custom_endpoints::JOIN_MASTER_PATH;
+    let path = kontiki_auth::authorizer::JOIN_MASTER_PATH;
     let post = || remote.request_raw(http::Method::POST, path, "application/json", body.clone());
     // A machine that replaces a stopped master of the same name and address also waits here, until
     // the cluster has detected that the old master is unhealthy.

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use kontiki_base::files;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_config::Layers;
@@ -20,6 +19,7 @@ use kontiki_raft::{Member, Revision};
 use kontiki_snapshot::export::{self, ExportOptions};
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::{RecoveryKeys, transfer};
+use kontiki_storage::service_account_keys::ServiceAccountKeys;
 use kontiki_updater::epoch::{PendingEpoch, choose_release};
 
 use super::{SnapshotRestoreArgs, find_snapshot};

@@ -7,7 +7,7 @@ use kontiki_pki::EncryptionKey;
 
 use super::keyring;
 use super::value::{self, DecryptError, EncryptedValue};
-use crate::storage::{keys, stored};
+use crate::{keys, stored};
 
 /// The resource, namespace and name of a stored object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

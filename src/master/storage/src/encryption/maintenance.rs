@@ -20,9 +20,9 @@ use kontiki_raft::{KeyValue, Op, Range, Revision, Store, StoreError, Txn, TxnOut
 use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
 use super::{ENCRYPTED_PREFIXES, EncryptedStore, TRIES_MAX, key_conflict_error};
-use crate::storage::keys;
-use crate::storage::records::{self, NotifyingObserver};
-use crate::storage::store_error::store_api_error;
+use crate::keys;
+use crate::records::{self, NotifyingObserver};
+use crate::store_error::store_api_error;
 
 /// How often the leader resumes unfinished work. A change of the keys triggers it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

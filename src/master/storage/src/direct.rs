@@ -6,8 +6,8 @@ use kontiki_json::{Value, json};
 use kontiki_raft::{Range, Store};
 use serde::de::DeserializeOwned;
 
-use crate::storage::store_error::store_api_error;
-use crate::storage::{keys, records, stored};
+use crate::store_error::store_api_error;
+use crate::{keys, records, stored};
 
 fn decode(value: &[u8]) -> Option<Value> {
     let json = bytes::Bytes::copy_from_slice(stored::json(value).ok()?);

@@ -31,7 +31,7 @@ use kontiki_raft::{
 };
 use tokio::sync::{Notify, watch};
 
-use crate::storage::keys;
+use crate::keys;
 use keyring::{CurrentKeys, Keyring};
 use observer::DecryptingObserver;
 pub use offline::{ObjectDecoder, StoredObjectName, UnreadableKeys};
@@ -44,13 +44,13 @@ const ENCRYPTED_PREFIXES: &[&str] = &["/registry/core/secrets/", "/registry/kont
 const TRIES_MAX: usize = 8;
 
 /// Whether the objects under this storage key prefix are encrypted.
-pub(crate) fn is_resource_encrypted(prefix: &str) -> bool {
+pub fn is_resource_encrypted(prefix: &str) -> bool {
     ENCRYPTED_PREFIXES.contains(&prefix)
 }
 
 /// Whether an encrypted object of this revision is older than a rotation of the key that has not
 /// been finished.
-pub(crate) fn awaits_reencryption(store: &dyn Store, revision: u64) -> Result<bool, StoreError> {
+pub fn awaits_reencryption(store: &dyn Store, revision: u64) -> Result<bool, StoreError> {
     let stored = store.get(keys::ENCRYPTION_KEYS_RECORD, None)?;
     let newer = stored.filter(|kv| kv.mod_revision.0 > revision);
     let record = newer.and_then(|kv| keyring::parse(&kv.value).ok());

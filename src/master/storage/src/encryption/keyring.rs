@@ -21,7 +21,7 @@ use ring::aead::LessSafeKey;
 use serde::{Deserialize, Serialize};
 
 use super::value::{DataKey, DataKeyHeader, DecryptError, EncryptedValue};
-use crate::storage::keys;
+use crate::keys;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;

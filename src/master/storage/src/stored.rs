@@ -17,7 +17,7 @@ use memchr::memmem::Finder;
 
 /// The format that this version writes.
 const FORMAT: u8 = 1;
-/// The format of [encrypted](crate::storage::encryption) objects, which are decrypted before they
+/// The format of [encrypted](crate::encryption) objects, which are decrypted before they
 /// get here.
 pub(crate) const ENCRYPTED: u8 = 2;
 const HEADER_BYTES: usize = 3;
@@ -27,7 +27,7 @@ const REVISION: &[u8] = b"\"resourceVersion\":\"";
 
 /// A stored value in an unknown format.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FormatError {
+pub enum FormatError {
     /// The format byte is unknown.
     #[error("stored object has format {0}, this binary reads format {FORMAT}")]
     Unknown(u8),
@@ -40,13 +40,13 @@ pub(crate) enum FormatError {
 }
 
 /// Encodes an object for the store, without its resourceVersion.
-pub(crate) fn encode(object: &Value) -> Bytes {
+pub fn encode(object: &Value) -> Bytes {
     encode_with_defaults(object, &[])
 }
 
 /// Encodes an object, inserting these defaults of its CRD's schema (already JSON text) for fields
 /// that it lacks. No default may be in its metadata.
-pub(crate) fn encode_with_defaults(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
+pub fn encode_with_defaults(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
     let map = object.as_object().expect("an object is a JSON object");
     let bytes: usize = defaults.iter().map(|d| d.json.len()).sum();
     let mut out = Vec::with_capacity(2048 + bytes);
@@ -169,7 +169,7 @@ fn parse_header(stored: &[u8]) -> Result<(usize, &[u8]), FormatError> {
 }
 
 /// The JSON of a stored value, without a resourceVersion.
-pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
+pub fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
     parse_header(stored).map(|(_, json)| json)
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
 ///
 /// # Errors
 /// The bytes are not JSON.
-pub(crate) fn try_parse(json: &Bytes) -> serde_json::Result<Value> {
+pub fn try_parse(json: &Bytes) -> serde_json::Result<Value> {
     fn readable_part(raw: RawJson<'_>, levels: usize) -> serde_json::Result<Value> {
         let below = |raw| readable_part(raw, levels - 1);
         match raw.0.as_bytes().first() {
@@ -212,15 +212,15 @@ fn has_reserved_key(json: &[u8]) -> bool {
 }
 
 /// As [`try_parse`], for bytes from the cache or the engine.
-pub(crate) fn parse(json: &Bytes) -> Value {
+pub fn parse(json: &Bytes) -> Value {
     try_parse(json).expect("the cache holds JSON")
 }
 
 /// The served bytes of an object: JSON with its resourceVersion.
 #[derive(Clone, Debug)]
-pub(crate) struct ServedJson {
+pub struct ServedJson {
     /// The whole object.
-    pub(crate) bytes: Bytes,
+    pub bytes: Bytes,
     /// The offset of the body, after apiVersion and kind.
     body_offset: u16,
     /// The number of digits of the revision.
@@ -230,7 +230,7 @@ pub(crate) struct ServedJson {
 impl ServedJson {
     /// Encodes the object at a revision, between the bytes `before` and `after`. Both results share
     /// one buffer.
-    pub(crate) fn with_prefix_and_suffix(
+    pub fn with_prefix_and_suffix(
         stored: &[u8],
         revision: u64,
         before: &[u8],
@@ -264,23 +264,23 @@ impl ServedJson {
     }
 
     /// Encodes the object at a revision.
-    pub(crate) fn new(stored: &[u8], revision: u64) -> Result<ServedJson, FormatError> {
+    pub fn new(stored: &[u8], revision: u64) -> Result<ServedJson, FormatError> {
         ServedJson::with_prefix_and_suffix(stored, revision, b"", b"").map(|(s, _)| s)
     }
 
     /// The length of the opening brace, apiVersion and kind, which the items of lists lack.
-    pub(crate) fn body_offset(&self) -> usize {
+    pub fn body_offset(&self) -> usize {
         self.body_offset.into()
     }
 
     /// The same object in another encoding.
-    pub(crate) fn with_bytes(&self, bytes: impl Into<Bytes>) -> ServedJson {
+    pub fn with_bytes(&self, bytes: impl Into<Bytes>) -> ServedJson {
         let bytes = bytes.into();
         ServedJson { bytes, ..*self }
     }
 
     /// The object with another resourceVersion.
-    pub(crate) fn at_revision(&self, revision: u64) -> Bytes {
+    pub fn at_revision(&self, revision: u64) -> Bytes {
         let from = usize::from(self.body_offset) + METADATA.len() + REVISION.len();
         let to = from + usize::from(self.revision_digits);
         let digits = revision.to_string();

@@ -24,9 +24,9 @@ use kontiki_raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::storage::keys;
-use crate::storage::records;
-use crate::storage::store_error::store_api_error;
+use crate::keys;
+use crate::records;
+use crate::store_error::store_api_error;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;
@@ -112,7 +112,7 @@ impl ServiceAccountKeys {
     }
 
     /// Passes the keys to the token signer and verifier, now and whenever they change.
-    pub(crate) fn start_applying_key_rotations(
+    pub fn start_applying_key_rotations(
         &self,
         tokens: &Arc<ServiceAccountTokens>,
     ) -> Result<(), StoreError> {

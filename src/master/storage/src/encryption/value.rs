@@ -1,7 +1,7 @@
 //! The stored format of encrypted objects (envelope encryption). No I/O.
 //!
 //! `[format][ID of the cluster's key][data key, encrypted with it][nonce][object, encrypted with
-//! the data key]`. The object is in the format of [`stored`](crate::storage::stored). Its storage
+//! the data key]`. The object is in the format of [`stored`](crate::stored). Its storage
 //! key is authenticated with it, so a value cannot be moved.
 //!
 //! Each master generates its own data keys and never stores them unencrypted. A nonce consists of a
@@ -14,7 +14,7 @@ use kontiki_pki::encryption::{self, KEY_BYTES, KeyId, NONCE_AND_TAG_BYTES, rando
 use kontiki_pki::{EncryptionKey, Error};
 use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
 
-use crate::storage::stored;
+use crate::stored;
 
 const ID_BYTES: usize = 8;
 /// Format, id and data key: the same for all values of a data key.

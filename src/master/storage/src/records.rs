@@ -7,14 +7,14 @@ use kontiki_raft::{Observer, Op, Precondition, Revision, StatePart, StoreChange,
 use tokio::sync::Notify;
 
 /// The transaction that writes a value.
-pub(crate) fn put(key: Bytes, value: Bytes) -> Txn {
+pub fn put(key: Bytes, value: Bytes) -> Txn {
     let (preconditions, ttl) = (Vec::new(), None);
     let ops = vec![Op::Put { key, value, ttl }];
     Txn { preconditions, ops }
 }
 
 /// The transaction that writes a value if its key still has this revision; zero if it is absent.
-pub(crate) fn put_if_unchanged(key: Bytes, revision: Revision, value: Bytes) -> Txn {
+pub fn put_if_unchanged(key: Bytes, revision: Revision, value: Bytes) -> Txn {
     let mut txn = put(key.clone(), value);
     txn.preconditions = vec![Precondition::ModRevision { key, revision }];
     txn

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 /// The prefix of the keys of objects.
-pub(crate) const OBJECTS_PREFIX: &str = "/registry/";
+pub const OBJECTS_PREFIX: &str = "/registry/";
 
 /// The prefix of claims: keys that reserve a unique value, such as a cluster IP, for one object.
 const CLAIMS: &str = "/claims/";
@@ -17,7 +17,7 @@ const CREATION_MARKERS: &str = "/additions/";
 
 /// The key that names the master whose scheduler and controllers may write (see `engine/fence.rs`).
 /// Its value is not an API object.
-pub(crate) const LEADER: &[u8] = b"/leader";
+pub const LEADER: &[u8] = b"/leader";
 
 /// The key of the record of the cluster's encryption keys. Its value is not an API object.
 pub(crate) const ENCRYPTION_KEYS_RECORD: &[u8] = b"/encryption/keys";
@@ -30,13 +30,13 @@ pub(crate) const ENCRYPTION_MASTERS: &str = "/encryption/masters/";
 pub(crate) const SERVICE_ACCOUNT_KEYS: &[u8] = b"/service-account/keys";
 
 /// The key of an exclusive claim of an object of this resource.
-pub(crate) fn claim(prefix: &str, claim: &str) -> Bytes {
+pub fn claim(prefix: &str, claim: &str) -> Bytes {
     let resource = prefix.strip_prefix(OBJECTS_PREFIX).unwrap_or(prefix);
     Bytes::from(format!("{CLAIMS}{resource}{claim}"))
 }
 
 /// The key that changes with each new object of this resource in a namespace.
-pub(crate) fn creation_marker((group, plural): (&str, &str), namespace: &str) -> Bytes {
+pub fn creation_marker((group, plural): (&str, &str), namespace: &str) -> Bytes {
     let group = group_segment(group);
     Bytes::from(format!("{CREATION_MARKERS}{group}/{plural}/{namespace}"))
 }
@@ -46,12 +46,12 @@ fn group_segment(group: &str) -> &str {
 }
 
 /// The prefix of a resource's keys.
-pub(crate) fn resource_prefix(group: &str, plural: &str) -> String {
+pub fn resource_prefix(group: &str, plural: &str) -> String {
     format!("{OBJECTS_PREFIX}{}/{plural}/", group_segment(group))
 }
 
 /// The key of an object below the prefix of its resource.
-pub(crate) fn namespaced_name(namespace: &str, name: &str) -> String {
+pub fn namespaced_name(namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         name.to_owned()
     } else {
@@ -60,13 +60,13 @@ pub(crate) fn namespaced_name(namespace: &str, name: &str) -> String {
 }
 
 /// The key of an object.
-pub(crate) fn object(prefix: &str, namespace: &str, name: &str) -> Bytes {
+pub fn object(prefix: &str, namespace: &str, name: &str) -> Bytes {
     let slash = if namespace.is_empty() { "" } else { "/" };
     Bytes::from(format!("{prefix}{namespace}{slash}{name}"))
 }
 
 /// Splits a key into the prefix of the resource and the rest.
-pub(crate) fn split(key: &[u8]) -> Option<(&str, &str)> {
+pub fn split(key: &[u8]) -> Option<(&str, &str)> {
     let key = std::str::from_utf8(key).ok()?;
     let rest = key.strip_prefix(OBJECTS_PREFIX)?;
     let group_end = rest.find('/')? + 1;
@@ -75,7 +75,7 @@ pub(crate) fn split(key: &[u8]) -> Option<(&str, &str)> {
 }
 
 /// Splits the rest of a key into namespace and name.
-pub(crate) fn split_namespaced_name(object_key: &str) -> (&str, &str) {
+pub fn split_namespaced_name(object_key: &str) -> (&str, &str) {
     object_key.split_once('/').unwrap_or(("", object_key))
 }
 

@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::value::{self, EncryptedValue};
 use super::{ENCRYPTED_PREFIXES, EncryptedStore};
-use crate::storage::keys;
-use crate::storage::store_error::store_api_error;
+use crate::keys;
+use crate::store_error::store_api_error;
 
 /// The number of objects that are read at a time.
 const PAGE_OBJECTS: usize = 256;

@@ -12,9 +12,7 @@ use futures::Stream;
 use http::{Method, StatusCode};
 use kontiki_api::ApiError;
 
-pub use kontiki_auth::authorizer::{ENDPOINTS_PATH, JOIN_MASTER_PATH};
-
-/// Handles requests under [`ENDPOINTS_PATH`].
+/// Handles requests under `/kontiki/v1/`.
 #[async_trait]
 pub trait CustomEndpoints: Send + Sync + 'static {
     /// Handles an authorized request.
@@ -29,7 +27,7 @@ pub trait CustomEndpoints: Send + Sync + 'static {
 pub struct EndpointRequest {
     /// The method.
     pub method: Method,
-    /// The decoded path after [`ENDPOINTS_PATH`], as in `members/m1`.
+    /// The decoded path after `/kontiki/v1/`, as in `members/m1`.
     pub path: String,
     /// The decoded query.
     pub query: Vec<(String, String)>,

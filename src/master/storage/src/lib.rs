@@ -1,0 +1,16 @@
+//! Objects in the store: their keys, their format and their encryption. The API server and what
+//! repairs or backs up a master share it.
+//!
+//! Entry points: [`encryption::EncryptedStore`] wraps the store, [`keys`] and [`stored`] give the
+//! key and the bytes of an object, and [`direct`] reads and writes objects without an API server.
+//!
+//! Invariants: a stored format has a version, and Secrets reach the store only encrypted.
+
+pub mod direct;
+pub mod encryption;
+pub mod keys;
+pub mod records;
+pub mod service_account_keys;
+pub mod store_error;
+pub mod stored;
+pub mod uid;
