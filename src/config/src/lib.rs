@@ -21,6 +21,9 @@
 //! that path with hyphens. A document is accepted as a whole, or refused with all of its errors.
 //! Messages never contain secrets. Only the parsing of flags and of `config.yaml` reads files.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 mod check;
 mod declare;
 mod decode;

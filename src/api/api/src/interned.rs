@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use kontiki_cost::Lazy;
 
-use parking_lot::Mutex;
+use kontiki_cost::Mutex;
 
 use crate::Resource;
 

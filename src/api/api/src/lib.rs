@@ -9,6 +9,9 @@
 //! no store and no transport, and it never decodes an object into a typed struct that would drop
 //! fields it does not know.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 pub mod catalogue;
 pub mod conditions;
 pub mod cron;

@@ -8,6 +8,9 @@
 //! Invariants: this crate does no I/O, and does not depend on storage, requests or users. No input
 //! causes a panic, whatever its depth or size.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 mod decode;
 pub mod definition;
 // The size-limited list of the errors of a CRD.

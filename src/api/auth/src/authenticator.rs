@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use http::HeaderMap;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Reason};
-use parking_lot::RwLock;
+use kontiki_cost::RwLock;
 
 pub mod bearer_token;
 mod bootstrap_token;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 
 use jiff::Timestamp;
-use parking_lot::Mutex;
+use kontiki_cost::Mutex;
 use sha2::{Digest, Sha256};
 
 /// The hash of a credential or an authorization request. The cache holds only the hash.

@@ -9,6 +9,9 @@
 //! for an object that is missing, [`ConsistentReader`] waits for what other masters have committed.
 //! This crate knows neither the store, nor HTTP connections, nor strategies of kinds.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 pub mod authenticator;
 pub mod authorizer;
 mod consistent_reader;

@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
 use kontiki_api::{ApiError, object};
 use kontiki_base::Clock;
+use kontiki_cost::RwLock;
 use kontiki_json::{Value, json};
-use parking_lot::RwLock;
 
 use crate::ConsistentReader;
 use crate::authenticator::{TokenAuthenticator, unauthorized};

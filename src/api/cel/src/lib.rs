@@ -10,6 +10,9 @@
 //! cost limit, which counts everything that it visits and builds: no expression can panic, run
 //! forever or exhaust memory.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 mod authorization;
 mod budget;
 mod compare;

@@ -26,6 +26,9 @@
 //! neither allocates nor fails: a field that is missing, null or of another type has Go's zero
 //! value. The types are generated from `../view/facts/`, which `cargo xtask upstream` writes.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 // The `DisruptionAllowed` condition of PodDisruptionBudgets.
 pub mod disruption;
 mod fake;

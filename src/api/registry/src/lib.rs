@@ -6,6 +6,8 @@
 //! Invariants: everything here is a pure function over JSON objects. Other objects are read through
 //! [`kontiki_api::ObjectReader`]; this crate depends on no store, no cache and no transport.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
 #![cfg_attr(
     test,
     allow(

@@ -11,6 +11,9 @@
 //! This crate does not depend on storage, requests or users, and knows nothing about a kind beyond
 //! its schema.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 // Depth and memory limits for decoded documents.
 mod budget;
 pub mod builtin;

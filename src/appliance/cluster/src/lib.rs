@@ -8,6 +8,9 @@
 //! Invariants: this crate does no I/O. A new version, a new setting and a phase of a CA rotation
 //! reach a machine in the same way: as an [`Assignment`], which the machine tries and confirms.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 mod addon;
 pub mod admission;
 pub mod checks;

@@ -166,6 +166,9 @@ pub fn step() {
 /// interrupted, such as one of a library.
 #[cold]
 pub fn reserve(bytes: usize) {
+    if crate::locks::is_any_held() {
+        return;
+    }
     let Some(account) = METER.with(Meter::settle) else {
         return;
     };

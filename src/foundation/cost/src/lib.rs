@@ -8,15 +8,21 @@
 //! counted, not timed: a slow or busy machine accepts the same requests as a fast one.
 //!
 //! Invariants: [`charge`] ends a request by unwinding, so that no caller can ignore or cache the
-//! refusal. It is therefore not called while shared state is half changed, and statics are
-//! [`Lazy`].
+//! refusal. Statics are therefore [`Lazy`], and shared state is behind a [`Mutex`] or a
+//! [`RwLock`] of this crate. The crates that run within requests deny `clippy::disallowed_types`,
+//! which refuses the others.
+
+#[cfg(panic = "abort")]
+compile_error!("a request that exceeds its budget would end the process: use `panic = \"unwind\"`");
 
 mod allocator;
 mod budget;
 mod lazy;
+mod locks;
 
 pub use allocator::{Allocations, CountingAllocator};
 pub use budget::{
     BudgetExceeded, RequestBudget, STEP_WORK, charge, exempt, grant, renew, reserve, step,
 };
 pub use lazy::Lazy;
+pub use locks::{Counted, Mutex, RwLock};

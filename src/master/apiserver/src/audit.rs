@@ -16,8 +16,8 @@ use http::StatusCode;
 use kontiki_api::{ApiError, UserInfo, object};
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_base::{Clock, Metrics, Tasks};
+use kontiki_cost::Mutex;
 use kontiki_json::{Value, json};
-use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 

@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_api::{ApiError, Resource, object};
 use kontiki_base::Clock;
+use kontiki_cost::Mutex;
 use kontiki_json::Value;
 use kontiki_raft::{Store, StoreError};
 use kontiki_storage::encryption;
 use kontiki_storage::keys;
 use kontiki_storage::stored;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::admission::webhook::WebhookConfigurations;

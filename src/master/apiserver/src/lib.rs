@@ -12,6 +12,9 @@
 //! [`Strategy`](kontiki_registry::Strategy). Objects never pass through typed structs, which would
 //! drop unknown fields. This crate knows nothing of containers, networks or the machine.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 mod admission;
 mod audit;
 // Creates the system namespaces, default roles and other initial objects.

@@ -15,10 +15,10 @@ use kontiki_auth::authenticator::{
 };
 use kontiki_auth::serviceaccount::{ServiceAccountAuthenticator, ServiceAccountTokens};
 use kontiki_base::{Backoff, Clock, Metrics, SystemClock, Tasks};
+use kontiki_cost::Mutex;
 use kontiki_raft::{ObserverRegistration, Range, Store, StoreError};
 use kontiki_reconcile::{Api, CallError};
 use kontiki_storage::keys;
-use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use crate::audit::Auditor;

@@ -6,6 +6,9 @@
 //!
 //! Invariants: a stored format has a version, and Secrets reach the store only encrypted.
 
+// This code runs within the budget of a request.
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
+
 pub mod direct;
 pub mod encryption;
 pub mod keys;

@@ -13,8 +13,8 @@ use jiff::Timestamp;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
 use kontiki_api::{ApiError, object};
 use kontiki_base::{Clock, Tasks};
+use kontiki_cost::RwLock;
 use kontiki_json::Value;
-use parking_lot::RwLock;
 
 use super::{TokenAuthenticator, unauthorized};
 use crate::expiring_cache::{CacheKey, ExpiringCache, cache_key};

@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use jiff::Timestamp;
+use kontiki_cost::Mutex;
 use kontiki_pki::CertificateSummary;
-use parking_lot::Mutex;
 
 /// Above this number, the client that has connected least recently is forgotten.
 const CLIENTS_MAX: usize = 8192;

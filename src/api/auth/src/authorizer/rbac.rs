@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use kontiki_api::object;
 use kontiki_api::user::UserInfo;
+use kontiki_cost::RwLock;
 use kontiki_json::Value;
-use parking_lot::RwLock;
 
 use super::Attributes;
 

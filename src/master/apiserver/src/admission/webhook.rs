@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use kontiki_cost::RwLock;
 
 use super::AdmissionRequest;
 use crate::storage::cache::{CacheFollower, Entry};

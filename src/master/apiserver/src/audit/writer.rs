@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_base::CancellationToken;
-use parking_lot::Mutex;
+use kontiki_cost::Mutex;
 use tokio::sync::mpsc;
 
 use super::AuditMetrics;

@@ -19,8 +19,8 @@ use hyper::body::Incoming;
 use kontiki_api::UserInfo;
 use kontiki_api::user::{AUTHENTICATED, MASTERS};
 use kontiki_base::Tasks;
+use kontiki_cost::Mutex;
 use kontiki_pki::tls::ReloadableCertificate;
-use parking_lot::Mutex;
 
 use crate::egress::service_endpoints::EndpointDialer;
 use crate::engine::Engine;

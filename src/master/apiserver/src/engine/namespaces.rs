@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kontiki_cost::Mutex;
 use kontiki_json::Value;
-use parking_lot::Mutex;
 
 use super::Engine;
 use crate::admission::NamespaceReader;

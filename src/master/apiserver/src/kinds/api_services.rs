@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_api::{Resource, catalogue, interned};
+use kontiki_cost::{Mutex, RwLock};
 use kontiki_json::Value;
 use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType};
 use kontiki_reconcile::WorkQueue;
 use kontiki_storage::keys;
-use parking_lot::{Mutex, RwLock};
 
 use crate::storage::cache::{CacheFollower, Entry};
 

@@ -14,11 +14,11 @@ use std::thread;
 use kontiki_api::catalogue::Subresource;
 use kontiki_api::{Resource, interned};
 use kontiki_apiextensions::{CustomResourceVersion, Definition, names};
+use kontiki_cost::RwLock;
 use kontiki_json::Value;
 use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 use kontiki_registry::{CustomResource, SharedStrategy, Strategy, strategy};
 use kontiki_storage::keys;
-use parking_lot::RwLock;
 
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::kind::{Kind, names_built_in_resource};

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use kontiki_cost::RwLock;
 use kontiki_model::core_v1::Node;
-use parking_lot::RwLock;
 
 use crate::storage::cache::{CacheFollower, Entry};
 

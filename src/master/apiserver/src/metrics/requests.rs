@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use kontiki_base::Metrics;
-use parking_lot::RwLock;
+use kontiki_cost::RwLock;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

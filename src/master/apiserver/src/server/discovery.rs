@@ -8,8 +8,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::Subresource;
+use kontiki_cost::RwLock;
 use kontiki_json::{Value, json};
-use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
 use crate::kinds::api_services::{

@@ -15,11 +15,11 @@ use self::backpressure::PodPacer;
 use http::header::{HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use kontiki_api::ApiError;
+use kontiki_cost::{Mutex, RwLock};
 use kontiki_flowcontrol::{
     Classifier, FlowSchema, PriorityLevel, RequestAttributes, RequestRejection, SeatScheduler,
     Ticket, defaults,
 };
-use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

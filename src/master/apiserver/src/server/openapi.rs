@@ -10,11 +10,11 @@ use http::header::{ACCEPT_RANGES, CACHE_CONTROL, HeaderValue, LAST_MODIFIED, VAR
 use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::{KubernetesVersion, Resource};
 use kontiki_apiextensions::openapi::definitions as definitions_of;
+use kontiki_cost::Mutex;
 use kontiki_json::{Value, json};
 use kontiki_listener::http_date;
 use kontiki_registry::strategy;
 use kontiki_schema::openapi::{AggregatedApiDocument, ServedApi};
-use parking_lot::Mutex;
 use sha2::{Digest, Sha512};
 
 use crate::engine::request::RequestQuery;

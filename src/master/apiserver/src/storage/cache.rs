@@ -12,10 +12,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use kontiki_api::ApiError;
+use kontiki_cost::RwLock;
 use kontiki_raft::{KeyValue, StoreChange};
 use kontiki_storage::keys;
 use kontiki_storage::stored::ServedJson;
-use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
 mod by_node;

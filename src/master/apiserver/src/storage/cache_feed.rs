@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::thread;
 
+use kontiki_cost::Mutex;
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart, StoreChange};
 use kontiki_storage::keys;
-use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use crate::kinds::custom_kinds::CustomKinds;

@@ -11,13 +11,13 @@ use futures::future::join_all;
 use http::Method;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_cost::Mutex;
 use kontiki_json::{Value, json};
 use kontiki_raft::{
     ChangePage, KeyValue, Leadership, MemoryStore, Observer, ObserverRegistration, Range,
     RangePage, Revision, StatePart, Store, StoreChange, StoreError, StoreMetrics, Txn, TxnOutcome,
 };
 use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::addresses::start_with_ranges;

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use http::{Method, Response};
 use http_body_util::{BodyExt, Full};
 use kontiki_base::Tasks;
+use kontiki_cost::Mutex;
 use kontiki_json::{Value, json};
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use kontiki_pki::{Ca, CertificateProfile};
-use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use super::WAIT;

@@ -13,10 +13,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use jiff::Timestamp;
+use kontiki_cost::RwLock;
 use kontiki_pki::encryption::{KEY_BYTES, KeyId};
 use kontiki_pki::{EncryptionKey, Error, WrappingKey};
 use kontiki_raft::{Revision, Store, StoreError};
-use parking_lot::RwLock;
 use ring::aead::LessSafeKey;
 use serde::{Deserialize, Serialize};
 

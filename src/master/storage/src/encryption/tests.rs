@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use kontiki_base::testing::Wait;
+use kontiki_cost::Mutex;
 use kontiki_raft::backup::BackupOptions;
 use kontiki_raft::{MemoryStore, RaftStore, StatePart, StoreConfig, memory};
-use parking_lot::Mutex;
 
 use super::*;
 

@@ -8,13 +8,13 @@ use kontiki_api::Resource;
 use kontiki_api::labels::{Selector, SelectorError};
 use kontiki_api::object::name;
 use kontiki_auth::reviews::is_review;
+use kontiki_cost::RwLock;
 use kontiki_json::Value;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingAdmissionPolicy, ParameterNotFoundActionType,
     ReinvocationPolicyType, ValidatingAdmissionPolicyBinding, ValidationAction,
 };
 use kontiki_registry::PolicyExpressions;
-use parking_lot::RwLock;
 
 use crate::admission::webhook::{ADMISSION_REGISTRATION_GROUP, MatchCriteria, parse_selector};
 use crate::admission::{AdmissionPhase, AdmissionRequest};

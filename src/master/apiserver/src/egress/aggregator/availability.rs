@@ -14,11 +14,11 @@ use kontiki_api::conditions;
 use kontiki_api::object::time_text;
 use kontiki_api::{ObjectReader, UserInfo};
 use kontiki_base::Backoff;
+use kontiki_cost::Mutex;
 use kontiki_json::{Value, json};
 use kontiki_model::apiregistration_v1::{APIService, APIServiceStatus};
 use kontiki_model::core_v1::{Service, ServiceType};
 use kontiki_reconcile::{Action, CallError, Reconciler, run};
-use parking_lot::Mutex;
 
 use super::{Aggregator, ExtensionRequest, privileged_aggregator_user};
 use crate::egress::service_endpoints::ready_endpoints;

@@ -13,10 +13,10 @@ use kontiki_api::UserInfo;
 use kontiki_api::object::{list, text};
 use kontiki_api::user::AUTHENTICATED;
 use kontiki_base::Backoff;
+use kontiki_cost::Mutex;
 use kontiki_json::Value;
 use kontiki_reconcile::{Action, CallError, Reconciler, run};
 use kontiki_schema::openapi::AggregatedApiDocument;
-use parking_lot::Mutex;
 
 use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionRequest, privileged_aggregator_user};
 use crate::kinds::api_services::{ApiService, ExtensionDocuments, to_aggregated_discovery};

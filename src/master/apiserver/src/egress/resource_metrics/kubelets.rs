@@ -11,8 +11,8 @@ use http_body_util::{BodyExt, Empty, Limited};
 use kontiki_model::core_v1::{ConditionStatus, Node, NodeConditionType};
 
 use kontiki_api::ObjectReader;
+use kontiki_cost::Mutex;
 use kontiki_json::Value;
-use parking_lot::Mutex;
 
 use crate::egress::streams::{self, StreamProxy, StreamUpstream, UpstreamConnection};
 

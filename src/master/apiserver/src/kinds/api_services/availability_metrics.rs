@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use kontiki_base::Metrics;
-use parking_lot::Mutex;
+use kontiki_cost::Mutex;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 

@@ -25,7 +25,7 @@ pub(super) struct PodPacer {
     /// The time of the last overload. One write of each namespace queues for this lock.
     overloaded_at: Mutex<Option<Instant>>,
     /// By namespace: the lock that its other writes queue for.
-    queues: parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>,
+    queues: kontiki_cost::Mutex<HashMap<String, Weak<Mutex<()>>>>,
 }
 
 impl PodPacer {

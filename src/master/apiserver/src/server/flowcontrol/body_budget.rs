@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use kontiki_cost::Mutex;
 
 /// The bytes for the bodies of all requests that are being read or processed.
 const BODIES_BYTES_MAX: u64 = 256 << 20;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::Metrics;
+use kontiki_cost::Mutex;
 use kontiki_flowcontrol::{FlowSchema, RejectionReason, SeatScheduler};
-use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
+use kontiki_cost::Mutex;
 use kontiki_json::{Value, json};
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
-use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 

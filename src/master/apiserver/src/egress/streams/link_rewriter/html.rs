@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use kontiki_cost::Mutex;
 use lol_html::send::{Element, Settings};
 use lol_html::{AsciiCompatibleEncoding, MemorySettings, OutputSink, element};
-use parking_lot::Mutex;
 
 use crate::egress::streams::link_rewriter::LinkRewriter;
 

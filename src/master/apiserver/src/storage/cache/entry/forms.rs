@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use kontiki_base::CancellationToken;
-use parking_lot::Mutex;
+use kontiki_cost::Mutex;
 
 use crate::storage::cache::Entry;
 use crate::storage::cache::conversion_budget::{ConversionMemoryBudget, GrowthReservation};
