@@ -388,6 +388,7 @@ impl AdmissionChain {
     ///
     /// # Errors
     /// The refusal of the first plugin that refuses.
+    #[tracing::instrument(name = "mutating admission", level = "debug", skip_all)]
     pub(crate) async fn admit(
         &self,
         request: &mut AdmissionRequest<'_>,
@@ -424,6 +425,7 @@ impl AdmissionChain {
     ///
     /// # Errors
     /// The refusal of the first plugin that refuses.
+    #[tracing::instrument(name = "validating admission", level = "debug", skip_all)]
     pub(crate) async fn validate(
         &self,
         request: &AdmissionRequest<'_>,

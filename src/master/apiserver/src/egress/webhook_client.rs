@@ -180,6 +180,7 @@ impl WebhookEndpoint {
     ///
     /// # Errors
     /// [`PostError`].
+    #[tracing::instrument(name = "webhook", level = "debug", skip_all)]
     pub(crate) async fn post(
         &self,
         client: &WebhookClient,

@@ -276,7 +276,8 @@ impl Engine {
         let started = Instant::now();
         // What follows a write must not be refused, and a conflict is not the fault of the request.
         kontiki_cost::renew();
-        let outcome = self.store.txn(txn).await;
+        let span = tracing::debug_span!("store", operation);
+        let outcome = tracing::Instrument::instrument(self.store.txn(txn), span).await;
         self.metrics
             .record_transaction(operation, kind.storage_resource, started.elapsed());
         match outcome.map_err(|e| store_api_error(&e))? {
