@@ -1,6 +1,7 @@
 //! Checks of the repository's structure. Each is a pure function from files to findings.
 
 mod cycles;
+mod errors;
 mod links;
 mod modules;
 mod promises;
@@ -25,6 +26,7 @@ pub(crate) fn check_all() -> Result<()> {
         all_modules.extend(modules);
     }
     findings.extend(string_paths::check(&all_modules));
+    findings.extend(errors::check(&files, &all_modules)?);
     findings.extend(crate::features::check()?);
     findings.extend(sizes::check(&files));
     findings.extend(links::check(&files));
