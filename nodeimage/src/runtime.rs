@@ -84,7 +84,7 @@ pub fn container_runtime(lock: &PackageLock, cache: &Path) -> Result<FileTree> {
     let work = std::path::absolute(cache.join(format!("runtime-{architecture}")))?;
     let _guard = crate::lock::lock_dir(&work)?;
     let seccomp = &packages[lock.position(SECCOMP_PACKAGE)?];
-    let is_needed = |p: &Path| p.extension().is_some_and(|e| e == "h" || e == "a");
+    let is_needed = |p: &Path| p.extension().is_some_and(|x| x == "h" || x == "a");
     deb::unpack(seccomp, is_needed)?.write_to_dir(&work)?;
     let libraries = work.join(&recipe::library_dir(architecture)[1..]);
 

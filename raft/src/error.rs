@@ -139,34 +139,64 @@ pub(crate) fn corruption_error(what: &str, error: &dyn std::fmt::Display) -> Sto
     StoreError::storage("decoding", format!("{CORRUPTION} of {what}: {error}"))
 }
 
-/// Whether the text of an error reports damaged data, which a restart does not repair.
-pub(crate) fn reports_corruption(error: &str) -> bool {
-    error.contains(CORRUPTION)
+/// What the message of a database error reports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DatabaseFault {
+    /// The system has refused a call, which says nothing about the data.
+    Refused(io::ErrorKind),
+    /// Another process has the database open.
+    Locked,
+    /// The data is damaged, which a restart does not repair.
+    Corruption,
+    /// The disk has failed.
+    Disk,
+    /// A column family was flushed after the damaged part of a log.
+    FlushedAfterDamage,
 }
 
-/// Classifies a failure to open the database, by its message.
+impl DatabaseFault {
+    /// The faults in a message. It has several if RocksDB calls a file corrupt that it cannot open.
+    fn all_in(message: &str) -> impl Iterator<Item = DatabaseFault> {
+        // Decides by text: RocksDB's C API returns only a message, and so does openraft.
+        use DatabaseFault::{Corruption, Disk, FlushedAfterDamage, Locked, Refused};
+        use io::ErrorKind as Kind;
+        let is_locked = message.contains("lock") && message.contains("LOCK");
+        let faults = [
+            ("No space left", Refused(Kind::StorageFull)),
+            ("Disk quota exceeded", Refused(Kind::QuotaExceeded)),
+            ("Cannot allocate memory", Refused(Kind::OutOfMemory)),
+            ("Permission denied", Refused(Kind::PermissionDenied)),
+            ("Read-only file system", Refused(Kind::ReadOnlyFilesystem)),
+            ("Too many open files", Refused(Kind::Other)),
+            (CORRUPTION, Corruption),
+            ("Input/output error", Disk),
+            ("Column family inconsistency", FlushedAfterDamage),
+        ];
+        let found = faults
+            .into_iter()
+            .filter(|(text, _)| message.contains(text));
+        let found = found.map(|(_, fault)| fault);
+        found.chain(is_locked.then_some(Locked))
+    }
+
+    pub(crate) fn is_in(self, message: &str) -> bool {
+        DatabaseFault::all_in(message).any(|fault| fault == self)
+    }
+}
+
+/// Classifies a failure to open the database.
 pub(crate) fn database_error(path: &Path, reason: String) -> OpenError {
     let path = path.to_owned();
-    for (text, kind) in [
-        ("No space left", io::ErrorKind::StorageFull),
-        ("Disk quota exceeded", io::ErrorKind::QuotaExceeded),
-        ("Cannot allocate memory", io::ErrorKind::OutOfMemory),
-        ("Permission denied", io::ErrorKind::PermissionDenied),
-        ("Read-only file system", io::ErrorKind::ReadOnlyFilesystem),
-        ("Too many open files", io::ErrorKind::Other),
-    ] {
-        if reason.contains(text) {
-            return OpenError::Io {
-                operation: "open the database in",
-                path,
-                source: io::Error::new(kind, reason),
-            };
-        }
+    let first = DatabaseFault::all_in(&reason).next();
+    match first {
+        Some(DatabaseFault::Refused(kind)) => OpenError::Io {
+            operation: "open the database in",
+            path,
+            source: io::Error::new(kind, reason),
+        },
+        _ if DatabaseFault::Locked.is_in(&reason) => OpenError::InUse { path },
+        _ => OpenError::CorruptDatabase { path, reason },
     }
-    if reason.contains("lock") && reason.contains("LOCK") {
-        return OpenError::InUse { path };
-    }
-    OpenError::CorruptDatabase { path, reason }
 }
 
 /// What an operator can do about a damaged store that no other master replaces.

@@ -29,8 +29,8 @@ use crate::datadir::DataDir;
 use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::recorded_damage;
 use crate::datadir::space::DiskSpace;
+use crate::error::DatabaseFault;
 use crate::error::database_error;
-use crate::error::reports_corruption;
 use crate::limits::{HISTORY_PAGE_ROWS_MAX, INVITATION_TTL, LEADER_RETRY_INTERVAL};
 use crate::observers::{History, Observer, ObserverRegistration};
 use crate::platform::{self, RuntimeThread};
@@ -328,7 +328,7 @@ impl OpenedFiles {
                 // immediately.
                 thread.join_async().await;
                 return Err(match error {
-                    OpenError::Start { reason } if reports_corruption(&reason) => {
+                    OpenError::Start { reason } if DatabaseFault::Corruption.is_in(&reason) => {
                         database_error(&data_dir.database_path(), reason)
                     }
                     other => other,

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::record_damage;
-use crate::error::reports_corruption;
+use crate::error::DatabaseFault;
 use crate::{StoreError, StoreFailure};
 
 /// The failure and the damage of a store. It has failed once the log or the state could not be
@@ -38,7 +38,7 @@ impl StoreHealth {
     /// Records the first failure; later ones follow from it.
     pub(crate) fn mark_store_failed(&self, reason: impl Into<String>) {
         let reason = reason.into();
-        let needs_repair = reports_corruption(&reason);
+        let needs_repair = DatabaseFault::Corruption.is_in(&reason);
         self.fail(reason, needs_repair);
     }
 
@@ -73,7 +73,7 @@ impl StoreHealth {
     /// Records the damage that a failed read shows, if any. The leader then decides on a repair.
     pub(crate) fn note_read_error(&self, error: &StoreError) {
         if let StoreError::Storage { reason, .. } = error
-            && (reports_corruption(reason) || reason.contains("Input/output error"))
+            && (DatabaseFault::Corruption.is_in(reason) || DatabaseFault::Disk.is_in(reason))
             && self.damage.set(reason.clone()).is_ok()
         {
             tracing::error!(reason, "the store's database is damaged");

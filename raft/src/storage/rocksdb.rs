@@ -12,6 +12,7 @@ use rocksdb::{
 
 use super::engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
 use crate::datadir::budget::DiskBudget;
+use crate::error::DatabaseFault;
 use crate::{datadir, platform};
 
 /// Memory for blocks read from files, shared by all column families.
@@ -109,7 +110,7 @@ impl StorageEngine for RocksDb {
         match RocksDb::open_copy(path, DBRecoveryMode::PointInTime, usize::MAX) {
             // RocksDB refuses to stop at the damage if a column family was flushed after it. The
             // oldest log alone has no gap either. Other errors must not cost the later logs.
-            Err(error) if error.to_string().contains("Column family inconsistency") => {
+            Err(error) if DatabaseFault::FlushedAfterDamage.is_in(&error.to_string()) => {
                 RocksDb::open_copy(path, DBRecoveryMode::TolerateCorruptedTailRecords, 1)
             }
             opened => opened,

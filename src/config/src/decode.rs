@@ -2,6 +2,7 @@
 //! invalid field is removed and the rest is decoded again until no error is left.
 
 use kontiki_json::Value;
+use kontiki_schema::typed::{self, Mismatch, MismatchKind};
 use kontiki_schema::yaml;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -97,7 +98,7 @@ pub(crate) fn decode<T: DeserializeOwned + JsonSchema>(
         removed: Vec::new(),
     };
     while partial.removed.len() < ERRORS_MAX {
-        let error = match serde_path_to_error::deserialize::<_, T>(&partial.value) {
+        let error = match typed::read(&partial.value) {
             Ok(value) => return Some(value),
             Err(e) => e,
         };
@@ -110,10 +111,10 @@ pub(crate) fn decode<T: DeserializeOwned + JsonSchema>(
                 Segment::Enum { .. } | Segment::Unknown => None,
             })
             .collect();
-        let message = error.inner().to_string();
+        let error = error.into_inner();
         // Accept unquoted integers for strings. Other numbers are refused: their original notation
         // is lost.
-        if message.ends_with(", expected a string")
+        if error.kind == MismatchKind::NotAString
             && let Some(invalid) = descend(&mut partial.value, &path)
             && (invalid.is_i64() || invalid.is_u64())
         {
@@ -121,7 +122,7 @@ pub(crate) fn decode<T: DeserializeOwned + JsonSchema>(
             continue;
         }
         let (mut original, value) = partial.remove(&path);
-        if let Some(field) = quoted_after(&message, "missing field ") {
+        if let MismatchKind::MissingField(field) = error.kind {
             original.push(PathSegment::Field(field.to_owned()));
             // A field that was removed as invalid is reported already.
             if !partial.removed.contains(&original) {
@@ -136,7 +137,7 @@ pub(crate) fn decode<T: DeserializeOwned + JsonSchema>(
             let is_hidden = json_schema::hides(schema, value.as_ref().unwrap_or_default());
             errors.add(
                 path_text(&original),
-                explain(&message, is_hidden, value.as_ref()),
+                explain(&error, is_hidden, value.as_ref()),
             );
         }
         if path.is_empty() {
@@ -155,47 +156,29 @@ fn path_text(path: &[PathSegment]) -> String {
         })
 }
 
-/// The first text in backquotes after this prefix.
-fn quoted_after<'a>(message: &'a str, prefix: &str) -> Option<&'a str> {
-    message.strip_prefix(prefix)?.split('`').nth(1)
-}
-
-/// Rewrites serde's message with the value and a hint.
-fn explain(message: &str, is_hidden: bool, value: Option<&Value>) -> String {
-    if let Some(unknown) = quoted_after(message, "unknown field ") {
-        let known: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
-        return unknown_field(unknown, &known);
-    }
-    if is_hidden {
-        return "not a string; write it in quotes".to_owned();
-    }
+/// Describes an error with the value and a hint.
+fn explain(error: &Mismatch, is_hidden: bool, value: Option<&Value>) -> String {
     let is_number = value.is_some_and(Value::is_number);
     let value = value.map_or_else(String::new, ToString::to_string);
-    if let Some(unknown) = quoted_after(message, "unknown variant ") {
-        let known: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
-        return format!(
-            "{unknown:?} is not a valid value; use one of {}",
-            known.join(", ")
-        );
-    }
-    if message == "invalid IP address syntax" {
-        let text = value.trim_matches('"');
-        // A valid address where a range is expected lacks its prefix length.
-        if text.parse::<std::net::IpAddr>().is_ok() {
-            return format!("{value} has no prefix length; write it as {text}/24");
+    let text = value.trim_matches('"');
+    match &error.kind {
+        MismatchKind::UnknownField(name, known) => unknown_field(name, known),
+        _ if is_hidden => "not a string; write it in quotes".to_owned(),
+        MismatchKind::UnknownVariant(name, known) => {
+            let known = known.join(", ");
+            format!("{name:?} is not a valid value; use one of {known}")
         }
-        return format!(
+        // Only addresses and ranges are parsed here, so a valid address is in place of a range.
+        MismatchKind::Unparsable if text.parse::<std::net::IpAddr>().is_ok() => {
+            format!("{value} has no prefix length; write it as {text}/24")
+        }
+        MismatchKind::Unparsable => format!(
             "{value} is neither an address such as 192.0.2.10 nor a range such as 192.0.2.0/24"
-        );
-    }
-    let expected = message.split_once(", expected ").map(|(_, w)| w);
-    match expected {
-        Some("a string") => format!("{value} is not a string; write it in quotes"),
-        Some("u16" | "u32" | "u64" | "usize") if is_number => {
-            format!("{value} is out of range")
-        }
-        Some("u16" | "u32" | "u64" | "usize") => format!("{value} is not a number"),
-        Some(expected) => format!("{value} is not {expected}"),
-        None => format!("{value} is {message}"),
+        ),
+        MismatchKind::NotAString => format!("{value} is not a string; write it in quotes"),
+        MismatchKind::NotInRange if is_number => format!("{value} is out of range"),
+        MismatchKind::NotInRange => format!("{value} is not a number"),
+        MismatchKind::Expected(expected) => format!("{value} is not {expected}"),
+        MismatchKind::MissingField(_) | MismatchKind::Custom => format!("{value} is {error}"),
     }
 }

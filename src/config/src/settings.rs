@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_json::{Map, Value};
-use kontiki_migrations::settings as migrations;
+use kontiki_migrations::{UnreadableDocument, settings as migrations};
 use serde::{Deserialize, Serialize};
 
 use crate::decode;
@@ -82,7 +82,8 @@ impl Settings {
     /// All errors of the file.
     pub fn parse_file(text: &str) -> Result<Settings, FieldErrors> {
         let mut document = decode::parse_yaml(text)?;
-        let read = |path: &str| Document::from_flag(path).map_err(|e| e.to_string());
+        let read =
+            |path: &str| Document::from_flag(path).map_err(|e| UnreadableDocument(e.to_string()));
         let mut errors = FieldErrors::default();
         for error in migrations::migrate_file(&mut document, &read) {
             errors.add(&error.field, &error);

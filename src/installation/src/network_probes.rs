@@ -40,8 +40,25 @@ pub async fn query(server: IpAddr, name: &str, kind: RecordType) -> anyhow::Resu
     Ok(!Message::from_vec(&response[..length])?.answers.is_empty())
 }
 
-/// Resolves the Service `kubernetes`. The error says what is wrong.
-pub async fn cluster_dns(config: &KontikiConfig) -> Result<(), String> {
+/// The cluster's name server does not work.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ClusterDnsError {
+    #[error("{server} does not know {name}")]
+    UnknownName { server: IpAddr, name: String },
+    #[error("{server} does not answer ({cause}); `kontiki why node/{node}` may say why")]
+    NoAnswer {
+        server: IpAddr,
+        cause: anyhow::Error,
+        node: String,
+    },
+}
+
+/// Resolves the Service `kubernetes`.
+///
+/// # Errors
+/// See [`ClusterDnsError`].
+pub async fn cluster_dns(config: &KontikiConfig) -> Result<(), ClusterDnsError> {
     let server = config.network.dns_address;
     let name = format!("kubernetes.default.svc.{}.", config.network.domain);
     let kind = if config.api_service_ip().is_ipv4() {
@@ -51,11 +68,12 @@ pub async fn cluster_dns(config: &KontikiConfig) -> Result<(), String> {
     };
     match query(server, &name, kind).await {
         Ok(true) => Ok(()),
-        Ok(false) => Err(format!("{server} does not know {name}")),
-        Err(e) => Err(format!(
-            "{server} does not answer ({e}); `kontiki why node/{}` may say why",
-            config.node.name
-        )),
+        Ok(false) => Err(ClusterDnsError::UnknownName { server, name }),
+        Err(cause) => Err(ClusterDnsError::NoAnswer {
+            server,
+            cause,
+            node: config.node.name.clone(),
+        }),
     }
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
-use kontiki_api::own_kinds::OwnKindWrite;
+use kontiki_api::own_kinds::{OwnKindWrite, WriteRefusal};
 use kontiki_apiserver::RecentClients;
 use kontiki_base::logging;
 use kontiki_cluster::Profile;
@@ -46,7 +46,7 @@ pub(crate) struct DeclaredNode {
 }
 
 /// The admission of Kontiki's own kinds.
-pub(crate) fn check_own_kind(write: &OwnKindWrite<'_>) -> Result<Vec<String>, String> {
+pub(crate) fn check_own_kind(write: &OwnKindWrite<'_>) -> Result<Vec<String>, WriteRefusal> {
     kontiki_cluster::admission::check(write, check_on_any_machine)
 }
 

@@ -21,5 +21,10 @@ pub struct OwnKindWrite<'a> {
     pub objects: &'a dyn ObjectReader,
 }
 
-/// Checks a write. It returns warnings for the client, or why the write is refused.
-pub type CheckOwnKind = fn(&OwnKindWrite<'_>) -> Result<Vec<String>, String>;
+/// A write is refused. The text tells the client why, and what to do instead.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct WriteRefusal(pub String);
+
+/// Checks a write, and returns warnings for the client.
+pub type CheckOwnKind = fn(&OwnKindWrite<'_>) -> Result<Vec<String>, WriteRefusal>;

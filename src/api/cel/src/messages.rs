@@ -21,9 +21,9 @@ pub(crate) fn message_type(name: &str) -> Option<Type> {
 }
 
 /// The type of a field of a message type; `None` if it has no such field.
-pub(crate) fn field_type(message: &str, field: &str) -> Option<Type> {
+pub(crate) fn field_type(type_name: &str, field: &str) -> Option<Type> {
     match field {
-        _ if message != JSON_PATCH => Some(Type::Dyn),
+        _ if type_name != JSON_PATCH => Some(Type::Dyn),
         "op" | "path" | "from" => Some(Type::String),
         "value" => Some(Type::Dyn),
         _ => None,

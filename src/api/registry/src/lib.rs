@@ -149,7 +149,9 @@ pub use admissionregistration::type_checking::{
 };
 pub use apiextensions::customresource::{CustomResource, STANDARD_FINALIZERS};
 pub use autoscaling::scale::Scale;
-pub use certificates::certificatesigningrequest::parse_request as read_certificate_request;
+pub use certificates::certificatesigningrequest::{
+    InvalidCertificateRequest, parse_request as read_certificate_request,
+};
 pub use conversion::{convert, storage_resource};
 pub use kinds::{SharedStrategy, strategy, unsupported_feature_warnings};
 pub use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};

@@ -31,6 +31,7 @@ pub mod protobuf;
 // The canonical forms of times, quantities and base64 strings.
 mod scalar;
 pub mod schema;
+pub mod typed;
 pub mod yaml;
 
 pub use budget::{DEPTH_MAX, LimitExceeded, MEMORY_BYTES_MAX, RESERVED_KEY, check_storable};

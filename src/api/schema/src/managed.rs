@@ -33,9 +33,9 @@ use kontiki_json::Value;
 
 pub use fields::{FieldSet, FieldsError};
 pub use managers::{ManagerOperation, UPDATE_MANAGERS_MAX};
-pub use merge_configuration::merge_configuration;
+pub use merge_configuration::{MergeError, merge_configuration};
 pub use scale::{ReplicasPath, copy_managers_from_scale, copy_managers_to_scale};
-pub use versions::{OtherVersions, VersionChanges};
+pub use versions::{ConversionError, OtherVersions, VersionChanges};
 
 use crate::cursor::SchemaCursor;
 use crate::json::{self, Parsed};
@@ -141,8 +141,8 @@ pub enum ApplyError {
         reason: String,
     },
     /// 500: a conversion webhook has failed.
-    #[error("{0}")]
-    Conversion(String),
+    #[error(transparent)]
+    Conversion(#[from] ConversionError),
 }
 
 impl ApplyError {
@@ -394,8 +394,7 @@ pub async fn apply_across_versions(
             others: other_versions,
         };
         let owners = Vec::from_iter(others.iter().chain([&applier]));
-        let pruned = versions.prune(object, previous, &owners).await;
-        object = pruned.map_err(ApplyError::Conversion)?;
+        object = versions.prune(object, previous, &owners).await?;
         if other_versions.may_rename_fields()
             && other_versions.schema(&previous.api_version).is_some()
         {
@@ -411,7 +410,7 @@ pub async fn apply_across_versions(
     let used = others.iter().map(|o| o.api_version.as_str()).collect();
     let elsewhere =
         VersionChanges::in_versions(other_versions, used, (&live, &object), ctx.ignored_fields);
-    let elsewhere = elsewhere.await.map_err(ApplyError::Conversion)?;
+    let elsewhere = elsewhere.await?;
     let taken_over = LazyCell::new(|| match ctx.manager {
         KUBECTL => fields_of_client_side_apply(cursor, &live),
         _ => FieldSet::default(),

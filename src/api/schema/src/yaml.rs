@@ -24,7 +24,7 @@ const DUPLICATES_MAX: usize = 100;
 const MERGE_KEY: &str = "<<";
 
 /// Why a body is not a YAML document that JSON can express.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum YamlError {
     /// The body is not UTF-8.
     #[error("control characters are not allowed")]
@@ -165,9 +165,9 @@ fn decode_value<T: DeserializeOwned>(mut value: Value) -> Result<T, YamlError> {
         value = Map::new().into();
     }
     remove_null_fields(&mut value);
-    serde_path_to_error::deserialize(&value).map_err(|e| YamlError::Field {
+    crate::typed::read(&value).map_err(|e| YamlError::Field {
         path: e.path().to_string(),
-        reason: without_value(e.into_inner().to_string()),
+        reason: e.inner().to_string(),
     })
 }
 
@@ -191,15 +191,6 @@ impl std::fmt::Write for ChargedText {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
         kontiki_cost::step();
         self.0.write_str(text)
-    }
-}
-
-/// Removes the value, which can be a secret, from serde's message about a wrong type.
-fn without_value(message: String) -> String {
-    let wrong_type = message.strip_prefix("invalid type: ");
-    match wrong_type.and_then(|rest| rest.rsplit_once(", expected ")) {
-        Some((_, expected)) => format!("invalid type, expected {expected}"),
-        None => message,
     }
 }
 

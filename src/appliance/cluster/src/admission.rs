@@ -1,9 +1,10 @@
 //! Checks writes to the kinds, beyond what their schemas can.
 
 use std::collections::{BTreeSet, HashSet};
+use std::fmt::Display;
 
 use kontiki_api::object::{name, namespace, text};
-use kontiki_api::own_kinds::{GROUP, OwnKindWrite};
+use kontiki_api::own_kinds::{GROUP, OwnKindWrite, WriteRefusal};
 use kontiki_api::{ObjectReader, conditions};
 use kontiki_config::{FieldErrors, Layers, schema};
 use kontiki_json::Value;
@@ -24,8 +25,12 @@ const RELEASE_NAME_LENGTH_MAX: usize = 53;
 /// Checks that a node could start with these settings.
 pub type CheckSettings = fn(&Layers) -> Result<(), FieldErrors>;
 
-fn in_spec(errors: FieldErrors) -> String {
-    errors.below("spec").to_string().replace('\n', "; ")
+fn refusal(why: impl Display) -> WriteRefusal {
+    WriteRefusal(why.to_string())
+}
+
+fn in_spec(errors: FieldErrors) -> WriteRefusal {
+    WriteRefusal(errors.below("spec").to_string().replace('\n', "; "))
 }
 
 /// Returns the warnings for a write.
@@ -35,7 +40,7 @@ fn in_spec(errors: FieldErrors) -> String {
 pub fn check(
     write: &OwnKindWrite<'_>,
     check_settings: CheckSettings,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, WriteRefusal> {
     // Finalizers and labels can be changed whatever the spec is.
     if write
         .old
@@ -44,7 +49,7 @@ pub fn check(
     {
         return Ok(Vec::new());
     }
-    let view = |object: &Value| ClusterConfig::deserialize(object).map_err(|e| e.to_string());
+    let view = |object: &Value| ClusterConfig::deserialize(object).map_err(refusal);
     let check_settings = |cluster: &Settings, machine: &Settings| {
         check_settings(&Layers::default().in_cluster(cluster, machine)).map_err(in_spec)
     };
@@ -52,38 +57,59 @@ pub fn check(
     schema::check_form(old_spec.unwrap_or_default(), new_spec.unwrap_or_default())
         .map_err(in_spec)?;
     match (write.plural, write.old, write.new) {
-        ("clusterconfigs", _, None) => Err("it describes this cluster, and cannot be deleted; to return a setting to its default, remove its field".into()),
-        ("clusterconfigs", None, Some(_)) => Err("the leader creates it from the settings of the cluster; try again in a moment".into()),
+        ("clusterconfigs", _, None) => Err(refusal(
+            "it describes this cluster, and cannot be deleted; to return a setting to its default, remove its field",
+        )),
+        ("clusterconfigs", None, Some(_)) => Err(refusal(
+            "the leader creates it from the settings of the cluster; try again in a moment",
+        )),
         ("clusterconfigs", Some(old), Some(new)) => {
             let (old, new) = (view(old)?, view(new)?);
             let mut warnings = check_change(&old, &new)?;
             let settings = new.spec.settings.or(&old.status.fixed);
             check_settings(&settings, &Settings::default())?;
-            let is_missing = |name: &String| write.objects.get("", "secrets", "kube-system", name).is_none();
+            let is_missing = |name: &String| {
+                write
+                    .objects
+                    .get("", "secrets", "kube-system", name)
+                    .is_none()
+            };
             let missing = settings.secrets().into_iter().filter(is_missing);
-            warnings.extend(missing.map(|name| format!("the change waits for the Secret kube-system/{name}")));
+            warnings.extend(
+                missing.map(|name| format!("the change waits for the Secret kube-system/{name}")),
+            );
             Ok(warnings)
         }
         ("machines", Some(machine), None) => check_removal(machine, write),
-        ("machines", None, Some(machine)) if allows_removal(machine) => Err(format!("the annotation {REMOVE_ANNOTATION} was meant for an earlier machine of this name; create the Machine without it")),
+        ("machines", None, Some(machine)) if allows_removal(machine) => Err(WriteRefusal(format!(
+            "the annotation {REMOVE_ANNOTATION} was meant for an earlier machine of this name; create the Machine without it"
+        ))),
         ("machines", _, Some(machine)) => {
             let config = write.objects.get(GROUP, "clusterconfigs", "", CLUSTER_NAME);
-            let settings = config.as_ref().map(view).transpose()?.unwrap_or_default().spec.settings;
-            let own = Machine::deserialize(machine).map_err(|e| e.to_string())?.spec.options;
+            let settings = config
+                .as_ref()
+                .map(view)
+                .transpose()?
+                .unwrap_or_default()
+                .spec
+                .settings;
+            let own = Machine::deserialize(machine).map_err(refusal)?.spec.options;
             if !own.is_empty() {
                 check_settings(&settings, &own)?;
             }
             Ok(Vec::new())
         }
         ("addons", _, Some(addon)) => {
-            let addon = Addon::deserialize(addon).map_err(|e| e.to_string())?;
+            let addon = Addon::deserialize(addon).map_err(refusal)?;
             for (index, manifest) in addon.spec.manifests.iter().enumerate() {
                 if let Some(inline) = &manifest.inline {
-                    parse_manifests(inline).map_err(|e| format!("spec.manifests[{index}]: {e}"))?;
+                    parse_manifests(inline)
+                        .map_err(|e| WriteRefusal(format!("spec.manifests[{index}]: {e}")))?;
                 }
             }
             if let Some(chart) = &addon.spec.helm {
-                check_chart(&addon.metadata.name, chart, write).map_err(|e| format!("spec.helm.{e}"))?;
+                check_chart(&addon.metadata.name, chart, write)
+                    .map_err(|e| WriteRefusal(format!("spec.helm.{e}")))?;
             }
             Ok(Vec::new())
         }
@@ -95,7 +121,7 @@ pub fn check(
 ///
 /// # Errors
 /// Why the change is refused.
-pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>, String> {
+pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>, WriteRefusal> {
     let finalized = old
         .spec
         .finalized_version
@@ -104,14 +130,14 @@ pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<Stri
     let finalized = finalized.unwrap_or(&old.status.finalized_version);
     let version = new.spec.version.as_ref().unwrap_or(&old.status.version);
     if semver::Version::parse(version).is_err() && new.spec.version.is_some() {
-        return Err(format!(
+        return Err(WriteRefusal(format!(
             "spec.version: {version:?} is not a version such as 0.2.0"
-        ));
+        )));
     }
     if is_older(version, finalized) {
-        return Err(format!(
+        return Err(WriteRefusal(format!(
             "spec.version: the cluster was finalized at {finalized}, and {version} may not read its state. The only way back is to restore a snapshot from before that"
-        ));
+        )));
     }
     let asked = new
         .spec
@@ -121,9 +147,9 @@ pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<Stri
     if let Some(asked) = asked.filter(|v| {
         **v != old.status.version || *v != version || old.status.target_version.is_some()
     }) {
-        return Err(format!(
+        return Err(WriteRefusal(format!(
             "spec.finalizedVersion: {asked} can be finalized when it is spec.version and its rollout is complete"
-        ));
+        )));
     }
     let (before, after) = (&old.spec.settings, &new.spec.settings);
     old.status.fixed.check_fixed(after).map_err(in_spec)?;
@@ -137,11 +163,15 @@ pub fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<Stri
 }
 
 /// Refuses what Helm would refuse only in its Job. The error begins with the field.
-fn check_chart(addon: &str, chart: &AddonChart, write: &OwnKindWrite<'_>) -> Result<(), String> {
+fn check_chart(
+    addon: &str,
+    chart: &AddonChart,
+    write: &OwnKindWrite<'_>,
+) -> Result<(), WriteRefusal> {
     if addon.len() > RELEASE_NAME_LENGTH_MAX {
-        return Err(format!(
+        return Err(WriteRefusal(format!(
             "chart: the name of an Addon with a chart can have {RELEASE_NAME_LENGTH_MAX} characters"
-        ));
+        )));
     }
     let mut rival = None;
     write.objects.for_each(GROUP, "addons", &mut |other| {
@@ -155,15 +185,20 @@ fn check_chart(addon: &str, chart: &AddonChart, write: &OwnKindWrite<'_>) -> Res
         }
     });
     if let Some(rival) = rival {
-        return Err(format!("releaseName: the Addon {rival} has this release"));
+        return Err(WriteRefusal(format!(
+            "releaseName: the Addon {rival} has this release"
+        )));
     }
     if chart.repository.is_some() == chart.chart.contains("://") {
-        return Err("chart: give either a name and a repository, or a URL without one".into());
+        return Err(refusal(
+            "chart: give either a name and a repository, or a URL without one",
+        ));
     }
     for document in yaml::parse_documents(&chart.values) {
-        let document = document.map_err(|e| format!("values: it is not YAML: {e}"))?;
+        let document =
+            document.map_err(|e| WriteRefusal(format!("values: it is not YAML: {e}")))?;
         if !document.is_object() && !document.is_null() {
-            return Err("values: it has to be a map, as in a values.yaml".into());
+            return Err(refusal("values: it has to be a map, as in a values.yaml"));
         }
     }
     Ok(())
@@ -189,7 +224,7 @@ fn claims_only_on(node: &str, objects: &dyn ObjectReader) -> BTreeSet<String> {
     volumes.iter().filter_map(claim_of).collect()
 }
 
-fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String>, String> {
+fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String>, WriteRefusal> {
     let is_master = |m: &Value| m["status"]["raft"].is_object();
     let mut has_other = false;
     write.objects.for_each(GROUP, "machines", &mut |other| {
@@ -199,24 +234,38 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
             stays && is_master(other) && conditions::is_true(conditions::of(other), "Ready");
     });
     if is_master(machine) && !has_other {
-        return Err("it is the last master that works; join another one first, or remove the whole cluster with `kontiki reset` on each machine".into());
+        return Err(refusal(
+            "it is the last master that works; join another one first, or remove the whole cluster with `kontiki reset` on each machine",
+        ));
     }
     let node = name(machine);
     if allows_removal(machine) {
-        let metadata = Machine::deserialize(machine)
-            .map_err(|e| e.to_string())?
-            .metadata;
+        let metadata = Machine::deserialize(machine).map_err(refusal)?.metadata;
         let held = HeldVolumes::of(&metadata, claims_only_on(node, write.objects));
-        return held.map_or(Ok(Vec::new()), |held| Err(held.to_string()));
+        return held.map_or(Ok(Vec::new()), |held| Err(refusal(held)));
     }
     if is_master(machine) || write.objects.get("", "nodes", "", node).is_some() {
-        return Err(format!(
+        return Err(WriteRefusal(format!(
             "this would drain the machine, remove it from the cluster and revoke its certificates. To allow that, run `kubectl annotate machine.kontiki.dev {node} {REMOVE_ANNOTATION}=true` first. To reset only its settings, remove its spec"
-        ));
+        )));
     }
     Ok(vec![format!(
         "without the annotation {REMOVE_ANNOTATION}=true, the certificates of {node} stay valid; `kontiki certs revoke system:node:{node}` revokes them"
     )])
+}
+
+/// Why manifests are not applied. Documents are numbered from 1.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ManifestError {
+    #[error("document {0} is not YAML: {1}")]
+    NotYaml(usize, yaml::YamlError),
+    #[error("document {0} has no {1}")]
+    MissingField(usize, String),
+    #[error("a document has `kind` twice: put a line with --- between its objects")]
+    MissingSeparator,
+    #[error("it has no objects; to delete its objects, remove it")]
+    NoObjects,
 }
 
 /// The objects in YAML documents, with those of a `List` in its place.
@@ -224,10 +273,10 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
 /// # Errors
 /// A document is not YAML, or not an object with a kind and a name. No objects at all are an error
 /// too, as that is the output of a generator that has failed or not finished.
-pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
+pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, ManifestError> {
     let (mut objects, mut count) = (Vec::new(), 0);
     for (number, document) in (1..).zip(yaml::parse_documents(documents)) {
-        let document = document.map_err(|e| format!("document {number} is not YAML: {e}"))?;
+        let document = document.map_err(|e| ManifestError::NotYaml(number, e))?;
         count += usize::from(!document.is_null());
         let found = match document.get("items") {
             Some(Value::Array(items)) if text(&document, &["kind"]).ends_with("List") => {
@@ -237,7 +286,7 @@ pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
         };
         for path in [&["apiVersion"][..], &["kind"], &["metadata", "name"]] {
             if found.iter().any(|object| text(object, path).is_empty()) {
-                return Err(format!("document {number} has no {}", path.join(".")));
+                return Err(ManifestError::MissingField(number, path.join(".")));
             }
         }
         objects.extend(found);
@@ -249,7 +298,7 @@ pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
         .count()
         > count
     {
-        return Err("a document has `kind` twice: put a line with --- between its objects".into());
+        return Err(ManifestError::MissingSeparator);
     }
     // The output of `kubectl get` has these, and they fit only the object from which it was saved.
     for object in &mut objects {
@@ -260,7 +309,7 @@ pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
         metadata.managed_fields().remove();
     }
     if objects.is_empty() {
-        return Err("it has no objects; to delete its objects, remove it".into());
+        return Err(ManifestError::NoObjects);
     }
     Ok(objects)
 }
@@ -285,7 +334,7 @@ mod tests {
 
     use super::*;
 
-    fn change(spec: Value) -> Result<Vec<String>, String> {
+    fn change(spec: Value) -> Result<Vec<String>, WriteRefusal> {
         let old = json!({
             "spec": {"version": "0.3.0", "api": {"names": ["a"]}},
             "status": {"version": "0.3.0", "finalizedVersion": "0.2.0", "fixed": {"network": {"podCIDR": "10.0.0.0/16"}}},
@@ -315,7 +364,7 @@ mod tests {
                 "lifetime of the cluster",
             ),
         ] {
-            let found = change(spec.clone()).err().unwrap_or_default();
+            let found = change(spec.clone()).err().map(|e| e.0).unwrap_or_default();
             assert!(
                 found.contains(refusal) && found.is_empty() == refusal.is_empty(),
                 "{spec}: {found}"
@@ -334,6 +383,6 @@ mod tests {
         let exported = format!("{clean}  uid: u\n  resourceVersion: '7'\n");
         assert_eq!(parse_manifests(&exported), parse_manifests(clean));
         let joined = parse_manifests(&format!("---\n{clean}{clean}---\n")).expect_err("refused");
-        assert!(joined.contains("with --- between"), "{joined}");
+        assert!(joined.to_string().contains("with --- between"), "{joined}");
     }
 }

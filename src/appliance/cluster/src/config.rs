@@ -85,9 +85,14 @@ pub struct UpgradePlan {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UpgradeCheck {
     pub name: String,
-    /// What was found, or else what blocks the upgrade.
-    pub result: Result<String, String>,
+    /// What was found.
+    pub result: Result<String, UpgradeBlocked>,
 }
+
+/// A check blocks the upgrade. The text tells the user why.
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("{0}")]
+pub struct UpgradeBlocked(pub String);
 
 impl UpgradePlan {
     /// All that blocks the upgrade.
@@ -95,7 +100,7 @@ impl UpgradePlan {
         let failed: Vec<&str> = self
             .checks
             .iter()
-            .filter_map(|c| c.result.as_ref().err().map(String::as_str))
+            .filter_map(|c| c.result.as_ref().err().map(|why| &*why.0))
             .collect();
         (!failed.is_empty()).then(|| failed.join("; "))
     }

@@ -18,6 +18,7 @@ mod config;
 pub mod definitions;
 pub mod gate;
 pub mod health;
+mod json_patch;
 mod machine;
 mod profile;
 pub mod reasons;
@@ -30,9 +31,10 @@ use kontiki_api::{Resource, interned};
 
 pub use addon::{ADDON_FILE_ANNOTATION, Addon, AddonChart, AddonManifest, AddonObject};
 pub use config::{
-    CaStatus, ClusterConfig, ClusterSpec, ClusterStatus, UP_TO_DATE, UpgradeCheck, UpgradePlan,
-    reason,
+    CaStatus, ClusterConfig, ClusterSpec, ClusterStatus, UP_TO_DATE, UpgradeBlocked, UpgradeCheck,
+    UpgradePlan, reason,
 };
+pub use json_patch::AddField;
 pub use machine::{
     AddonFileReport, Assignment, AssignmentFailure, BackupReport, DiskReport, Machine,
     MachineCertificate, MachineStatus, Observed, REMOVE_ANNOTATION, RaftStatus, SKIP_ANNOTATION,

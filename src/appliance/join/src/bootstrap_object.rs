@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use kontiki_api::Resource;
 use kontiki_base::{Backoff, Tasks, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
@@ -112,7 +112,7 @@ async fn apply_one(client: &Client, object: &BootstrapObject) -> Result<(), Call
         return Ok(());
     };
     let key = (object.namespace, kontiki_api::object::name(&object.object));
-    let patch = json!({ field: object.object[field] });
+    let patch = Value::from_iter([(field, object.object[field].clone())]);
     client
         .patch(object.resource, key, "", PatchKind::Merge, &patch)
         .await
@@ -121,6 +121,8 @@ async fn apply_one(client: &Client, object: &BootstrapObject) -> Result<(), Call
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use kontiki_api::catalogue::known;
     use kontiki_reconcile::fake::FakeApi;
 

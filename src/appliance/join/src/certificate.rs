@@ -5,11 +5,12 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
-use kontiki_json::{Value, json};
+use kontiki_api::certificates_v1::KeyUsage;
+use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_model::certificates_v1::CertificateSigningRequest;
 use kontiki_model::certificates_v1::RequestConditionType::{Denied, Failed};
 use kontiki_pki::rotation::{self, PendingIdentity};
-use kontiki_pki::sign::CertificateUsage;
 use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 
@@ -46,12 +47,12 @@ impl Purpose {
     }
 
     /// Without key encipherment, which ECDSA keys do not support.
-    fn usages(self) -> [&'static str; 2] {
+    fn usages(self) -> [KeyUsage; 2] {
         let auth = match self {
-            Purpose::Client | Purpose::User(_) => CertificateUsage::ClientAuth,
-            Purpose::Serving => CertificateUsage::ServerAuth,
+            Purpose::Client | Purpose::User(_) => KeyUsage::ClientAuth,
+            Purpose::Serving => KeyUsage::ServerAuth,
         };
-        [CertificateUsage::DigitalSignature.as_str(), auth.as_str()]
+        [KeyUsage::DigitalSignature, auth]
     }
 }
 
@@ -117,7 +118,9 @@ pub async fn request_for_user(
     let created = client
         .create(resource, "", &csr_object(Purpose::User(lifetime), &pending))
         .await?;
-    let approval = json!({"status": {"conditions": [{"type": "Approved", "status": "True", "reason": "KontikiKubeconfig"}]}});
+    let approval = model!(certificates_v1::CertificateSigningRequest, {"status": {
+        "conditions": [{"type": "Approved", "status": "True", "reason": "KontikiKubeconfig"}],
+    }});
     let key = ("", kontiki_api::object::name(&created));
     client
         .patch(resource, key, "approval", PatchKind::Merge, &approval)
@@ -162,7 +165,7 @@ fn csr_object(purpose: Purpose, pending: &PendingIdentity) -> Value {
         Purpose::User(lifetime) => Some(lifetime.as_secs().min(i32::MAX as u64)),
         _ => None,
     };
-    json!({
+    model!(certificates_v1::CertificateSigningRequest, {
         "apiVersion": resource.api_version(), "kind": resource.kind,
         "metadata": {"generateName": "csr-"},
         "spec": {
@@ -194,6 +197,9 @@ fn certificate(request: &Value) -> Result<Option<String>, CertificateError> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+    use kontiki_pki::sign::CertificateUsage;
+
     use jiff::{SignedDuration, Timestamp};
     use kontiki_api::{ApiError, Reason};
     use kontiki_pki::Ca;

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::NODE_LEFT_ANNOTATION;
-use kontiki_json::json;
+use kontiki_api::{Reason, model};
 use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind, if_exists};
 
@@ -85,7 +84,7 @@ fn names<'a>(pods: impl Iterator<Item = &'a Pod>) -> String {
 /// # Errors
 /// [`DrainError`]; the node stays cordoned.
 pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result<(), DrainError> {
-    let cordon = json!({"spec": {"unschedulable": true}});
+    let cordon = model!(core_v1::Node, {"spec": {"unschedulable": true}});
     let nodes = known::nodes();
     // The empty strings are the namespace and the subresource.
     let cordoned = client.patch(nodes, ("", node), "", PatchKind::Merge, &cordon);
@@ -161,7 +160,7 @@ pub async fn pods_of(client: &Client, node: &str) -> Result<Vec<Pod>, CallError>
 
 async fn evict(client: &Client, pod: &Pod) -> Result<(), CallError> {
     let metadata = &pod.metadata;
-    let eviction = json!({
+    let eviction = model!(policy_v1::Eviction, {
         "apiVersion": "policy/v1", "kind": "Eviction",
         "metadata": {"name": metadata.name, "namespace": metadata.namespace},
         "deleteOptions": {"preconditions": {"uid": metadata.uid}},
@@ -191,7 +190,8 @@ pub async fn request_deletion(
     node: &str,
     timeout: Duration,
 ) -> Result<bool, DrainError> {
-    let patch = json!({"metadata": {"annotations": {NODE_LEFT_ANNOTATION: "true"}}});
+    let patch =
+        model!(core_v1::Node, {"metadata": {"annotations": {NODE_LEFT_ANNOTATION: "true"}}});
     let start = tokio::time::Instant::now();
     loop {
         let marked = client.patch(known::nodes(), ("", node), "", PatchKind::Merge, &patch);
@@ -210,6 +210,8 @@ pub async fn request_deletion(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
     use kontiki_json::Value;
     use kontiki_reconcile::fake::FakeApi;

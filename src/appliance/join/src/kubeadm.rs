@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
-use kontiki_api::view;
 use kontiki_api::well_known::NODES_GROUP;
+use kontiki_api::{model, view};
 use kontiki_base::DualStack;
 use kontiki_config::{Cni, NetworkMode, PortRange, ProxyMode};
 use kontiki_json::{Value, json};
@@ -94,7 +94,7 @@ pub fn objects(config: &ClusterConfiguration, version: &str) -> Vec<BootstrapObj
     let mut cluster = config_map(KUBEADM_CONFIG, CLUSTER_KEY, &cluster);
     ConfigMap::of_mut(&mut cluster.object).data().insert(
         POD_NETWORK_KEY,
-        format!("{:#}\n", json!(config.pod_network)),
+        format!("{:#}\n", Value::serialized(&config.pod_network)),
     );
     let kubelet = kubelet_configuration(config);
     let mut all = vec![cluster, config_map(KUBELET_CONFIG, KUBELET_KEY, &kubelet)];
@@ -107,7 +107,7 @@ fn config_map(name: &str, key: &str, content: &Value) -> BootstrapObject {
         resource: known::configmaps(),
         namespace: NAMESPACE,
         // JSON is valid YAML.
-        object: json!({
+        object: model!(core_v1::ConfigMap, {
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": name, "namespace": NAMESPACE},
             "data": {key: format!("{content:#}\n")},
@@ -116,6 +116,7 @@ fn config_map(name: &str, key: &str, content: &Value) -> BootstrapObject {
     }
 }
 
+#[allow(clippy::disallowed_macros, reason = "a file of kubeadm")]
 fn cluster_configuration(configuration: &ClusterConfiguration, version: &str) -> Value {
     let mut config = json!({
         "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
@@ -133,6 +134,7 @@ fn cluster_configuration(configuration: &ClusterConfiguration, version: &str) ->
     config
 }
 
+#[allow(clippy::disallowed_macros, reason = "a file of the kubelet")]
 fn kubelet_configuration(config: &ClusterConfiguration) -> Value {
     json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
@@ -164,9 +166,9 @@ fn roles() -> Vec<BootstrapObject> {
         PolicyRule::of_mut(&mut rule)
             .resource_names()
             .push_json(name);
-        json!([rule])
+        model!(List<rbac_v1::PolicyRule>, [rule])
     };
-    let get_nodes = json!([rule("", "nodes", &["get"])]);
+    let get_nodes = model!(List<rbac_v1::PolicyRule>, [rule("", "nodes", &["get"])]);
     // With an empty namespace, `role` and `binding` build a ClusterRole and a ClusterRoleBinding.
     let mut objects = vec![role("", "kubeadm:get-nodes", &get_nodes)];
     for (name, role, subject) in [
@@ -187,26 +189,31 @@ fn roles() -> Vec<BootstrapObject> {
         ),
         ("kubeadm:get-nodes", "kubeadm:get-nodes".to_owned(), &tokens),
     ] {
-        objects.push(binding("", name, &role, &json!([subject])));
+        objects.push(binding(
+            "",
+            name,
+            &role,
+            &model!(List<rbac_v1::Subject>, [subject]),
+        ));
     }
     for (namespace, name, map, subjects) in [
         (
             NAMESPACE,
             "kubeadm:nodes-kubeadm-config",
             KUBEADM_CONFIG,
-            json!([tokens, nodes]),
+            model!(List<rbac_v1::Subject>, [tokens, nodes]),
         ),
         (
             NAMESPACE,
             "kubeadm:kubelet-config",
             KUBELET_CONFIG,
-            json!([nodes, tokens]),
+            model!(List<rbac_v1::Subject>, [nodes, tokens]),
         ),
         (
             kontiki_pki::bootstrap::CLUSTER_INFO_NAMESPACE,
             "kubeadm:bootstrap-signer-clusterinfo",
             kontiki_pki::bootstrap::CLUSTER_INFO_NAME,
-            json!([anonymous]),
+            model!(List<rbac_v1::Subject>, [anonymous]),
         ),
     ] {
         objects.push(role(namespace, name, &get_config_map(map)));

@@ -12,6 +12,8 @@
 //! leaves the machine. Callers have verified the cluster's CA (`kontiki_client::discovery`). This
 //! crate does not depend on masters.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 pub mod bootstrap_object;
 pub mod certificate;
 pub mod drain;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::NODE_LEASE_NAMESPACE;
+use kontiki_api::{Resource, model};
 use kontiki_base::Backoff;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::coordination_v1::Lease;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
@@ -155,7 +155,7 @@ impl NodeClaim {
                 Some(_) => {}
                 None => drop(self.state.send_replace(ClaimState::Held)),
             }
-            let patch = json!({"metadata": {
+            let patch = model!(core_v1::Node, {"metadata": {
                 "resourceVersion": node.metadata.resource_version,
                 "annotations": {HOST_ANNOTATION: self.address.to_string()},
             }});
@@ -226,6 +226,8 @@ impl Api for NodeClaim {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use kontiki_base::Tasks;
     use kontiki_reconcile::fake::FakeApi;
 

@@ -1,7 +1,7 @@
 //! The machine API: a gRPC service for administering a machine that runs the node image (Kontiki's
 //! bootable OS), with or without a cluster.
 //!
-//! Entry points: [`serve`] on the machine, [`MachineClient::connect`] for administrators. Both
+//! Entry points: `serve` on the machine, [`MachineClient::connect`] for administrators. Both
 //! sides authenticate with certificates of the cluster's CA: the machine's comes from its config,
 //! the administrator's from the kubeconfig. `proto/machine.proto` defines the calls.
 //!
@@ -99,7 +99,7 @@ pub enum MachineAction {
 
 /// The machine behind the API.
 #[async_trait]
-pub trait MachineControl: Send + Sync + 'static {
+pub(crate) trait MachineControl: Send + Sync + 'static {
     /// The status of the machine.
     fn status(&self) -> MachineStatus;
 
@@ -168,7 +168,7 @@ pub trait MachineControl: Send + Sync + 'static {
 ///
 /// # Errors
 /// The port is in use, or the certificates are invalid.
-pub async fn serve(
+pub(crate) async fn serve(
     identity: &Identity,
     ca_pem: &str,
     machine: Arc<dyn MachineControl>,

@@ -21,6 +21,8 @@ pub(crate) const INCOMPLETE_LABEL: &str = "kontiki-incomplete";
 pub(crate) const STATE: &str = "state";
 /// The file with the recovery key, beside the stored config.
 const KEY_FILE: &str = "recovery-key";
+/// The exit code of cryptsetup if no slot of the disk has the key.
+const WRONG_KEY_EXIT_CODE: i32 = 2;
 const CRYPTSETUP: HostProgram = HostProgram {
     name: "cryptsetup",
     package: "cryptsetup-bin",
@@ -169,9 +171,10 @@ pub(crate) async fn open(
             *LOCKED_DISK.lock() = Some(device.into());
             Err(EncryptionError::Locked)
         }
-        Err(e) if e.to_string().contains("No key available") => {
-            Err(EncryptionError::ForeignKey(device.into()))
-        }
+        Err(CommandError::Failed {
+            exit_code: Some(WRONG_KEY_EXIT_CODE),
+            ..
+        }) => Err(EncryptionError::ForeignKey(device.into())),
         other => Ok(other.map(drop)?),
     }
 }

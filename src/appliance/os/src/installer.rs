@@ -129,7 +129,7 @@ fn inspect(dir: &Path) -> Option<Disk> {
 ///
 /// # Errors
 /// The text says what to do, and lists the disks.
-pub fn choose<'a>(
+pub(crate) fn choose<'a>(
     disks: &'a [Disk],
     named: Option<&Path>,
     erase: bool,

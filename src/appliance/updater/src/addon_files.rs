@@ -11,11 +11,11 @@ mod tests;
 
 use std::time::Duration;
 
+use kontiki_api::model;
 use kontiki_cluster::admission::{drops_objects, parse_manifests};
 use kontiki_cluster::{
     ADDON_FILE_ANNOTATION, API_VERSION, Addon, AddonFileReport, Machine, addons, is_older,
 };
-use kontiki_json::json;
 use kontiki_machine::launch::ADDONS_DIR;
 use kontiki_machine::release::program_version;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, if_exists};
@@ -209,7 +209,7 @@ impl Pass<'_> {
     /// Returns whether the Addon has the text now. If not, the file is reported.
     async fn write(&mut self, path: &str, name: &str, text: &str, present: Option<&Addon>) -> bool {
         let (problem, is_skipped) = match parse_manifests(text) {
-            Err(why) => (why, false),
+            Err(why) => (why.to_string(), false),
             Ok(_) if self.records.held.contains_key(path) => {
                 let why =
                     "it was not applied before the upgrade; `touch` it to apply it, or remove it";
@@ -224,9 +224,11 @@ impl Pass<'_> {
                 (why, true)
             }
             Ok(_) => {
-                let metadata = json!({"name": name, "annotations": {ADDON_FILE_ANNOTATION: path}});
-                let spec = json!({"manifests": [{"inline": text}]});
-                let addon = json!({"apiVersion": API_VERSION, "kind": "Addon", "metadata": metadata, "spec": spec});
+                let addon = model!("Addon", {
+                    "apiVersion": API_VERSION, "kind": "Addon",
+                    "metadata": {"name": name, "annotations": {ADDON_FILE_ANNOTATION: path}},
+                    "spec": {"manifests": [{"inline": text}]},
+                });
                 let Err(error) = self.client.force_apply(addons(), ("", name), &addon).await else {
                     return true;
                 };

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kontiki_api::model;
 use kontiki_base::logging::clipped;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
-    API_VERSION, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
+    API_VERSION, AddField, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
     StageFailure, machines, revocations,
 };
 use kontiki_config::machine::MachineRole;
-use kontiki_json::json;
+use kontiki_json::Value;
 use kontiki_machine::release::{ReleaseManifest, program_version};
 use kontiki_pki::RevocationList;
 use kontiki_pushedimages::ImageClient;
@@ -29,7 +30,8 @@ use tracing::{Instrument, Span};
 use crate::addon_files::Unapplied;
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL};
 use crate::planner::{
-    Acceptance, AgentAction, AgentPlanner, Refusal, TrialFacts, TrialProblem, TrialVerdict,
+    Acceptance, AgentAction, AgentPlanner, InvalidOptions, Refusal, TrialFacts, TrialProblem,
+    TrialVerdict,
 };
 use crate::releases::{self, StageError};
 use crate::state::{Applied, NodeState};
@@ -56,11 +58,11 @@ pub trait RunningNode: Send + Sync + 'static {
     ///
     /// # Errors
     /// It would not start.
-    async fn needs_restart(&self, applied: &Applied) -> Result<bool, String>;
+    async fn needs_restart(&self, applied: &Applied) -> Result<bool, InvalidOptions>;
 
     /// Checks that the node could start again as it runs, although its file may have been edited.
     /// Otherwise a trial could not be undone.
-    async fn check_can_restart(&self) -> Result<(), String>;
+    async fn check_can_restart(&self) -> Result<(), InvalidOptions>;
 
     /// Applies the settings that need no restart, from an assignment that has just been adopted.
     fn apply_live_settings(&self);
@@ -182,7 +184,9 @@ async fn register(client: &Client, name: &str) -> Result<(), CallError> {
     if found.is_some() {
         return Ok(());
     }
-    let machine = json!({"apiVersion": API_VERSION, "kind": "Machine", "metadata": {"name": name}});
+    let machine = model!("Machine", {
+        "apiVersion": API_VERSION, "kind": "Machine", "metadata": {"name": name},
+    });
     client.create(machines(), "", &machine).await.map(drop)
 }
 
@@ -334,7 +338,7 @@ impl Agent {
                 compares_checks,
             } => (reboots, compares_checks),
         };
-        if let Err(error) = node.check_can_restart().await {
+        if let Err(InvalidOptions(error)) = node.check_can_restart().await {
             return Ok(Err(Refusal::InvalidOptions { error }));
         }
         applied.was_healthy = node.check_health().await?.is_none();
@@ -427,7 +431,7 @@ impl Agent {
         {
             return Ok(());
         }
-        let patch = json!([{"op": "add", "path": "/status/observed", "value": report}]);
+        let patch = Value::serialized(&[AddField::new("/status/observed", &report)]);
         let response = self
             .client
             .patch(machines(), ("", name), "status", PatchKind::Json, &patch)

@@ -74,6 +74,10 @@ impl UpdaterDirs {
     ///
     /// # Errors
     /// The directory cannot be written.
+    #[allow(
+        clippy::disallowed_macros,
+        reason = "a file, which every release reads"
+    )]
     pub fn discard_assignments(&self, release: &str) -> io::Result<()> {
         self.write(
             RESTORED_RELEASE,

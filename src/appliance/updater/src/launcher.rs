@@ -9,8 +9,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kontiki_api::model;
 use kontiki_host::exec;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_machine::release::program_version;
 use serde::Deserialize;
 
@@ -201,7 +202,9 @@ pub(crate) fn undo(dirs: &UpdaterDirs, file: &str, why: &UndoReason) -> bool {
     tracing::error!("this machine undoes its last change: {why}");
     if let Err(error) = dirs.write(
         FAILURE,
-        &json!({"assignment": head.assignment, "message": why.to_string()}),
+        &model!("Machine.status.observed.failure", {
+            "assignment": head.assignment, "message": why.to_string(),
+        }),
     ) {
         tracing::warn!(%error, "the reason is not saved");
     }
@@ -248,6 +251,8 @@ pub fn restart() -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     /// The files that exist after a start, and the reason for the failure.

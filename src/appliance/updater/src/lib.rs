@@ -9,6 +9,8 @@
 //! without the cluster, on a full disk, and whatever the new program does. The installed program
 //! never changes; it starts the staged one.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 mod addon_files;
 mod agent;
 mod dirs;

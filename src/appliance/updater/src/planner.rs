@@ -168,12 +168,23 @@ pub enum Acceptance {
     },
 }
 
+/// The node would not start with its settings. The text tells the user why.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidOptions(pub String);
+
 impl Running<'_> {
     /// `needs_restart` is an error if this program would not start with it.
-    pub fn accept(&self, assigned: &Assignment, needs_restart: Result<bool, String>) -> Acceptance {
+    pub fn accept(
+        &self,
+        assigned: &Assignment,
+        needs_restart: Result<bool, InvalidOptions>,
+    ) -> Acceptance {
         let is_new_program = assigned.version != self.program;
         match needs_restart {
-            Err(error) if !is_new_program => Acceptance::Refuse(Refusal::InvalidOptions { error }),
+            Err(InvalidOptions(error)) if !is_new_program => {
+                Acceptance::Refuse(Refusal::InvalidOptions { error })
+            }
             Ok(false) if !is_new_program => Acceptance::Adopt,
             _ => Acceptance::Try {
                 reboots: is_new_program && self.is_image,

@@ -5,6 +5,7 @@
 //! of the one before to `tests/fixtures`.
 
 use kontiki_json::Value;
+use kontiki_migrations::UnreadableDocument;
 use kontiki_schema::yaml;
 
 use crate::field_error::{FieldErrors, closest_name};
@@ -53,7 +54,8 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
         };
         return Err(FieldErrors::at("apiVersion", message));
     }
-    let parse = |text: &str| yaml::decode(text).map_err(|e| format!("its file is not valid: {e}"));
+    let invalid = |e| UnreadableDocument(format!("its file is not valid: {e}"));
+    let parse = |text: &str| yaml::decode(text).map_err(invalid);
     let mut errors = FieldErrors::default();
     for error in kontiki_migrations::machine_config::migrate(fields, &parse) {
         errors.add(&error.field, &error);

@@ -45,6 +45,8 @@ pub enum CommandError {
     Failed {
         /// The program.
         program: &'static str,
+        /// `None` if a signal has ended it.
+        exit_code: Option<i32>,
         /// The beginning of the program's standard error.
         stderr: String,
     },
@@ -97,7 +99,11 @@ impl HostProgram {
         }
         let text = String::from_utf8_lossy(&output.stderr);
         let stderr = text.trim().chars().take(ERROR_TEXT_CHARS_MAX).collect();
-        Err(CommandError::Failed { program, stderr })
+        Err(CommandError::Failed {
+            program,
+            exit_code: output.status.code(),
+            stderr,
+        })
     }
 
     /// Finds the program, also in the `sbin` directories, which are often missing from the PATH of

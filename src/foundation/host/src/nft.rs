@@ -219,6 +219,7 @@ struct NamedTableObject {
 }
 
 fn is_not_found(e: &CommandError) -> bool {
+    // Decides by text: nft exits with 1 for every error of the kernel.
     matches!(e, CommandError::Failed { stderr, .. } if stderr.contains("No such file or directory"))
 }
 

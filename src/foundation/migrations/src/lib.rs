@@ -37,6 +37,11 @@ pub enum Problem {
         /// The path of the setting.
         setting: &'static str,
         /// Why the file cannot be used.
-        why: String,
+        why: UnreadableDocument,
     },
 }
+
+/// A file has no document. The text tells the user why.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnreadableDocument(pub String);

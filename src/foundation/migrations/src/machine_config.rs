@@ -5,7 +5,7 @@ use kontiki_json::{Map, Value};
 use serde::Deserialize;
 
 use crate::settings::{self, ReadDocument};
-use crate::{FieldError, Problem};
+use crate::{FieldError, Problem, UnreadableDocument};
 
 /// The options that have kept their names, and moved to the top.
 const TOP_OPTIONS: [&str; 2] = ["controllers", "profile"];
@@ -47,11 +47,8 @@ pub fn migrate(document: &mut Map, parse: ReadDocument<'_>) -> Vec<FieldError> {
         let all = files.as_array().into_iter().flatten();
         let mut all = all.filter_map(|file| File::deserialize(file).ok());
         let file = all.rfind(|file| file.path == path);
-        parse(
-            &file
-                .ok_or_else(|| format!("add {path} to `files`"))?
-                .content,
-        )
+        let missing = || UnreadableDocument(format!("add {path} to `files`"));
+        parse(&file.ok_or_else(missing)?.content)
     };
     for flat in settings::take(&mut options) {
         let field = format!("options.{}", flat.name);

@@ -3,7 +3,7 @@
 
 use kontiki_json::{Map, Value};
 
-use crate::{FieldError, Problem};
+use crate::{FieldError, Problem, UnreadableDocument};
 
 /// The fields that hold flat names: in a ClusterConfig, and in a Machine.
 pub const FLAT_FIELDS: [&str; 2] = ["machineDefaults", "options"];
@@ -17,7 +17,7 @@ const DOCUMENT_FILES: [&str; 4] = [
 ];
 
 /// Returns the document in a file, or why there is none.
-pub type ReadDocument<'a> = &'a dyn Fn(&str) -> Result<Value, String>;
+pub type ReadDocument<'a> = &'a dyn Fn(&str) -> Result<Value, UnreadableDocument>;
 
 /// Each flat name with the path of its setting.
 pub fn flat_names() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -126,7 +126,7 @@ pub fn migrate_object(spec: &mut Map) -> Vec<&'static str> {
         }
     }
     // Objects have never named files.
-    let read = |file: &str| Err(format!("{file} is not read"));
+    let read = |file: &str| Err(UnreadableDocument(format!("{file} is not read")));
     let added = all.into_iter().filter_map(|flat| {
         let path = flat.path;
         flat.add_to(spec, &read).ok().map(|()| path)
@@ -143,7 +143,7 @@ mod tests {
     fn migrated(mut document: Value) -> (Value, Vec<String>) {
         let read = |file: &str| match file {
             "/policy" => Ok(json!({"rules": []})),
-            _ => Err(format!("cannot read {file}")),
+            _ => Err(UnreadableDocument(format!("cannot read {file}"))),
         };
         let errors = migrate_file(&mut document, &read);
         let errors = errors.iter().map(|e| format!("{}: {e}", e.field));

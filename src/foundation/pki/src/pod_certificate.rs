@@ -71,31 +71,65 @@ pub struct PodKey {
     pub stub_request: Vec<u8>,
 }
 
+/// Why a stub request is invalid, in upstream's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum StubRequestError {
+    #[error("must be a valid PKCS#10 CSR")]
+    Malformed,
+    #[error("RSA keys must have modulus size 3072 or 4096")]
+    RsaSize,
+    #[error("elliptic public keys must use curve P256 or P384")]
+    Curve,
+    #[error("unknown public key type; supported types are Ed25519, ECDSA, and RSA")]
+    KeyType,
+    #[error("invalid signature")]
+    Signature,
+}
+
 /// Checks the key and the signature of a stub request.
 ///
 /// # Errors
-/// The message for the client.
-pub fn check_stub_request(der: &[u8]) -> Result<(), &'static str> {
+/// See [`StubRequestError`].
+pub fn check_stub_request(der: &[u8]) -> Result<(), StubRequestError> {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
-        return Err("must be a valid PKCS#10 CSR");
+        return Err(StubRequestError::Malformed);
     };
     let key = &request.certification_request_info.subject_pki;
     let algorithm = &key.algorithm;
     if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
         let bytes = rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
         if ![3072, 4096].contains(&(bytes * 8)) {
-            return Err("RSA keys must have modulus size 3072 or 4096");
+            return Err(StubRequestError::RsaSize);
         }
     } else if algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY {
         // ring cannot verify a signature on P-521, which upstream allows.
         let curve = algorithm.parameters.as_ref().and_then(|p| p.as_oid().ok());
         if !curve.is_some_and(|curve| curve == OID_EC_P256 || curve == OID_NIST_EC_P384) {
-            return Err("elliptic public keys must use curve P256 or P384");
+            return Err(StubRequestError::Curve);
         }
     } else if algorithm.algorithm != OID_SIG_ED25519 {
-        return Err("unknown public key type; supported types are Ed25519, ECDSA, and RSA");
+        return Err(StubRequestError::KeyType);
     }
-    request.verify_signature().map_err(|_| "invalid signature")
+    request
+        .verify_signature()
+        .map_err(|_| StubRequestError::Signature)
+}
+
+/// Why an issued chain is invalid, in upstream's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ChainError {
+    #[error("issued certificate chain must contain at least one certificate")]
+    Empty,
+    #[error("issued certificate chain must consist entirely of CERTIFICATE PEM blocks")]
+    OtherBlocks,
+    #[error("leaf certificate does not parse as valid X.509")]
+    MalformedLeaf,
+    #[error("leaf certificate was not issued to the requested public key")]
+    OtherKey,
+    #[error("intermediate certificate does not parse as valid X.509")]
+    MalformedIntermediate,
 }
 
 /// The first certificate of an issued chain.
@@ -116,18 +150,17 @@ impl IssuedLeaf {
     /// verifies no signatures.
     ///
     /// # Errors
-    /// The message for the client.
-    pub fn of_chain(chain: &str, stub_request: &[u8]) -> Result<IssuedLeaf, &'static str> {
-        const MALFORMED: &str = "leaf certificate does not parse as valid X.509";
+    /// See [`ChainError`].
+    pub fn of_chain(chain: &str, stub_request: &[u8]) -> Result<IssuedLeaf, ChainError> {
         let chain = blocks(chain);
         let Some((leaf, intermediates)) = chain.split_first() else {
-            return Err("issued certificate chain must contain at least one certificate");
+            return Err(ChainError::Empty);
         };
         if chain.iter().any(|block| block.label != LABEL) {
-            return Err("issued certificate chain must consist entirely of CERTIFICATE PEM blocks");
+            return Err(ChainError::OtherBlocks);
         }
         let Ok(([], leaf)) = parse_x509_certificate(&leaf.der) else {
-            return Err(MALFORMED);
+            return Err(ChainError::MalformedLeaf);
         };
         let is_requested = X509CertificationRequest::from_der(stub_request).is_ok_and(|(_, r)| {
             let (requested, issued) =
@@ -136,18 +169,21 @@ impl IssuedLeaf {
                 && requested.subject_public_key.data == issued.subject_public_key.data
         });
         if !is_requested {
-            return Err("leaf certificate was not issued to the requested public key");
+            return Err(ChainError::OtherKey);
         }
         if !(intermediates.iter()).all(|b| matches!(parse_x509_certificate(&b.der), Ok(([], _)))) {
-            return Err("intermediate certificate does not parse as valid X.509");
+            return Err(ChainError::MalformedIntermediate);
         }
         let mut names = Pkcs10Request::default();
-        if let Some(extension) = leaf.subject_alternative_name().map_err(|_| MALFORMED)? {
+        if let Some(extension) = leaf
+            .subject_alternative_name()
+            .map_err(|_| ChainError::MalformedLeaf)?
+        {
             for name in &extension.value.general_names {
                 names.add_name(name);
             }
         }
-        let time = |seconds| Timestamp::from_second(seconds).map_err(|_| MALFORMED);
+        let time = |seconds| Timestamp::from_second(seconds).map_err(|_| ChainError::MalformedLeaf);
         Ok(IssuedLeaf {
             not_before: time(leaf.validity().not_before.timestamp())?,
             not_after: time(leaf.validity().not_after.timestamp())?,
@@ -175,7 +211,10 @@ mod tests {
             assert_eq!(check_stub_request(&key.stub_request), Ok(()), "{name}");
             let mut forged = key.stub_request.clone();
             *forged.last_mut().expect("a signature") ^= 1;
-            assert_eq!(check_stub_request(&forged), Err("invalid signature"));
+            assert_eq!(
+                check_stub_request(&forged),
+                Err(StubRequestError::Signature)
+            );
 
             let params = CertificateParams::new(["a.b".to_owned()]).expect("a name");
             let pair = KeyPair::from_pem(&key.pem).expect("PKCS #8");

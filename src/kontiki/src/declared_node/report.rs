@@ -19,6 +19,7 @@ use kontiki_pki::{CertificateSummary, files};
 use kontiki_pushedimages::ImageClient;
 use kontiki_reconcile::{Api, CallError, Client};
 use kontiki_snapshot::schedule::SnapshotSchedule;
+use kontiki_updater::planner::InvalidOptions;
 use kontiki_updater::{Applied, RunningNode, Updater};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -164,21 +165,24 @@ impl RunningNode for ReportingNode {
         }
     }
 
-    async fn needs_restart(&self, applied: &Applied) -> Result<bool, String> {
+    async fn needs_restart(&self, applied: &Applied) -> Result<bool, InvalidOptions> {
         // The machine may have got addresses for this change.
         let host = host_facts::read_for(&self.0.local).await;
         self.0
             .needs_restart(applied, &host)
-            .map_err(|e| format!("{e:#}"))
+            .map_err(|e| InvalidOptions(format!("{e:#}")))
     }
 
-    async fn check_can_restart(&self) -> Result<(), String> {
+    async fn check_can_restart(&self) -> Result<(), InvalidOptions> {
         let check = async {
             let local = config::reread(&self.0.local)?;
             let host = host_facts::read_for(&local).await;
             config::resolve(&local, Some(&self.0.state.running()), &host)
         };
-        check.await.map(drop).map_err(|e| format!("{e:#}"))
+        check
+            .await
+            .map(drop)
+            .map_err(|e| InvalidOptions(format!("{e:#}")))
     }
 
     fn apply_live_settings(&self) {

@@ -24,7 +24,7 @@ pub(super) async fn check(
     let mut checks = vec![Check::new("clock skew", clock_skew(masters).await)];
     if role.runs_pods() {
         let (dns, traffic) = tokio::join!(cluster_dns(config), traffic(config, masters, None));
-        let dns = dns.map_or_else(failure, |()| {
+        let dns = dns.map_err(|e| e.to_string()).map_or_else(failure, |()| {
             Ok(format!("{} answers", config.network.dns_address))
         });
         checks.extend([

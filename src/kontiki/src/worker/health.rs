@@ -241,7 +241,8 @@ impl NodeChecks {
         if self.config.proxy.mode == ProxyMode::None {
             return Ok(());
         }
-        network_probes::cluster_dns(&self.config).await
+        let resolved = network_probes::cluster_dns(&self.config).await;
+        resolved.map_err(|e| e.to_string())
     }
 
     /// Other ports than those of Ingresses are chosen by tenants, and say nothing about the node.

@@ -13,11 +13,11 @@ use jiff::Timestamp;
 use kontiki_api::apiextensions_v1::ResourceScope;
 use kontiki_api::conditions::{self, Condition};
 use kontiki_api::object::{name, namespace, text};
-use kontiki_api::{OpenEnum, Resource, catalogue, interned, view};
+use kontiki_api::{OpenEnum, Resource, catalogue, interned, model, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
 use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons, some_of};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
     PatchKind, Reconciler, WorkQueue, if_exists,
@@ -211,7 +211,10 @@ impl Reconciler<String> for AddonController {
             }
             _ => {}
         }
-        let status = json!({"observedGeneration": addon.metadata.generation, "uid": addon.metadata.uid, "objects": inventory, "objectCount": inventory.len(), "conditions": all});
+        let status = model!("Addon.status", {
+            "observedGeneration": addon.metadata.generation, "uid": addon.metadata.uid,
+            "objects": inventory, "objectCount": inventory.len(), "conditions": all,
+        });
         self.patch_status(key, status).await?;
         Ok(Action::RequeueAfter(match result {
             Ok(_) => REAPPLY_INTERVAL,
@@ -333,7 +336,7 @@ impl AddonController {
             .collect();
         if !new.is_empty() {
             inventory.extend(new);
-            let status = json!({"uid": addon.metadata.uid, "objects": inventory});
+            let status = model!("Addon.status", {"uid": addon.metadata.uid, "objects": inventory});
             self.patch_status(&addon.metadata.name, status).await?;
         }
         // Addons that share an object each keep their fields.

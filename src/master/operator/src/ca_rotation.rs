@@ -4,9 +4,10 @@ use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_client::Kubeconfig;
 use kontiki_cluster::{Machine, some_of};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_model::core_v1::ConfigMap;
 use kontiki_model::metadata;
 use kontiki_pki::bootstrap::SECRET_TYPE;
@@ -193,7 +194,7 @@ pub(crate) async fn publish(client: &Client, keys: &ClusterKeys) -> Result<(), C
     if published.ca_pem == trusted && entry(CLUSTER_INFO_FORMER_CAS) == former {
         return Ok(());
     }
-    let patch = json!({
+    let patch = model!(core_v1::ConfigMap, {
         "metadata": {"resourceVersion": metadata(&info).resource_version().get()},
         "data": {
             CLUSTER_INFO_KUBECONFIG: kubeconfig::without_user(&published.server, &trusted),

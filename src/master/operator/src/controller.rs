@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
 use kontiki_cluster::reasons::MissingVirtualIp;
@@ -19,7 +20,7 @@ use kontiki_cluster::{
     definitions, is_older,
 };
 use kontiki_config::Settings;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_machine::release::{UPGRADES_FROM, program_version};
 use kontiki_model::core_v1::Secret;
 use kontiki_raft::Store;
@@ -321,8 +322,12 @@ impl ClusterController {
     async fn config(&self, record: &Record) -> Result<Arc<ClusterConfig>, CallError> {
         if self.configs.get("", CLUSTER_NAME).is_none() {
             let state = record.target();
-            let mut config = json!({"apiVersion": API_VERSION, "kind": "ClusterConfig", "metadata": {"name": CLUSTER_NAME}, "spec": state.settings});
-            config["spec"]["version"] = state.version.clone().into();
+            let mut spec = Value::serialized(&state.settings);
+            spec["version"] = state.version.clone().into();
+            let config = model!("ClusterConfig", {
+                "apiVersion": API_VERSION, "kind": "ClusterConfig",
+                "metadata": {"name": CLUSTER_NAME}, "spec": spec,
+            });
             self.configs
                 .cache_write_response(&self.client.create(cluster_configs(), "", &config).await?);
         }

@@ -1,10 +1,10 @@
 //! The endpoints `worker-profiles`, `upgrade-plan` and `ca`, which any master answers.
 
 use async_trait::async_trait;
-use kontiki_api::{ApiError, Reason};
+use kontiki_api::{ApiError, Reason, model};
 use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, cluster_configs};
 use kontiki_customendpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_pki::RotationPhase;
 use kontiki_reconcile::CallError;
 
@@ -37,9 +37,11 @@ impl Operator {
         let segments: Vec<&str> = call.path.split('/').collect();
         match (call.method.as_str(), &segments[..]) {
             ("GET", ["worker-profiles", "current"]) => {
-                Ok(json!(records.first_profile(false).await?))
+                Ok(Value::serialized(&records.first_profile(false).await?))
             }
-            ("GET", ["worker-profiles", id]) => Ok(json!(records.profile(id, false).await?)),
+            ("GET", ["worker-profiles", id]) => {
+                Ok(Value::serialized(&records.profile(id, false).await?))
+            }
             ("GET", ["upgrade-plan", version]) => {
                 let (client, _) = self.started()?;
                 let config: ClusterConfig = client.get(cluster_configs(), "", CLUSTER_NAME).await?;
@@ -52,7 +54,7 @@ impl Operator {
                     version,
                 };
                 let (facts, _) = self.inspect_upgrade(client, &upgrade, release_url).await?;
-                Ok(json!(upgrade.plan(&facts)))
+                Ok(Value::serialized(&upgrade.plan(&facts)))
             }
             ("POST", ["ca", step @ ("rotate" | "retire")]) => {
                 let request = RotationRequest {
@@ -98,13 +100,17 @@ impl Operator {
             // The rotation is stored, so nothing below may fail the request. The note wakes the
             // leader, which otherwise finds the rotation in its next pass.
             let note = format!("{user} at {}", jiff::Timestamp::now());
-            let patch =
-                json!({"metadata": {"annotations": {"kontiki.dev/ca-rotation-asked-by": note}}});
+            let patch = model!("ClusterConfig", {
+                "metadata": {"annotations": {"kontiki.dev/ca-rotation-asked-by": note}},
+            });
             let noted = machines::merge_patch(client, cluster_configs(), CLUSTER_NAME, &patch);
             if let Err(error) = noted.await {
                 tracing::warn!(%error, by = user, "the ClusterConfig does not name who asked for the CA rotation");
             }
         }
-        Ok(json!({"generation": issuing + u32::from(!is_issuing)}))
+        Ok(Value::from_iter([(
+            "generation",
+            issuing + u32::from(!is_issuing),
+        )]))
     }
 }

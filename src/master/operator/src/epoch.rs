@@ -8,9 +8,9 @@
 mod tests;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
+use kontiki_api::{Resource, model};
 use kontiki_cluster::{
     API_VERSION, CLUSTER_NAME, ClusterConfig, Machine, RevocationObject, cluster_configs, is_older,
     machines, revocations,
@@ -18,7 +18,7 @@ use kontiki_cluster::{
 use kontiki_config::ApiSettings;
 use kontiki_config::Settings;
 use kontiki_fencing::{NodeLease, void_record_patch};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_pki::{ClusterKeys, Revocation, RotationPhase, ca};
 use kontiki_raft::Store;
 use kontiki_reconcile::CallError;
@@ -138,9 +138,14 @@ pub(crate) fn plan(
         resource: cluster_configs(),
         name: CLUSTER_NAME.to_owned(),
         patch: if config.spec.settings.virtual_ip() == address {
-            json!({"status": {"conditions": null}})
+            model!("ClusterConfig", {"status": {"conditions": null}})
         } else {
-            json!({"status": {"conditions": null}, "spec": {"api": {"virtualIP": address}}})
+            // `definitions.txt` does not have the settings.
+            let spec = Value::from_iter([(
+                "api",
+                Value::from_iter([("virtualIP", Value::serialized(&address))]),
+            )]);
+            model!("ClusterConfig", {"status": {"conditions": null}, "spec": spec})
         },
     }));
     let request = config.and_then(UpgradeRequest::of);
@@ -167,30 +172,39 @@ pub(crate) fn release_held_upgrade(record: &mut Record, config: &ClusterConfig) 
 /// outdated. The request to stage keeps the restored release on the machine's disk.
 fn void_status(machine: &Machine, version: &str) -> ObjectPatch {
     let report = machine.status.observed.as_ref();
-    let observed = report.map(|_| json!({"version": null, "profile": null}));
-    let stage = json!({"version": version, "attempt": ""});
+    let observed =
+        report.map(|_| model!("Machine.status.observed", {"version": null, "profile": null}));
     ObjectPatch {
         resource: machines(),
         name: machine.metadata.name.clone(),
-        patch: json!({"status": {"assigned": null, "stage": stage, "observed": observed}}),
+        patch: model!("Machine", {"status": {
+            "assigned": null, "stage": {"version": version, "attempt": ""}, "observed": observed,
+        }}),
     }
 }
 
 /// The inverse of [`RevocationObject::revocation`]. With its original time of creation, the object
 /// spares the certificates that its user has got since.
 fn recreate(revocation: &Revocation, now: Timestamp) -> ObjectPatch {
-    let (field, value, created) = match revocation {
-        Revocation::Certificate(fingerprint) => ("fingerprint", fingerprint, now),
-        Revocation::User(user, end) => ("user", user, *end - SignedDuration::from_secs(1)),
+    let reason = "revoked after the state that was restored";
+    let (spec, created) = match revocation {
+        Revocation::Certificate(fingerprint) => (
+            model!("Revocation.spec", {"fingerprint": fingerprint, "reason": reason}),
+            now,
+        ),
+        Revocation::User(user, end) => (
+            model!("Revocation.spec", {"user": user, "reason": reason}),
+            *end - SignedDuration::from_secs(1),
+        ),
     };
-    let hash = hex::encode(Sha256::digest(json!(revocation).to_string()));
+    let hash = hex::encode(Sha256::digest(Value::serialized(revocation).to_string()));
     ObjectPatch {
         resource: revocations(),
         name: format!("restored-{}", &hash[..16]),
-        patch: json!({
+        patch: model!("Revocation", {
             "apiVersion": API_VERSION, "kind": "Revocation",
             "metadata": {"creationTimestamp": time_text(created), "generation": 1},
-            "spec": {field: value, "reason": "revoked after the state that was restored"},
+            "spec": spec,
         }),
     }
 }

@@ -10,6 +10,8 @@
 //! is stored, so any leader can take the next one. The spec of the ClusterConfig is never reverted;
 //! its status says what the cluster runs.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 mod addon_status;
 mod addons;
 mod backups;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, model};
 use kontiki_base::Architecture;
 use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember, Standing};
 use kontiki_cluster::untrusted::clean_text;
 use kontiki_cluster::{Machine, RETRY_ANNOTATION, RaftStatus, SKIP_ANNOTATION, machines};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
@@ -43,7 +43,10 @@ pub(crate) fn cordon_patch(node: &Node, is_cordoned: bool) -> Value {
     let before = node.metadata.annotations.get(CORDON_ANNOTATION);
     let was_cordoned = before.is_some_and(|value| value == "true");
     let annotation = is_cordoned.then(|| node.spec.unschedulable.to_string());
-    json!({"metadata": {"annotations": {CORDON_ANNOTATION: annotation}}, "spec": {"unschedulable": is_cordoned || was_cordoned}})
+    model!(core_v1::Node, {
+        "metadata": {"annotations": {CORDON_ANNOTATION: annotation}},
+        "spec": {"unschedulable": is_cordoned || was_cordoned},
+    })
 }
 
 /// Why a machine is not ready.
@@ -301,6 +304,9 @@ pub(crate) async fn set_finalizer(
     let mut finalizers: Vec<&str> = metadata.finalizers.iter().map(String::as_str).collect();
     finalizers.retain(|f| *f != name);
     finalizers.extend(is_set.then_some(name));
-    let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": metadata.resource_version}});
+    let changed = model!(meta_v1::ObjectMeta, {
+        "finalizers": finalizers, "resourceVersion": metadata.resource_version,
+    });
+    let patch = Value::from_iter([("metadata", changed)]);
     merge_patch(client, resource, &metadata.name, &patch).await
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions;
 use kontiki_api::core_v1::{PodConditionType, PodPhase};
+use kontiki_api::{conditions, model};
 use kontiki_cluster::health::ProbeResult;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
@@ -61,20 +61,27 @@ pub(crate) fn age(since: Timestamp, now: Timestamp) -> Duration {
 
 /// It goes through the scheduler, preempts nothing, and meets the strictest pod security level.
 fn manifest(node: &str, image: &str) -> Value {
-    let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-    let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
-    let security = json!({
+    let field = model!(core_v1::NodeSelectorRequirement, {
+        "key": "metadata.name", "operator": "In", "values": [node],
+    });
+    let required = model!(core_v1::NodeSelector, {"nodeSelectorTerms": [{"matchFields": [field]}]});
+    let security = model!(core_v1::SecurityContext, {
         "runAsNonRoot": true, "runAsUser": 65535, "allowPrivilegeEscalation": false,
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
     });
-    let spec = json!({
+    let spec = model!(core_v1::PodSpec, {
         "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}},
         "tolerations": [{"operator": "Exists"}],
         "automountServiceAccountToken": false, "enableServiceLinks": false,
         "restartPolicy": "Never", "terminationGracePeriodSeconds": 0,
-        "containers": [{"name": "pause", "image": image, "imagePullPolicy": "Never", "securityContext": security}],
+        "containers": [{
+            "name": "pause", "image": image, "imagePullPolicy": "Never",
+            "securityContext": security,
+        }],
     });
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": NAME}, "spec": spec})
+    model!(core_v1::Pod, {
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": NAME}, "spec": spec,
+    })
 }
 
 /// Runs the cluster's only probe pod.
@@ -145,7 +152,12 @@ impl PodProber {
         let mut pod = manifest(node, image);
         // A drain refuses to evict a pod without a controller.
         let uid = &self.nodes.get("", node).unwrap_or_default().metadata.uid;
-        pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid, "controller": true}]);
+        let owner = model!(meta_v1::OwnerReference, {
+            "apiVersion": "v1", "kind": "Node", "name": node, "uid": uid, "controller": true,
+        });
+        kontiki_model::metadata_mut(&mut pod)
+            .owner_references()
+            .push_json(owner);
         match self.client.create(known::pods(), NAMESPACE, &pod).await {
             Ok(created) => self.pods.cache_write_response(&created),
             Err(CallError::Refused(error)) if error.code() < SERVER_ERROR => {
@@ -213,6 +225,8 @@ fn why_not_started(pod: &Pod) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     #[test]

@@ -10,7 +10,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_cluster::gate::Baseline;
 use kontiki_cluster::{ClusterConfig, Login, Profile, RETRY_ANNOTATION};
 use kontiki_config::Settings;
-use kontiki_json::json;
+use kontiki_json::Value;
 use kontiki_membership::cluster_version;
 use kontiki_pki::{ClusterKeys, WrappingKey};
 use kontiki_raft::{Op, Precondition, RaftStore, Revision, Store, Txn, TxnOutcome};
@@ -64,7 +64,8 @@ impl ClusterState {
         };
         // With the key in the hash, an ID does not help to guess a password.
         let id = |is_master| {
-            let content = json!([state.keys.peer_ca_key_pem, state.profile(is_master)]);
+            let content =
+                Value::serialized(&(&state.keys.peer_ca_key_pem, state.profile(is_master)));
             hex::encode(Sha256::digest(content.to_string()))[..16].to_owned()
         };
         (state.master_profile, state.worker_profile) = (id(true), id(false));
@@ -298,9 +299,10 @@ impl RecordStore {
 
     /// Writes the record and the cluster version, unless the record has changed since it was read.
     pub(crate) async fn write(&self, record: &mut Record) -> Result<(), CallError> {
-        let encrypted = self
-            .key
-            .encrypt(PURPOSE.as_bytes(), json!(record).to_string().as_bytes());
+        let encrypted = self.key.encrypt(
+            PURPOSE.as_bytes(),
+            Value::serialized(&record).to_string().as_bytes(),
+        );
         let value = [vec![FORMAT], encrypted.map_err(internal)?].concat();
         let put = |key: &'static str, value: Vec<u8>| Op::Put {
             key: Bytes::from(key),

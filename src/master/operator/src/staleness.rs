@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_api::conditions;
+use kontiki_api::{conditions, model};
 use kontiki_cluster::health::STALE_TIME;
 use kontiki_cluster::{CLUSTER_NAME, ClusterConfig, cluster_configs};
-use kontiki_json::json;
 use kontiki_reconcile::{Client, Informer, PatchKind};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -32,8 +31,10 @@ pub(crate) async fn run(
         }
         metrics.export(&new, &[]);
         if new != config.status {
-            let metadata = json!({"resourceVersion": config.metadata.resource_version});
-            let patch = json!({"metadata": metadata, "status": {"conditions": new.conditions}});
+            let patch = model!("ClusterConfig", {
+                "metadata": {"resourceVersion": config.metadata.resource_version},
+                "status": {"conditions": new.conditions},
+            });
             let key = ("", CLUSTER_NAME);
             let patched = client.patch(cluster_configs(), key, "status", PatchKind::Merge, &patch);
             if let Err(error) = patched.await {

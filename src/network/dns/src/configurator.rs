@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
+use kontiki_api::{model, object};
 use kontiki_base::{Clock, SystemClock, error_chain};
-use kontiki_json::json;
 use kontiki_reconcile::{Client, Informer};
 use tokio::sync::{Notify, watch};
 
@@ -124,13 +123,18 @@ impl ForwarderConfigurator {
         );
         let Some(map) = map else { return };
         let (m, now) = (&map.metadata, object::time_text(SystemClock.now()));
-        let event = json!({
+        let event = model!(core_v1::Event, {
             "apiVersion": "v1", "kind": "Event", "type": "Warning", "reason": "InvalidSettings",
-            "metadata": {"namespace": m.namespace, "name": format!("{}.{}", m.name, m.resource_version)},
-            "involvedObject": {"apiVersion": "v1", "kind": "ConfigMap", "namespace": m.namespace, "name": m.name, "uid": m.uid,
-                               "resourceVersion": m.resource_version},
+            "metadata": {
+                "namespace": m.namespace, "name": format!("{}.{}", m.name, m.resource_version),
+            },
+            "involvedObject": {
+                "apiVersion": "v1", "kind": "ConfigMap", "namespace": m.namespace, "name": m.name,
+                "uid": m.uid, "resourceVersion": m.resource_version,
+            },
             "message": format!("invalid, the previous settings stay in use: {error}"),
-            "source": {"component": "kontiki-dns"}, "reportingComponent": "kontiki-dns", "reportingInstance": "",
+            "source": {"component": "kontiki-dns"}, "reportingComponent": "kontiki-dns",
+            "reportingInstance": "",
             "firstTimestamp": now, "lastTimestamp": now, "count": 1,
         });
         match self

@@ -16,6 +16,8 @@
 //! - The server never queries itself, nor a resolver that forwards to it. The caller assigns its
 //!   addresses to the node.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 // The cache of answers from upstream resolvers.
 mod cache;
 // The watch caches of Services, EndpointSlices, Namespaces and the ConfigMap `kube-dns`.

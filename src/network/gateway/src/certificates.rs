@@ -64,7 +64,7 @@ impl NamedCertificate {
     /// # Errors
     /// A key is missing or is not PEM, or the private key does not match the certificate.
     /// The message is meant to be appended to the name of the Secret.
-    pub fn from_secret(secret: &SecretOrConfigMapView) -> Result<NamedCertificate, String> {
+    fn from_secret(secret: &SecretOrConfigMapView) -> Result<NamedCertificate, String> {
         if certificate_bytes(secret) > CERTIFICATE_BYTES_MAX {
             return Err("has a certificate chain that is too large for TLS".into());
         }

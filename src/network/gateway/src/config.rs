@@ -133,16 +133,21 @@ impl From<HostKey> for String {
     }
 }
 
+/// A text is no [`HostKey`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not PORT/HOSTNAME")]
+pub struct InvalidHostKey(String);
+
 impl TryFrom<String> for HostKey {
-    type Error = String;
-    fn try_from(text: String) -> Result<HostKey, String> {
+    type Error = InvalidHostKey;
+    fn try_from(text: String) -> Result<HostKey, InvalidHostKey> {
         let parsed = text.split_once('/').and_then(|(port, hostname)| {
             Some(HostKey {
                 port: port.parse().ok()?,
                 hostname: hostname.to_owned(),
             })
         });
-        parsed.ok_or_else(|| format!("{text:?} is not PORT/HOSTNAME"))
+        parsed.ok_or(InvalidHostKey(text))
     }
 }
 

@@ -16,9 +16,9 @@ mod ingress_status;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, model};
 use kontiki_base::{Clock, SystemClock, Tasks};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, EventRecorder, PatchKind};
 
@@ -131,8 +131,10 @@ async fn patch_status(
     object: &ObjectMeta,
     status: Value,
 ) -> Result<Value, CallError> {
-    let metadata = json!({"uid": object.uid, "resourceVersion": object.resource_version});
-    let patch = json!({"metadata": metadata, "status": status});
+    let metadata = model!(meta_v1::ObjectMeta, {
+        "uid": object.uid, "resourceVersion": object.resource_version,
+    });
+    let patch = Value::from_iter([("metadata", metadata), ("status", status)]);
     let name = (object.namespace.as_str(), object.name.as_str());
     let written = client.patch(resource, name, "status", PatchKind::Merge, &patch);
     written.await
@@ -163,6 +165,8 @@ impl PlanObserver for LeaderObserver {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use kontiki_api::catalogue::known;
     use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
     use kontiki_reconcile::fake::FakeApi;

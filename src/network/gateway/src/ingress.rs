@@ -28,7 +28,7 @@ use crate::certificates::{NamedCertificate, names_cover, secret_text};
 use crate::config::{
     Filter, HttpRoute, PathMatch, Redirect, RequestMatch, TlsCertificate, WeightedBackend,
 };
-use crate::precedence::{Precedence, RankedRoute};
+use crate::precedence::{Precedence, RankedRoute, RouteOrigin};
 use crate::problem::Problem;
 use crate::regular_expression::literal_prefix;
 use crate::views::{
@@ -457,7 +457,13 @@ impl IngressTranslation<'_> {
         backends: Vec<WeightedBackend>,
     ) -> IngressRoute {
         let created = &self.plan.claims.created_at;
-        let precedence = Precedence::new(&matches, created, &self.object, self.route_count);
+        let precedence = Precedence::new(
+            &matches,
+            created,
+            &self.object,
+            self.route_count,
+            RouteOrigin::Ingress,
+        );
         let route = HttpRoute {
             source: format!("Ingress {}", self.object),
             matches,

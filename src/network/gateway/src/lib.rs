@@ -15,6 +15,8 @@
 //! - Requests to which a restriction applies that is not enforced get 503, and reach no other rule.
 //! - Nodes read only the Secrets that routes refer to, each by name.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 pub mod backends;
 pub mod budget;
 pub mod certificates;

@@ -23,11 +23,27 @@ pub struct Precedence {
     object: ObjectName,
     /// The index of the rule in its object.
     rule_index: usize,
+    origin: RouteOrigin,
+}
+
+/// The API that a route is from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RouteOrigin {
+    /// An Ingress.
+    Ingress,
+    /// A route of the Gateway API.
+    GatewayApi,
 }
 
 impl Precedence {
     /// The precedence of a rule of an object that was created at this time.
-    pub fn new(matches: &RequestMatch, created: &str, object: &ObjectName, rule: usize) -> Self {
+    pub fn new(
+        matches: &RequestMatch,
+        created: &str,
+        object: &ObjectName,
+        rule: usize,
+        origin: RouteOrigin,
+    ) -> Self {
         Precedence {
             is_inexact: !matches!(matches.path, PathMatch::Exact(_)),
             path_bytes: Reverse(path_text(&matches.path).len()),
@@ -37,6 +53,7 @@ impl Precedence {
             created_at: created.to_owned(),
             object: object.clone(),
             rule_index: rule,
+            origin,
         }
     }
 
@@ -48,7 +65,13 @@ impl Precedence {
     /// The precedence of a route of the same rule with other conditions.
     #[must_use]
     pub fn with_request_match(&self, matches: &RequestMatch) -> Precedence {
-        Precedence::new(matches, &self.created_at, &self.object, self.rule_index)
+        Precedence::new(
+            matches,
+            &self.created_at,
+            &self.object,
+            self.rule_index,
+            self.origin,
+        )
     }
 }
 
@@ -66,8 +89,8 @@ pub struct RankedRoute {
 pub struct RouteConflict {
     /// The object whose route gets no requests.
     pub object: ObjectName,
-    /// The object's kind and name, such as `Ingress shop/web`.
-    pub source: String,
+    /// The API of that object.
+    pub origin: RouteOrigin,
     /// The path that both routes have.
     pub path: String,
     /// The kind and name of the object that gets the requests.
@@ -80,7 +103,7 @@ pub struct RouteConflict {
 /// a later one that refuses the requests for its backend.
 pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<RouteConflict>) {
     routes.sort_by(|a, b| a.precedence.cmp(&b.precedence));
-    let mut first: HashMap<RequestMatch, (ObjectName, usize)> = HashMap::new();
+    let mut first: HashMap<RequestMatch, (Precedence, usize)> = HashMap::new();
     let mut out: Vec<HttpRoute> = Vec::with_capacity(routes.len());
     let mut conflicts = Vec::new();
     for RankedRoute {
@@ -90,22 +113,22 @@ pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<
     {
         match first.entry(route.matches.clone()) {
             Entry::Vacant(free) => {
-                free.insert((precedence.object, out.len()));
+                free.insert((precedence, out.len()));
                 out.push(route);
             }
             Entry::Occupied(mut taken) => {
                 let (winner, index) = taken.get_mut();
                 let kept = &mut out[*index];
-                let mut object = precedence.object;
+                let mut loser = precedence;
                 let is_guarded = route.guards_backend_of(kept);
                 if is_guarded {
                     std::mem::swap(kept, &mut route);
-                    std::mem::swap(winner, &mut object);
+                    std::mem::swap(winner, &mut loser);
                 }
-                if *winner != object {
+                if winner.object != loser.object {
                     conflicts.push(RouteConflict {
-                        object,
-                        source: route.source,
+                        object: loser.object,
+                        origin: loser.origin,
                         path: path_text(&route.matches.path).to_owned(),
                         shadowed_by: kept.source.clone(),
                         is_guarded,

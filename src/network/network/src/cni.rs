@@ -75,6 +75,7 @@ pub struct CniConfig {
 }
 
 /// The configuration as JSON.
+#[allow(clippy::disallowed_macros, reason = "a file of CNI")]
 pub fn conflist(network: &CniConfig) -> Value {
     let ranges = || network.pod_cidr.into_iter();
     let subnets: Vec<Value> = ranges().map(|r| json!([{"subnet": r.trunc()}])).collect();

@@ -13,6 +13,8 @@
 //! crate does not handle Services or policies, and changes only its own routes, rules, links and
 //! nftables table, apart from the jumps that [`host_firewall`] adds.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 mod bridge_ports;
 pub mod cni;
 mod config;

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_api::core_v1::NodeAddressType;
+use kontiki_api::model;
 use kontiki_base::IpFamily;
 use kontiki_host::WireGuardPublicKey;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::views::PeerNodeView;
 
@@ -131,11 +132,13 @@ pub(crate) fn annotation_patch(
         .chain(location.annotations())
         .filter(|(name, value)| node.metadata.annotations.get(*name) != value.as_ref())
         .collect();
-    (!changes.is_empty()).then(|| json!({"metadata": {"annotations": changes}}))
+    (!changes.is_empty()).then(|| model!(core_v1::Node, {"metadata": {"annotations": changes}}))
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn node(value: Value) -> PeerNodeView {

@@ -19,6 +19,8 @@
 //! - To ingress rules, the built-in gateway of another node is a pod without labels in the
 //!   namespace `gateway.kontiki.dev`.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 mod config;
 pub mod enforcer;
 // The state that the enforcer shares with callers that wait for policies to take effect.

@@ -16,6 +16,8 @@
 //! - The plan is a pure function of API objects, and independent of the backend. Backends do not
 //!   use the API.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros))]
+
 pub mod backend;
 mod bgp;
 mod change_tracker;

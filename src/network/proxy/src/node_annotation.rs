@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::{Backoff, Tasks};
-use kontiki_json::json;
 use kontiki_reconcile::{Client, Informer, PatchKind};
 use tokio::sync::Notify;
 
@@ -37,7 +37,9 @@ pub(crate) fn start(
                 annotations.get(PROXY_MODE_ANNOTATION).map(String::as_str) == Some(mode)
             };
             if nodes.get("", &name).is_some_and(|n| !is_current(&n)) {
-                let patch = json!({"metadata": {"annotations": {PROXY_MODE_ANNOTATION: mode}}});
+                let patch = model!(core_v1::Node, {
+                    "metadata": {"annotations": {PROXY_MODE_ANNOTATION: mode}},
+                });
                 // The empty strings are the namespace and the subresource.
                 let key = ("", &*name);
                 let result = client

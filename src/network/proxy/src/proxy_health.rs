@@ -88,6 +88,7 @@ impl ProxyHealth {
     }
 
     /// Returns the result and response body of a health endpoint.
+    #[allow(clippy::disallowed_macros, reason = "the answer to a health check")]
     pub(crate) fn report(&self, path: ProxyHealthPath) -> ProxyHealthReport {
         let is_healthz = path == ProxyHealthPath::Healthz;
         let is_healthy = self.is_healthy();

@@ -106,6 +106,7 @@ impl ServiceHealthServer {
     }
 }
 
+#[allow(clippy::disallowed_macros, reason = "the answer to a health check")]
 fn respond(service: &ServiceName, endpoints: usize, is_healthy: bool) -> HttpResponse {
     let body = json!({
         "service": {"namespace": service.namespace, "name": service.name},

@@ -54,6 +54,9 @@ pub struct Finding {
     pub message: String,
     /// What to do; may be empty.
     pub remedy: String,
+    /// Whether the answer differs by the client, which was not named.
+    #[serde(skip)]
+    pub(crate) depends_on_client: bool,
 }
 
 /// An object on the way to a finding.
@@ -90,6 +93,7 @@ impl Finding {
             verdict: Verdict::Cause,
             message: message.into(),
             remedy: remedy.into(),
+            depends_on_client: false,
         }
     }
 

@@ -13,7 +13,6 @@ use kontiki_reconcile::views::NamespaceView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
-use crate::service::DEPENDS_ON_CLIENT;
 use crate::{dispatch, kinds, pod};
 
 /// What is checked in an active namespace. The faults of earlier kinds cause those of later ones.
@@ -98,9 +97,8 @@ async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
                 outcome => {
                     let links = inquiry.chain.split_off(length);
                     // A CronJob waits most of the time, and a policy is meant to restrict.
-                    let is_usual = |finding: &Finding| {
-                        plural == "cronjobs" || finding.message.starts_with(DEPENDS_ON_CLIENT)
-                    };
+                    let is_usual =
+                        |finding: &Finding| plural == "cronjobs" || finding.depends_on_client;
                     let finding = outcome.err().filter(|finding| !is_usual(finding));
                     first = first.or(finding.map(|finding| (links, finding)));
                 }

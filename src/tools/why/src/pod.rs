@@ -247,6 +247,7 @@ async fn explain_container(
     status: Field<'_, ContainerStatus>,
     events: &[Event],
 ) -> Outcome {
+    // Decides by text: the kubelet's Events and states have these causes only in their messages.
     let (name, state) = (status.name().get(), status.state());
     let init_container = pod
         .spec()
@@ -385,6 +386,7 @@ async fn explain_end(
     end: Field<'_, ContainerStateTerminated>,
     events: &[Event],
 ) -> Finding {
+    // Decides by text: only the message of an Event names the probe.
     let name = status.name().get();
     let (reason, message) = (end.reason().get(), end.message().get());
     let started_at = time(end.started_at());

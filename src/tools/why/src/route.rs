@@ -258,6 +258,7 @@ async fn explain_backends(
             other => {
                 doubt = doubt.or(other.err().map(|f| Finding {
                     message: format!("the Service {name}: {}", f.message),
+                    depends_on_client: false,
                     ..f
                 }));
             }

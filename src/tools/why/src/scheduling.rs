@@ -68,6 +68,7 @@ const REMEDIES: [(&str, &str); 14] = [
 
 /// The counts and reasons in `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
 fn parse(message: &str) -> Option<Vec<(usize, &str)>> {
+    // Decides by text: a scheduler reports its filters only in this message.
     let (_, rest) = message.split_once(" nodes are available: ")?;
     let summary = rest
         .split_once(". ")

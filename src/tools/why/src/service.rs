@@ -19,9 +19,6 @@ use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
 use crate::objects::{Object, Pod, labels_text};
 use crate::{pod, proxy, workload};
 
-/// The start of the finding for pods that a NetworkPolicy opens to some clients only.
-pub(crate) const DEPENDS_ON_CLIENT: &str = "it depends on the client";
-
 /// So many of a Service's pods are connected to.
 const PODS_MAX: usize = 5;
 const CONNECTIONS_MAX: usize = 30;
@@ -418,10 +415,13 @@ async fn check_policies(
     restricting.extend(policies.iter().filter(|p| is_egress(p)));
     restricting.dedup_by_key(|p| &p.metadata.uid);
     match names(restricting).filter(|_| matches!(source, ConnectionSource::Any)) {
-        Some(names) => Err(Finding::unknown(format!(
-            "{DEPENDS_ON_CLIENT}, because of the NetworkPolicy {names}"
-        ))
-        .with_remedy("Name the client with --from POD.")),
+        Some(names) => Err(Finding {
+            depends_on_client: true,
+            remedy: "Name the client with --from POD.".to_owned(),
+            ..Finding::unknown(format!(
+                "it depends on the client, because of the NetworkPolicy {names}"
+            ))
+        }),
         None => Ok(()),
     }
 }

@@ -155,6 +155,7 @@ pub(crate) async fn explain(
     inquiry: &mut Inquiry,
     claim: &PersistentVolumeClaim,
 ) -> Outcome<Option<Pod>> {
+    // Decides by text: all failures of provisioning have one reason.
     let (metadata, name) = (&claim.metadata, &claim.metadata.name);
     let state = format!("is {}", claim.status.phase);
     inquiry.enter("PersistentVolumeClaim", metadata, state)?;

@@ -91,6 +91,7 @@ fn validate_default(
         // `x-kubernetes-int-or-string`.
         let is_null = is_top_level && error.value.as_deref() == Some("null");
         let path = if is_top_level { "" } else { &error.field };
+        // Decides by text: a field error has the expected type only in its detail, as upstream's.
         let wrong_type = format!("{path} in body must be of type integer,string: ");
         let is_int_or_string = error.detail.starts_with(&wrong_type);
         if is_null || is_int_or_string || error.kind == ErrorKind::Duplicate {

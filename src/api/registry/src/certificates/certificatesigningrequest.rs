@@ -13,7 +13,7 @@ use crate::printers::human_duration;
 use crate::strategy::{Context, KindOptions, SelectableFields, Strategy};
 use crate::validation::Errors;
 
-pub use spec::parse_request;
+pub use spec::{InvalidCertificateRequest, parse_request};
 
 pub(crate) struct CertificateSigningRequest;
 

@@ -81,7 +81,7 @@ impl Strategy for PodCertificateRequest {
         if der.len() > STUB_REQUEST_BYTES_MAX {
             errors.too_long(spec.stub_pkcs10_request(), STUB_REQUEST_BYTES_MAX);
         } else if let Err(why) = check_stub_request(&der) {
-            errors.invalid_without_value(spec.stub_pkcs10_request(), why);
+            errors.invalid_without_value(spec.stub_pkcs10_request(), why.to_string());
         }
         errors
     }
@@ -195,7 +195,7 @@ fn certificate_errors(status: Field<'_, Status>, spec: Field<'_, Spec>, now: Tim
     let leaf = match IssuedLeaf::of_chain(chain.get(), &stub_request(spec)) {
         Ok(leaf) => leaf,
         Err(why) => {
-            errors.invalid(chain, why);
+            errors.invalid(chain, why.to_string());
             return errors;
         }
     };

@@ -9,28 +9,37 @@ use super::merge::{drop_nulls, merge};
 use crate::cursor::SchemaCursor;
 use crate::schema::{Schema, SchemaType};
 
+/// Why a configuration is not merged, in upstream's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MergeError {
+    /// It does not match the schema. The text has the fields and their errors.
+    #[error("failed to convert patch object to typed object: {0}")]
+    SchemaMismatch(String),
+    /// It has atomic lists or objects at these paths, whose replacement could lose data.
+    #[error(
+        "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}",
+        .0.join(", ")
+    )]
+    Atomic(Vec<String>),
+}
+
 /// Merges a configuration into an object. Lists and maps are merged as in server-side apply.
 ///
 /// # Errors
-/// The configuration does not match the schema, or contains an atomic list or object, whose
-/// replacement could lose data. The message is upstream's.
+/// See [`MergeError`].
 pub fn merge_configuration(
     schema: &Schema,
     object: &Value,
     configuration: &Value,
-) -> Result<Value, String> {
+) -> Result<Value, MergeError> {
     let cursor = SchemaCursor::root(schema);
     if let Some(why) = type_errors(cursor, configuration) {
-        let step = "failed to convert patch object to typed object";
-        return Err(format!("{step}: {why}"));
+        return Err(MergeError::SchemaMismatch(why));
     }
     let mut atomic = Vec::new();
     find_atomic(cursor, configuration, "", &mut atomic);
     if !atomic.is_empty() {
-        let paths = atomic.join(", ");
-        return Err(format!(
-            "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {paths}"
-        ));
+        return Err(MergeError::Atomic(atomic));
     }
     let mut merged = merge(Some(cursor), Some(object), configuration);
     drop_nulls(Some(cursor), &mut merged);
@@ -71,7 +80,7 @@ mod tests {
     use super::*;
     use crate::cursor::tests::workload_schema;
 
-    fn merged(configuration: &Value) -> Result<Value, String> {
+    fn merged(configuration: &Value) -> Result<Value, MergeError> {
         let object = json!({
             "metadata": {"labels": {"a": "1"}},
             "spec": {"replicas": 1, "containers": [{"name": "a", "image": "i"}, {"name": "b"}]},
@@ -96,7 +105,8 @@ mod tests {
 
     #[test]
     fn atomic_parts_are_not_changed() {
-        let refused = |configuration: Value| merged(&configuration).expect_err("refused");
+        let refused =
+            |configuration: Value| merged(&configuration).expect_err("refused").to_string();
         let invalid = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: ";
         let containers = json!([{"name": "a", "args": ["x"]}]);
         assert_eq!(

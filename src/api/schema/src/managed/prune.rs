@@ -9,7 +9,7 @@ use super::compare::applied_fields;
 use super::fields::FieldSet;
 use super::managers::Manager;
 use super::merge::{drop_nulls, without_fields};
-use super::versions::OtherVersions;
+use super::versions::{ConversionError, OtherVersions};
 use crate::cursor::SchemaCursor;
 
 /// The API versions of the object of an apply.
@@ -39,7 +39,12 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
         applied_fields(cursor, object).with_declared_ancestors(cursor)
     }
 
-    async fn convert(&self, mut object: Value, from: &str, to: &str) -> Result<Value, String> {
+    async fn convert(
+        &self,
+        mut object: Value,
+        from: &str,
+        to: &str,
+    ) -> Result<Value, ConversionError> {
         if from == to {
             return Ok(object);
         }
@@ -54,7 +59,7 @@ impl<'a, V: OtherVersions> Versions<'a, V> {
         merged: Value,
         previous: &'a Manager,
         owners: &[&'a Manager],
-    ) -> Result<Value, String> {
+    ) -> Result<Value, ConversionError> {
         let last = self.of(previous);
         let mut owned = self.owned_by_version(owners, last);
         if previous.fields.is_subset(&owned[last]) {

@@ -11,6 +11,11 @@ use super::fields::FieldSet;
 use crate::cursor::SchemaCursor;
 use crate::schema::Schema;
 
+/// A conversion webhook has failed. The text is the message for the client.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConversionError(pub String);
+
 /// The API versions of a kind whose fields may have other names or types than in that of a write.
 pub trait OtherVersions: Sync {
     /// The schema of a version, as in `autoscaling/v1`. `None` for the version of the write, and
@@ -22,12 +27,12 @@ pub trait OtherVersions: Sync {
     fn may_rename_fields(&self) -> bool;
 
     /// Converts an object to the version of the write, or to one that has a schema. The object may
-    /// lack required fields. The error says why a conversion webhook has failed.
+    /// lack required fields.
     fn convert(
         &self,
         object: Value,
         api_version: &str,
-    ) -> impl Future<Output = Result<Value, String>> + Send;
+    ) -> impl Future<Output = Result<Value, ConversionError>> + Send;
 }
 
 /// The versions of a kind whose fields have the same names in all of them.
@@ -42,7 +47,11 @@ impl OtherVersions for SameFields {
         false
     }
 
-    fn convert(&self, object: Value, _: &str) -> impl Future<Output = Result<Value, String>> {
+    fn convert(
+        &self,
+        object: Value,
+        _: &str,
+    ) -> impl Future<Output = Result<Value, ConversionError>> {
         ready(Ok(object))
     }
 }
@@ -76,7 +85,7 @@ impl VersionChanges {
         api_versions: BTreeSet<&str>,
         (old, new): (&Value, &Value),
         ignored: Option<&FieldSet>,
-    ) -> Result<Vec<VersionChanges>, String> {
+    ) -> Result<Vec<VersionChanges>, ConversionError> {
         let mut all = Vec::new();
         for api_version in api_versions {
             let Some(schema) = versions.schema(api_version) else {

@@ -1,6 +1,7 @@
 //! The gRPC client of the machine API, with which administrators manage a machine that runs the
 //! node image (Kontiki's bootable OS).
 
+use std::error::Error;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use kontiki_config::machine::InitConfig;
 use kontiki_machine::boot_entry;
 use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME, SetupCode};
+use rustls::CertificateError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -82,6 +84,37 @@ pub enum ClientError {
     Interrupted(String),
 }
 
+impl ClientError {
+    /// Whether the machine's certificate has expired.
+    pub fn is_expired_certificate(&self) -> bool {
+        use CertificateError::{Expired, ExpiredContext};
+        matches!(
+            self.certificate_error(),
+            Some(Expired | ExpiredContext { .. })
+        )
+    }
+
+    fn is_certificate_of_other_name(&self) -> bool {
+        use CertificateError::{NotValidForName, NotValidForNameContext};
+        matches!(
+            self.certificate_error(),
+            Some(NotValidForName | NotValidForNameContext { .. })
+        )
+    }
+
+    /// Why the handshake has refused the machine's certificate.
+    fn certificate_error(&self) -> Option<&CertificateError> {
+        let mut causes = std::iter::successors(self.source(), |&cause| cause.source());
+        // The source of an `io::Error` skips the error that it wraps.
+        match causes
+            .find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())?
+        {
+            rustls::Error::InvalidCertificate(error) => Some(error),
+            _ => None,
+        }
+    }
+}
+
 impl From<Status> for ClientError {
     fn from(status: Status) -> ClientError {
         let text = status.message().to_owned();
@@ -124,8 +157,7 @@ impl MachineClient {
         let connected =
             MachineClient::connect_to_name(MASTER_API_DNS_NAME, machine, ca_pem, identity).await;
         match connected {
-            // rustls names the name that it has expected.
-            Err(e) if kontiki_base::error_chain(&e).contains(MASTER_API_DNS_NAME) => {
+            Err(e) if e.is_certificate_of_other_name() => {
                 Err(ClientError::NotMaster(machine.to_owned()))
             }
             other => other,

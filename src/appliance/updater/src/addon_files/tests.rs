@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use kontiki_api::object::{name, text};
+use kontiki_json::json;
 use kontiki_reconcile::fake::FakeApi;
 
 use super::*;

@@ -55,6 +55,7 @@ impl FakeNft {
 fn nft_failure(stderr: String) -> NftError {
     NftError::Command(CommandError::Failed {
         program: "nft",
+        exit_code: Some(1),
         stderr,
     })
 }

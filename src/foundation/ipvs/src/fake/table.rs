@@ -47,7 +47,11 @@ fn check_service(service: &VirtualService) -> Result<(), Errno> {
     let Some(persistence) = &service.persistence else {
         return Ok(());
     };
-    if persistence.engine.as_ref().is_some_and(|e| e != "sip") {
+    if persistence
+        .engine
+        .as_ref()
+        .is_some_and(|name| name != "sip")
+    {
         return Err(Errno::NOENT);
     }
     let is_v6 = service.key.family() == Family::V6;

@@ -56,6 +56,7 @@ impl KindVersions for FakeKindVersions {
     ) -> Result<Value, String> {
         let schema = Schemas::builtin().get(group, version, kind);
         merge_configuration(schema.ok_or("no schema")?, object, configuration)
+            .map_err(|e| e.to_string())
     }
 
     fn check_subresource_body(&self, body: Value, _: (&str, &str, &str)) -> Result<Value, String> {

@@ -11,7 +11,7 @@ use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_json::Value;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_schema::check::drop_empty_lists;
-use kontiki_schema::managed::{OtherVersions, merge_configuration};
+use kontiki_schema::managed::{ConversionError, OtherVersions, merge_configuration};
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
 
 use super::Engine;
@@ -102,13 +102,13 @@ impl KindVersions for Engine {
         (group, version, kind): (&str, &str, &str),
     ) -> Result<Value, String> {
         if let Some(schema) = Schemas::of(self.kinds.version()).get(group, version, kind) {
-            return merge_configuration(schema, object, configuration);
+            return merge_configuration(schema, object, configuration).map_err(|e| e.to_string());
         }
         let kind = self
             .kinds
             .for_resource(resource)
             .ok_or("the resource is gone")?;
-        merge_configuration(kind.schema(), object, configuration)
+        merge_configuration(kind.schema(), object, configuration).map_err(|e| e.to_string())
     }
 
     fn check_subresource_body(
@@ -177,13 +177,17 @@ impl OtherVersions for ManagerVersions<'_> {
         converter.is_none_or(|converter| converter.webhook.is_some())
     }
 
-    async fn convert(&self, mut object: Value, api_version: &str) -> Result<Value, String> {
+    async fn convert(
+        &self,
+        mut object: Value,
+        api_version: &str,
+    ) -> Result<Value, ConversionError> {
         if !self.may_rename_fields() {
             return Ok(object);
         }
         if let Some(version) = self.custom(api_version) {
             let converted = self.converter.convert_to(self.kind, version, object);
-            return converted.await.map_err(message);
+            return converted.await.map_err(message).map_err(ConversionError);
         }
         let from = self.built_in(object::text(&object, &["apiVersion"]));
         if let Some((from, to)) = from.zip(self.built_in(api_version)) {

@@ -13,10 +13,10 @@ use flate2::read::GzDecoder;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{list, name, text};
-use kontiki_api::{Resource, conditions};
+use kontiki_api::{Resource, conditions, model};
 use kontiki_cluster::admission::parse_manifests;
 use kontiki_cluster::{Addon, AddonChart, AddonObject};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, DeleteOptions, ListParams, PatchKind, if_exists};
 
 use super::prune::{self, LiveObject, Verdict};
@@ -58,7 +58,7 @@ fn objects_of(revision: &Value) -> Result<Vec<Value>, String> {
         !line.trim_start().starts_with('#') && !line.trim_matches(['-', ' ']).is_empty()
     };
     if manifest.lines().any(has_content) {
-        parse_manifests(&manifest).map_err(unreadable)
+        parse_manifests(&manifest).map_err(|e| unreadable(e.to_string()))
     } else {
         Ok(Vec::new())
     }
@@ -162,7 +162,9 @@ impl AddonController {
         hash: &str,
         inventory: &[AddonObject],
     ) -> Result<(), CallError> {
-        let status = json!({"uid": addon.metadata.uid, "helmHash": hash, "objects": inventory});
+        let status = model!("Addon.status", {
+            "uid": addon.metadata.uid, "helmHash": hash, "objects": inventory,
+        });
         self.patch_status(&addon.metadata.name, status).await
     }
 
@@ -275,7 +277,10 @@ impl AddonController {
         inventory: &[AddonObject],
     ) -> Result<(), CallError> {
         let stateful = prune::stateful_objects(&self.client, kinds).await?;
-        let patch = json!({"metadata": {"annotations": {RESOURCE_POLICY_ANNOTATION: "keep"}}});
+        let kept = model!(meta_v1::ObjectMeta, {
+            "annotations": {RESOURCE_POLICY_ANNOTATION: "keep"},
+        });
+        let patch = Value::from_iter([("metadata", kept)]);
         for AddonObject {
             api_version,
             kind,
@@ -352,6 +357,8 @@ fn add_to_inventory(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use std::io::Write;
 
     use flate2::write::GzEncoder;

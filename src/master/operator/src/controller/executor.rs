@@ -1,13 +1,14 @@
 //! Executes the actions and tasks of a plan. It decides nothing.
 
 use kontiki_api::catalogue::known;
+use kontiki_api::model;
 use kontiki_base::error_chain;
 use kontiki_base::logging::clipped;
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::DrainState;
-use kontiki_cluster::{CLUSTER_NAME, cluster_configs, machines, revocations};
+use kontiki_cluster::{AddField, CLUSTER_NAME, cluster_configs, machines, revocations};
 use kontiki_join::drain;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef, PatchKind};
 use kontiki_snapshot::schedule::Lifetime;
 use tracing::Span;
@@ -63,7 +64,7 @@ impl ClusterController {
             Action::WriteStatus(new) => {
                 self.metrics.export(&new, inventory.machines);
                 if *new != config.status {
-                    let patch = json!([{"op": "add", "path": "/status", "value": new}]);
+                    let patch = Value::serialized(&[AddField::new("/status", &new)]);
                     let patched = self.client.patch(
                         cluster_configs(),
                         ("", CLUSTER_NAME),
@@ -141,8 +142,13 @@ impl ClusterController {
                     self.nodes.cache_write_response(&patched.await?);
                 }
                 MachineAction::WriteStatus(new) => {
-                    let fields = json!(new).as_object().cloned().unwrap_or_default();
-                    let add = |(field, value)| json!({"op": "add", "path": format!("/status/{field}"), "value": value});
+                    let fields = Value::serialized(&new)
+                        .as_object()
+                        .cloned()
+                        .unwrap_or_default();
+                    let add = |(field, value)| {
+                        Value::serialized(&AddField::new(format!("/status/{field}"), value))
+                    };
                     let patch: Vec<Value> = fields.into_iter().map(add).collect();
                     let patched =
                         client.patch(machines(), ("", name), "status", PatchKind::Json, &patch);
@@ -259,7 +265,7 @@ impl ClusterController {
 
     async fn drain(&self, machine: &KnownMachine, is_removal: bool) -> Result<String, CallError> {
         if is_removal && machine.node.as_ref().is_some_and(|n| !n.spec.unschedulable) {
-            let cordon = json!({"spec": {"unschedulable": true}});
+            let cordon = model!(core_v1::Node, {"spec": {"unschedulable": true}});
             merge_patch(&self.client, known::nodes(), &machine.name, &cordon).await?;
         }
         drain::evict_pods(&self.client, &machine.name, is_removal).await

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_json::from_value;
+use kontiki_json::{from_value, json};
 
 use super::*;
 use crate::record::RotationRequest;

@@ -28,7 +28,7 @@ fn request_of(config: &ClusterConfig, logins: &BTreeMap<String, Login>) -> Strin
     let metadata = &config.metadata;
     let retry = metadata.annotations.get(RETRY_ANNOTATION);
     let retry = retry.map_or("", String::as_str);
-    let secrets = kontiki_json::json!(logins).to_string();
+    let secrets = kontiki_json::Value::serialized(&logins).to_string();
     format!("{}/{}/{retry}/{secrets}", metadata.uid, metadata.generation)
 }
 

@@ -4,13 +4,12 @@ use std::fmt;
 use std::ops::ControlFlow::Continue;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::conditions;
 use kontiki_api::well_known::NODE_USER_PREFIX;
+use kontiki_api::{conditions, model};
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::{DrainState, MachinePlan, Progress};
 use kontiki_cluster::volumes::HeldVolumes;
 use kontiki_cluster::{API_VERSION, Machine, MachineStatus, REMOVE_ANNOTATION};
-use kontiki_json::json;
 
 use super::plan::{Inventory, MachineAction, Notice, Step, Task, require};
 use crate::machines::{FINALIZER, KnownMachine, cordon_patch, is_cordoned_for_reboot, readiness};
@@ -134,9 +133,13 @@ pub(super) fn removal<'a>(
         .map(|c| c.certificate.not_after)
         .fold(inventory.time + CERTIFICATE_LIFETIME, Timestamp::max);
     let name = &machine.name;
-    let revocation = json!({
-        "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"name": format!("machine-{}", object.metadata.uid)},
-        "spec": {"user": format!("{NODE_USER_PREFIX}{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
+    let revocation = model!("Revocation", {
+        "apiVersion": API_VERSION, "kind": "Revocation",
+        "metadata": {"name": format!("machine-{}", object.metadata.uid)},
+        "spec": {
+            "user": format!("{NODE_USER_PREFIX}{name}"), "reason": "its Machine was deleted",
+            "expires": kontiki_api::object::time_text(expires),
+        },
     });
     let result = inventory.results.revocations.get(name).cloned();
     // The Node goes a pass after the revocation, so that the kubelet does not register it again.

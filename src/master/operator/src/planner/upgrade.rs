@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_cluster::{Observed, UpgradeCheck, UpgradePlan, is_older, some_of};
+use kontiki_cluster::{Observed, UpgradeBlocked, UpgradeCheck, UpgradePlan, is_older, some_of};
 use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
 use kontiki_machine::release::{PROGRAM_FILE, ReleaseManifest};
 use kontiki_monitoring::member_problem;
@@ -79,10 +79,10 @@ impl Upgrade<'_> {
     pub(crate) fn plan(&self, facts: &UpgradeFacts) -> UpgradePlan {
         let mut plan = UpgradePlan::default();
         let releases = facts.found_releases();
-        let mut check = |name: &str, result| {
+        let mut check = |name: &str, result: Result<String, String>| {
             plan.checks.push(UpgradeCheck {
                 name: name.to_owned(),
-                result,
+                result: result.map_err(UpgradeBlocked),
             });
         };
         let version = self.version;

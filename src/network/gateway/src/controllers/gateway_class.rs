@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::model;
 use kontiki_api::object::{list, text};
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, Reconciler, Selection,
     SharedInformerFactory, WorkQueue, if_exists, run,
@@ -92,7 +93,9 @@ impl Reconciler<String> for ClassController {
         let features = FEATURES.split(' ');
         let features =
             features.filter(|f| own_addresses.is_true || !FEATURES_OF_OWN_ADDRESSES.contains(f));
-        let features: Value = features.map(|name| json!({"name": name})).collect();
+        let features: Value = features
+            .map(|name| model!("GatewayClass.status.supportedFeatures", {"name": name}))
+            .collect();
         // Other controllers may own conditions of other types.
         let others = current
             .iter()
@@ -102,7 +105,9 @@ impl Reconciler<String> for ClassController {
         if conditions == current && class.status["supportedFeatures"] == features {
             return Ok(Action::AwaitChange);
         }
-        let status = json!({"conditions": conditions, "supportedFeatures": features});
+        let status = model!("GatewayClass.status", {
+            "conditions": conditions, "supportedFeatures": features,
+        });
         if_exists(patch_status(&self.client, gateway_classes(), meta, status).await)?;
         Ok(Action::AwaitChange)
     }

@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::catalogue::known;
+use kontiki_api::core_v1::Protocol;
+use kontiki_api::discovery_v1::AddressType;
 use kontiki_api::well_known::{GATEWAY_CONTROLLER_NAME, GATEWAY_SERVICE_LABEL, SERVICE_NAME_LABEL};
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, model};
 use kontiki_base::{HasIpFamily, IpFamily, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, if_exists};
 
 use super::COMPONENT;
@@ -40,13 +42,21 @@ pub(super) struct GatewayServices {
 }
 
 fn port_fields(port: SocketPort, number: u16) -> Value {
-    let protocol = if port.is_udp { "UDP" } else { "TCP" };
-    let name = format!("{}-{}", protocol.to_lowercase(), port.number);
-    json!({"name": name, "protocol": protocol, "port": number})
+    let protocol = if port.is_udp {
+        Protocol::UDP
+    } else {
+        Protocol::TCP
+    };
+    let name = format!("{}-{}", protocol.as_ref().to_lowercase(), port.number);
+    // The ports of an EndpointSlice have these fields too.
+    model!(core_v1::ServicePort, {"name": name, "protocol": protocol, "port": number})
 }
 
 fn owner_references(api_version: &str, kind: &str, owner: &ObjectMeta) -> Value {
-    json!([{"apiVersion": api_version, "kind": kind, "name": owner.name, "uid": owner.uid, "controller": true}])
+    model!(List<meta_v1::OwnerReference>, [{
+        "apiVersion": api_version, "kind": kind, "name": owner.name, "uid": owner.uid,
+        "controller": true,
+    }])
 }
 
 fn service(gateway: &GatewayView, ports: &BTreeSet<SocketPort>) -> Value {
@@ -56,7 +66,7 @@ fn service(gateway: &GatewayView, ports: &BTreeSet<SocketPort>) -> Value {
     if metadata.name.len() <= LABEL_VALUE_LENGTH_MAX {
         labels.insert(GATEWAY_NAME_LABEL.to_owned(), metadata.name.clone());
     }
-    let mut service = json!({
+    let mut service = model!(core_v1::Service, {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {
@@ -75,7 +85,10 @@ fn service(gateway: &GatewayView, ports: &BTreeSet<SocketPort>) -> Value {
         },
     });
     if let Some(address) = gateway.spec.addresses.iter().find(|a| !a.value.is_empty()) {
-        service["spec"]["loadBalancerIP"] = address.value.as_str().into();
+        kontiki_model::core_v1::Service::of_mut(&mut service)
+            .spec()
+            .load_balancer_ip()
+            .set(address.value.as_str());
     }
     service
 }
@@ -100,10 +113,16 @@ fn endpoint_slice(
     let nodes = BTreeSet::from_iter(nodes.iter().filter(is_endpoint));
     let endpoints = nodes.into_iter().take(ENDPOINTS_MAX).map(|node| {
         let addresses = [node.internal_ip.to_string()];
-        json!({"addresses": addresses, "nodeName": node.node, "conditions": {"ready": true}})
+        model!(discovery_v1::Endpoint, {
+            "addresses": addresses, "nodeName": node.node, "conditions": {"ready": true},
+        })
     });
     let metadata = &service.metadata;
-    json!({
+    let address_type = match family {
+        IpFamily::V4 => AddressType::IPv4,
+        IpFamily::V6 => AddressType::IPv6,
+    };
+    model!(discovery_v1::EndpointSlice, {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {
@@ -116,7 +135,7 @@ fn endpoint_slice(
             },
             "ownerReferences": owner_references("v1", "Service", metadata),
         },
-        "addressType": family.name(),
+        "addressType": address_type,
         "ports": Value::from_iter(ports.iter().map(|(port, number)| port_fields(*port, *number))),
         "endpoints": Value::from_iter(endpoints),
     })

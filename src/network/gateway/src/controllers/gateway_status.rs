@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::object::list;
-use kontiki_api::{ObjectMeta, Resource};
+use kontiki_api::{ObjectMeta, Resource, model, view};
 use kontiki_base::{Clock, error_chain};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::Client;
+use serde::Serialize;
 
 use super::addresses::GatewayAddresses;
 use super::gateway_services::GatewayServices;
@@ -84,11 +85,13 @@ impl GatewayStatusWriter {
             }
             let current = (&gateway.metadata, &gateway.status);
             let parent = (ParentKind::Gateway, name);
-            let mut status = parent_status(&parent, current, &conditions, plan, self.clock.now());
+            let shared = parent_status(&parent, current, &conditions, plan, self.clock.now());
             let sets = all.iter().filter(|l| l.parent != parent && l.is_valid());
-            status["attachedListenerSets"] =
-                BTreeSet::from_iter(sets.map(|l| &l.parent)).len().into();
-            status["addresses"] = reachability.addresses.into();
+            let sets = BTreeSet::from_iter(sets.map(|l| &l.parent)).len();
+            let status = model!("Gateway.status", {
+                "conditions": shared.conditions, "listeners": shared.listeners,
+                "attachedListenerSets": sets, "addresses": reachability.addresses,
+            });
             self.patch_status_if_changed(gateways(), current.0, current.1, status)
                 .await;
         }
@@ -116,6 +119,7 @@ impl GatewayStatusWriter {
             };
             let current = (&set.metadata, &set.status);
             let status = parent_status(&parent, current, &[accepted, programmed], plan, now);
+            let status = Value::serialized(&status);
             self.patch_status_if_changed(listener_sets(), current.0, current.1, status)
                 .await;
         }
@@ -135,7 +139,7 @@ impl GatewayStatusWriter {
                 // parents are removed.
                 let parents = attached.unwrap_or(&unattached).parent_statuses(&route, now);
                 if parents != route.status.parents {
-                    let status = json!({"parents": parents});
+                    let status = model!("route.status", {"parents": parents});
                     let resource = gateway_api::route_resource(kind);
                     self.patch_status_if_changed(resource, &route.metadata, &Value::Null, status)
                         .await;
@@ -187,15 +191,16 @@ fn policy_status(
     let conditions = backend_tls::conditions(policy, objects);
     let own = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
-        let ancestor =
-            json!({"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name});
+        let ancestor = model!("parentRef", {
+            "group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name,
+        });
         (ancestor, conditions.as_slice())
     });
     let current = list(&policy.status, &["ancestors"]);
     let generation = policy.metadata.generation;
     let mut ancestors = replace_own_statuses(current, "ancestorRef", own, generation, now);
     ancestors.truncate(ANCESTORS_MAX);
-    json!({"ancestors": ancestors})
+    model!("BackendTLSPolicy.status", {"ancestors": ancestors})
 }
 
 /// The condition `Accepted` of an object with these listeners. Its message is about the first that
@@ -271,30 +276,42 @@ fn gateway_conditions(
 }
 
 /// The conditions and listeners in the status of a Gateway or a ListenerSet.
+#[view(of = "listenerStatus", Serialize)]
+struct ParentStatus {
+    conditions: Vec<Value>,
+    listeners: Vec<Value>,
+}
+
 fn parent_status(
     parent: &ParentId,
     (metadata, current): (&ObjectMeta, &Value),
     conditions: &[Condition],
     plan: &GatewayPlan,
     now: Timestamp,
-) -> Value {
+) -> ParentStatus {
     let (state, generation) = (plan.gateway_api_state(), metadata.generation);
     let listeners = state.listeners().all.iter().filter(|l| l.parent == *parent);
     let listeners = listeners.map(|listener| {
-        let old = list(current, &["listeners"]).iter().find(|l| l["name"] == *listener.name);
+        let old = list(current, &["listeners"])
+            .iter()
+            .find(|l| l["name"] == *listener.name);
         let old = old.map(conditions_of).unwrap_or_default();
         let kinds = listener.route_kinds.iter();
-        let kinds: Value = kinds.map(|k| json!({"group": GROUP, "kind": k.name()})).collect();
+        let kinds = kinds.map(|k| model!("routeKind", {"group": GROUP, "kind": k.name()}));
         let key = (parent.clone(), listener.name.clone());
-        json!({
+        let attached = state
+            .routes()
+            .values()
+            .filter(|r| !r.is_rejected && r.listeners.contains_key(&key));
+        model!("listenerStatus.listeners", {
             "name": listener.name,
-            "supportedKinds": kinds,
-            "attachedRoutes": state.routes().values().filter(|r| !r.is_rejected && r.listeners.contains_key(&key)).count(),
+            "supportedKinds": Value::from_iter(kinds),
+            "attachedRoutes": attached.count(),
             "conditions": conditions_to_json(&listener.conditions(), old, generation, now),
         })
     });
-    json!({
-        "conditions": conditions_to_json(conditions, conditions_of(current), generation, now),
-        "listeners": Value::from_iter(listeners),
-    })
+    ParentStatus {
+        conditions: conditions_to_json(conditions, conditions_of(current), generation, now),
+        listeners: listeners.collect(),
+    }
 }

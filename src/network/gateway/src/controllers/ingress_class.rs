@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::Resource;
+use kontiki_api::model;
 use kontiki_api::well_known::{
     DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, INGRESS_CLASS_NAME,
 };
 use kontiki_base::Tasks;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, PatchKind, Reconciler, Selection, SharedInformerFactory,
     WorkQueue, run,
@@ -70,8 +71,9 @@ fn plan(classes: &[Arc<IngressClassView>], is_gateway_enabled: bool) -> Option<C
             return None;
         }
         let is_default = (!must_not_be_default).then_some("true");
-        let annotations = is_default.map(|v| json!({DEFAULT_INGRESS_CLASS_ANNOTATION: v}));
-        return Some(ClassWrite::Create(json!({
+        let annotations =
+            is_default.map(|v| model!(Map<str>, {DEFAULT_INGRESS_CLASS_ANNOTATION: v}));
+        return Some(ClassWrite::Create(model!(networking_v1::IngressClass, {
             "apiVersion": "networking.k8s.io/v1",
             "kind": "IngressClass",
             "metadata": {"name": INGRESS_CLASS_NAME, "annotations": annotations},
@@ -90,10 +92,12 @@ fn plan(classes: &[Arc<IngressClassView>], is_gateway_enabled: bool) -> Option<C
         (None, false) => Some("true"),
         _ => return None,
     };
-    let annotations = json!({DEFAULT_INGRESS_CLASS_ANNOTATION: desired});
-    let metadata =
-        json!({"resourceVersion": own_class.metadata.resource_version, "annotations": annotations});
-    Some(ClassWrite::Patch(json!({"metadata": metadata})))
+    Some(ClassWrite::Patch(
+        model!(networking_v1::IngressClass, {"metadata": {
+            "resourceVersion": own_class.metadata.resource_version,
+            "annotations": {DEFAULT_INGRESS_CLASS_ANNOTATION: desired},
+        }}),
+    ))
 }
 
 #[async_trait]
@@ -122,6 +126,8 @@ impl Reconciler<()> for ClassController {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_json::json;
+
     use super::*;
 
     fn class(name: &str, controller: &str, default: Option<&str>) -> Arc<IngressClassView> {

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::model;
 use kontiki_api::well_known::missing_class_warning;
 use kontiki_base::Tasks;
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
     Selection, SharedInformerFactory, WorkQueue, if_exists, run,
@@ -116,17 +117,18 @@ fn load_balancer_status(served: Vec<NodeGatewayAddress>, ingress_ports: [u16; 2]
     });
     let served: BTreeSet<NodeGatewayAddress> = served.collect();
     let addresses = served.into_iter().take(ADDRESSES_MAX).map(|address| {
-        let ports = address.ports.iter();
-        let ports: Vec<Value> = ports
-            .map(|port| json!({"port": port.number, "protocol": "TCP"}))
-            .collect();
-        json!({"ip": address.ip.to_string(), "ports": ports})
+        let ports = address.ports.iter().map(|port| {
+            model!(networking_v1::IngressPortStatus, {"port": port.number, "protocol": "TCP"})
+        });
+        model!(networking_v1::IngressLoadBalancerIngress, {
+            "ip": address.ip, "ports": Value::from_iter(ports),
+        })
     });
     let addresses: Vec<Value> = addresses.collect();
     if addresses.is_empty() {
-        return json!({});
+        return model!(networking_v1::IngressLoadBalancerStatus, {});
     }
-    json!({"ingress": addresses})
+    model!(networking_v1::IngressLoadBalancerStatus, {"ingress": addresses})
 }
 
 #[async_trait]
@@ -164,7 +166,7 @@ impl Reconciler<ObjectName> for StatusController {
         let (desired, obstacle) = match (self.ports, is_served) {
             (Some(_), None) => return Ok(Action::AwaitChange),
             // The Event about the plan's problem has the reason.
-            (Some(_), Some(false)) => (json!({}), None),
+            (Some(_), Some(false)) => (model!(networking_v1::IngressLoadBalancerStatus, {}), None),
             (Some(ports), Some(true)) => {
                 self.addresses.wait_for_sync().await;
                 let addresses = self.addresses.of_class(&class.metadata);
@@ -174,7 +176,7 @@ impl Reconciler<ObjectName> for StatusController {
                 )
             }
             (None, _) => (
-                json!({}),
+                model!(networking_v1::IngressLoadBalancerStatus, {}),
                 Some("the built-in gateway is disabled".to_owned()),
             ),
         };
@@ -188,7 +190,9 @@ impl Reconciler<ObjectName> for StatusController {
             return Ok(Action::AwaitChange);
         }
         // A merge patch with `null` removes the addresses.
-        let status = json!({"loadBalancer": {"ingress": desired.get("ingress")}});
+        let status = model!(networking_v1::IngressStatus, {
+            "loadBalancer": {"ingress": desired.get("ingress")},
+        });
         let written = patch_status(&self.client, ingresses(), metadata, status).await;
         if let Some(written) = if_exists(written)? {
             self.ingresses.cache_write_response(&written);

@@ -1,10 +1,10 @@
 //! Builds the `status.conditions` of Gateway API objects. No I/O.
 
 use jiff::Timestamp;
-use kontiki_api::conditions;
 use kontiki_api::object::{list, text, time_text};
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
-use kontiki_json::{Value, json};
+use kontiki_api::{conditions, model};
+use kontiki_json::Value;
 
 /// A condition without its timestamp and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Condition {
     /// `old`, the current conditions.
     pub fn to_json(&self, old: &[Value], generation: i64, now: Timestamp) -> Value {
         let status = if self.is_true { "True" } else { "False" };
-        let new = json!({
+        let new = model!("condition", {
             "type": self.kind,
             "status": status,
             "reason": self.reason,
@@ -97,11 +97,12 @@ pub fn replace_own_statuses<'a>(
         let old = old
             .map(|entry| list(entry, &["conditions"]))
             .unwrap_or_default();
-        json!({
-            reference_field: reference,
+        let mut entry = model!("reporter", {
             "controllerName": GATEWAY_CONTROLLER_NAME,
             "conditions": conditions_to_json(conditions, old, generation, now),
-        })
+        });
+        entry[reference_field] = reference;
+        entry
     });
     others.chain(own).collect()
 }

@@ -15,7 +15,7 @@ use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
 use crate::ingress::restrictions::{self, REFUSED_REASON};
 use crate::objects::GatewayObjects;
-use crate::precedence::{Precedence, RankedRoute};
+use crate::precedence::{Precedence, RankedRoute, RouteOrigin};
 use crate::regular_expression::{is_valid_regex, literal_prefix};
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
@@ -135,8 +135,13 @@ impl<'a> RuleTranslator<'a> {
                 let Some(matches) = self.request_match(match_view).or_else(widened) else {
                     continue;
                 };
-                let precedence =
-                    Precedence::new(&matches, created.unwrap_or_default(), &self.name, i);
+                let precedence = Precedence::new(
+                    &matches,
+                    created.unwrap_or_default(),
+                    &self.name,
+                    i,
+                    RouteOrigin::GatewayApi,
+                );
                 let route = HttpRoute {
                     matches,
                     ..route.clone()

@@ -7,7 +7,7 @@ use crate::config::{HostKey, SHARED_ROUTES_PORT, TlsMode, VirtualHost};
 use crate::gateway_api::state::{AttachedRoute, ListenerHost};
 use crate::ingress::{self, IngressHost, IngressRoute};
 use crate::ownership::{HostClaim, HostOwners};
-use crate::precedence::{RankedRoute, sort_by_precedence};
+use crate::precedence::{RankedRoute, RouteOrigin, sort_by_precedence};
 use crate::problem::Problem;
 use crate::views::ObjectName;
 
@@ -177,7 +177,7 @@ impl GatewayPlan {
             let (routes, conflicts) = sort_by_precedence(host.routes);
             for c in conflicts
                 .into_iter()
-                .filter(|c| c.source.starts_with("Ingress "))
+                .filter(|c| c.origin == RouteOrigin::Ingress)
             {
                 let why = match c.is_guarded {
                     true => "restricts it in a way that the gateway does not enforce",

@@ -69,6 +69,7 @@ async fn restore_all(config: &NetworkConfig) -> io::Result<()> {
     result
 }
 
+#[allow(clippy::disallowed_macros, reason = "the input of a CNI plugin")]
 async fn call_portmap(bin_dir: &Path, attachment: &Attachment, namespace: &str) -> io::Result<()> {
     let input = json!({
         "cniVersion": attachment.result.cni_version, "name": NETWORK_NAME, "type": "portmap",

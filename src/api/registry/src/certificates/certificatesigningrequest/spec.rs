@@ -44,17 +44,22 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
+/// `spec.request` is no PKCS #10 request. The text is the message for the client.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidCertificateRequest(String);
+
 /// Parses `spec.request`.
 ///
 /// # Errors
-/// The request is invalid; the text is the message for the client.
-pub fn parse_request(object: &Value) -> Result<csr::Pkcs10Request, String> {
+/// The request is invalid.
+pub fn parse_request(object: &Value) -> Result<csr::Pkcs10Request, InvalidCertificateRequest> {
     let pem = STANDARD
         .decode(CertificateSigningRequest::of(object).spec().request().get())
         .unwrap_or_default();
     csr::Pkcs10Request::from_pem(&pem).map_err(|e| match e {
-        kontiki_pki::Error::Parse { why, .. } => why,
-        other => other.to_string(),
+        kontiki_pki::Error::Parse { why, .. } => InvalidCertificateRequest(why),
+        other => InvalidCertificateRequest(other.to_string()),
     })
 }
 
@@ -62,7 +67,7 @@ pub(super) fn validate(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let spec = CertificateSigningRequest::of(object).spec();
     if let Err(why) = parse_request(object) {
-        errors.invalid(spec.request(), why);
+        errors.invalid(spec.request(), why.0);
     }
     errors.check_has_items(spec.usages(), "");
     let mut seen = Seen::new();

@@ -1,10 +1,13 @@
 //! The Job that runs Helm for an Addon, with its values and its rights. No I/O.
 
-use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
+use kontiki_api::core_v1::DNSPolicy;
 use kontiki_api::object::{list, text};
+use kontiki_api::{Resource, model};
 use kontiki_cluster::{API_VERSION, Addon, AddonChart};
-use kontiki_json::{Value, json};
+use kontiki_json::Value;
+use kontiki_model::core_v1::PodSpec;
+use kontiki_model::metadata_mut;
 use sha2::{Digest, Sha256};
 
 pub(super) const NAMESPACE: &str = "kube-system";
@@ -39,7 +42,7 @@ fn state(pod: Option<&Value>) -> &Value {
 impl<'a> HelmJob<'a> {
     pub(super) fn new(addon: &'a Addon, chart: &'a AddonChart) -> HelmJob<'a> {
         // With the UID, the hash tells nothing about the values of another Addon.
-        let hashed = json!([addon.metadata.uid, chart]).to_string();
+        let hashed = Value::serialized(&(&addon.metadata.uid, chart)).to_string();
         HelmJob {
             // With the UID no object of a user has this name. That of a Job has 63 characters at
             // most.
@@ -48,7 +51,10 @@ impl<'a> HelmJob<'a> {
                 addon.metadata.name.replace('.', "-"),
                 addon.metadata.uid
             ),
-            owners: json!([{"apiVersion": API_VERSION, "kind": "Addon", "name": addon.metadata.name, "uid": addon.metadata.uid}]),
+            owners: model!(List<meta_v1::OwnerReference>, [{
+                "apiVersion": API_VERSION, "kind": "Addon",
+                "name": addon.metadata.name, "uid": addon.metadata.uid,
+            }]),
             release: chart.release_name.as_ref().unwrap_or(&addon.metadata.name),
             chart,
             hash: hex::encode(Sha256::digest(hashed)),
@@ -88,23 +94,25 @@ impl<'a> HelmJob<'a> {
 
     /// `api_server` is the address and the port of a master, in place of the Service `kubernetes`.
     fn pod_spec(&self, api_server: Option<(String, String)>) -> Value {
-        let mut env = vec![json!({"name": "HOME", "value": "/tmp"})];
-        for key in ["username", "password"] {
-            let reference = self
-                .chart
-                .login_secret
-                .iter()
-                .map(|name| json!({"name": name, "key": key}));
-            env.extend(reference.map(|r| json!({"name": key, "valueFrom": {"secretKeyRef": r}})));
+        let mut env = vec![model!(core_v1::EnvVar, {"name": "HOME", "value": "/tmp"})];
+        if let Some(name) = &self.chart.login_secret {
+            env.extend(["username", "password"].map(|key| {
+                model!(core_v1::EnvVar, {
+                    "name": key, "valueFrom": {"secretKeyRef": {"name": name, "key": key}},
+                })
+            }));
         }
         if let Some((host, port)) = api_server {
-            env.push(json!({"name": "KUBERNETES_SERVICE_HOST", "value": host}));
-            env.push(json!({"name": "KUBERNETES_SERVICE_PORT", "value": port}));
+            env.push(model!(core_v1::EnvVar, {"name": "KUBERNETES_SERVICE_HOST", "value": host}));
+            env.push(model!(core_v1::EnvVar, {"name": "KUBERNETES_SERVICE_PORT", "value": port}));
         }
-        let mut spec = json!({
+        let mut spec = model!(core_v1::PodSpec, {
             "serviceAccountName": self.name,
             "restartPolicy": "Never",
-            "securityContext": {"runAsNonRoot": true, "runAsUser": USER_ID, "seccompProfile": {"type": "RuntimeDefault"}},
+            "securityContext": {
+                "runAsNonRoot": true, "runAsUser": USER_ID,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
             "containers": [{
                 "name": "helm",
                 "image": self.chart.image.as_deref().unwrap_or(DEFAULT_IMAGE),
@@ -112,21 +120,32 @@ impl<'a> HelmJob<'a> {
                 "workingDir": "/tmp",
                 "env": env,
                 "terminationMessagePolicy": "FallbackToLogsOnError",
-                "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
-                "volumeMounts": [{"name": "values", "mountPath": "/values"}, {"name": "tmp", "mountPath": "/tmp"}],
+                "securityContext": {
+                    "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
+                },
+                "volumeMounts": [
+                    {"name": "values", "mountPath": "/values"},
+                    {"name": "tmp", "mountPath": "/tmp"},
+                ],
             }],
-            "volumes": [{"name": "values", "secret": {"secretName": self.name}}, {"name": "tmp", "emptyDir": {}}],
+            "volumes": [
+                {"name": "values", "secret": {"secretName": self.name}},
+                {"name": "tmp", "emptyDir": {}},
+            ],
         });
         if self.chart.bootstrap {
-            spec["hostNetwork"] = true.into();
-            spec["dnsPolicy"] = "Default".into();
+            let mut spec = PodSpec::of_mut(&mut spec);
+            spec.host_network().set(true);
+            spec.dns_policy().set(DNSPolicy::Default);
             let taints = [
                 "node.kubernetes.io/not-ready",
                 "node.kubernetes.io/network-unavailable",
                 "node.cloudprovider.kubernetes.io/uninitialized",
             ];
-            spec["tolerations"] =
-                Value::from_iter(taints.map(|key| json!({"key": key, "operator": "Exists"})));
+            for key in taints {
+                let toleration = model!(core_v1::Toleration, {"key": key, "operator": "Exists"});
+                spec.tolerations().push_json(toleration);
+            }
         }
         spec
     }
@@ -139,33 +158,39 @@ impl<'a> HelmJob<'a> {
         let rbac = "rbac.authorization.k8s.io";
         let bindings =
             catalogue::by_name(rbac, "v1", "clusterrolebindings").expect("it is in the catalogue");
-        let metadata =
-            json!({"name": self.name, "namespace": NAMESPACE, "ownerReferences": self.owners});
-        let mut job = json!({
+        let metadata = model!(meta_v1::ObjectMeta, {
+            "name": self.name, "namespace": NAMESPACE, "ownerReferences": self.owners,
+        });
+        let mut job = model!(batch_v1::Job, {
             "apiVersion": "batch/v1",
             "kind": "Job",
             "metadata": metadata,
-            "spec": {"backoffLimit": 0, "activeDeadlineSeconds": DEADLINE_SECONDS, "template": {"spec": self.pod_spec(api_server)}},
+            "spec": {
+                "backoffLimit": 0, "activeDeadlineSeconds": DEADLINE_SECONDS,
+                "template": {"spec": self.pod_spec(api_server)},
+            },
         });
-        job["metadata"]["annotations"] = json!({HASH_ANNOTATION: self.hash});
-        let binding = json!({
+        metadata_mut(&mut job)
+            .annotations()
+            .insert(HASH_ANNOTATION, self.hash.as_str());
+        let binding = model!(rbac_v1::ClusterRoleBinding, {
             "apiVersion": format!("{rbac}/v1"),
             "kind": "ClusterRoleBinding",
             "metadata": {"name": self.name, "ownerReferences": self.owners},
             "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": "cluster-admin"},
             "subjects": [{"kind": "ServiceAccount", "name": self.name, "namespace": NAMESPACE}],
         });
-        let values = json!({"values.yaml": self.chart.values});
+        let account = model!(core_v1::ServiceAccount, {
+            "apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata,
+        });
+        let secret = model!(core_v1::Secret, {
+            "apiVersion": "v1", "kind": "Secret", "metadata": metadata,
+            "stringData": {"values.yaml": self.chart.values},
+        });
         [
-            (
-                known::serviceaccounts(),
-                json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}),
-            ),
+            (known::serviceaccounts(), account),
             (bindings, binding),
-            (
-                known::secrets(),
-                json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": values}),
-            ),
+            (known::secrets(), secret),
             (known::jobs(), job),
         ]
     }

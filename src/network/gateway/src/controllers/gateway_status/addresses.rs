@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kontiki_json::{Value, json};
+use kontiki_api::model;
+use kontiki_json::Value;
 
 use crate::gateway_api::condition::Condition;
 use crate::gateway_api::listeners::Listener;
@@ -43,7 +44,7 @@ fn not_usable(gateway: &GatewayView, assigned: &BTreeSet<IpAddr>, why: &str) -> 
 }
 
 fn ip_address(ip: IpAddr) -> Value {
-    json!({"type": "IPAddress", "value": ip.to_string()})
+    model!("Gateway.status.addresses", {"type": "IPAddress", "value": ip.to_string()})
 }
 
 /// The addresses of the nodes that serve all valid listeners.
@@ -109,7 +110,8 @@ impl Reachability {
         let ingress = service.map_or(&[][..], |s| &s.status.load_balancer.ingress);
         let ips: BTreeSet<IpAddr> = ingress.iter().filter_map(|i| i.ip.parse().ok()).collect();
         let hostnames = ingress.iter().filter(|i| !i.hostname.is_empty());
-        let hostnames = hostnames.map(|i| json!({"type": "Hostname", "value": i.hostname}));
+        let hostnames = hostnames
+            .map(|i| model!("Gateway.status.addresses", {"type": "Hostname", "value": i.hostname}));
         let addresses = ips.iter().copied().map(ip_address).chain(hostnames);
         let addresses = Vec::from_iter(addresses.take(ADDRESSES_MAX));
         let why = match service.map(|service| &service.metadata) {

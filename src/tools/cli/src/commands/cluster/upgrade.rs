@@ -296,7 +296,7 @@ async fn plan(args: &ReleaseArgs, format: OutputFormat, out: &mut dyn Write) -> 
         serde_json::from_slice(&answer.context("cannot check the upgrade")?.body)?;
     let rows = plan.checks.iter().map(|check| match check.result.clone() {
         Ok(found) => [check.name.clone(), "ok".to_owned(), found],
-        Err(why) => [check.name.clone(), "BLOCKS".to_owned(), why],
+        Err(why) => [check.name.clone(), "BLOCKS".to_owned(), why.0],
     });
     let steps = (1..)
         .zip(&plan.steps)

@@ -13,6 +13,7 @@ use std::process;
 
 use anyhow::{Context, Result, bail};
 use futures::FutureExt;
+use kontiki_api::{ApiError, Reason};
 use kontiki_client::Kubeconfig;
 use kontiki_client::discovery::{self, DiscoveryError, Trust};
 use kontiki_config::flags::show;
@@ -300,6 +301,12 @@ async fn with_cluster_settings(
         &options.with_defaults(Origin::Joined, defaults),
         &host,
     )?)
+}
+
+/// Whether the cluster does not know a token, as opposed to refusing it for a reason.
+fn is_unknown_token(error: &ApiError) -> bool {
+    // Decides by text: both are a 401, also from masters of earlier releases.
+    error.reason() == Reason::Unauthorized && error.to_string() == "Unauthorized"
 }
 
 #[cfg(test)]

@@ -30,12 +30,14 @@ impl HostTools for FakeHost {
             "blkid" => {
                 return Err(CommandError::Failed {
                     program: program.name,
+                    exit_code: Some(2),
                     stderr: String::new(),
                 });
             }
             _ if last == "--rescan" => {
                 return Err(CommandError::Failed {
                     program: program.name,
+                    exit_code: Some(21),
                     stderr: "iscsiadm: No session found.".into(),
                 });
             }

@@ -21,7 +21,7 @@ use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::{BootstrapToken, ClusterKeys, PeerKey};
 use kontiki_reconcile::CallError;
 
-use super::{JoinTarget, waiting, with_cluster_settings};
+use super::{JoinTarget, is_unknown_token, waiting, with_cluster_settings};
 
 /// Joins the cluster, and returns the configuration with the cluster's settings. A master that has
 /// already joined is not changed.
@@ -180,10 +180,7 @@ async fn request_keys(
     match answer {
         Ok(a) => serde_json::from_slice(&a.body)
             .context("cannot parse the master's response; it may run a different version"),
-        // A 401 without a specific message means that the cluster does not know the token.
-        Err(CallError::Refused(e))
-            if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
-        {
+        Err(CallError::Refused(e)) if is_unknown_token(&e) => {
             // The argument is added to the command that the message suggests for creating a
             // token.
             bail!(TokenRefused(target.unknown_token_message(" --role server")))

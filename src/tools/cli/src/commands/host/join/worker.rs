@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
 use kontiki_client::discovery::{self, Trust};
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
@@ -30,7 +29,7 @@ use kontiki_reconcile::CallError;
 use kontiki_reconcile::sites::is_private;
 use tokio::net::TcpStream;
 
-use super::{JoinCommand, JoinTarget, with_cluster_settings};
+use super::{JoinCommand, JoinTarget, is_unknown_token, with_cluster_settings};
 
 /// How long an administrator may take to approve the certificate, if the cluster does not approve
 /// nodes automatically.
@@ -88,9 +87,7 @@ pub(crate) async fn join(
     let subject = "the cluster to accept the identity of this instance";
     let settings = match retry::wait_for(subject, timeout_for, check).await {
         Ok(configuration) => ClusterSettings::from(configuration),
-        Err(PreflightError::Call(CallError::Refused(e)))
-            if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
-        {
+        Err(PreflightError::Call(CallError::Refused(e))) if is_unknown_token(&e) => {
             if target.cloud.is_some() {
                 bail!("there is no --token, and the masters have no --cloud-worker-identity");
             }

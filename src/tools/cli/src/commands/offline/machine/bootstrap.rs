@@ -156,7 +156,7 @@ async fn create_cluster(
             Err(e @ (ClientError::Unreachable { .. } | ClientError::NotMaster(_))) if waits => {
                 let why = kontiki_base::error_chain(&e);
                 ensure!(
-                    !why.contains("expired"),
+                    !e.is_expired_certificate(),
                     "the machines' certificates are older than a week: run `kontiki machine init` in an empty directory, and create the machines again"
                 );
                 ensure!(
