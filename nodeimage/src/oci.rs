@@ -28,7 +28,7 @@ pub const COMPOSE_FILE: &str = "compose.yaml";
 pub const COMPOSE_TEXT: &str = include_str!("dist/compose.yaml");
 
 /// The packages with files that a node in a container needs, beside [`recipe::RUNTIME`].
-const PACKAGES: [&str; 10] = [
+const PACKAGES: [&str; 9] = [
     "ca-certificates",
     "e2fsprogs",
     "iptables",

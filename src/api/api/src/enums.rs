@@ -33,8 +33,6 @@ macro_rules! enumeration {
             }
         }
 
-        impl $crate::ViewOf<$name> for $name {}
-
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 to.serialize_str($crate::Constants::text(*self))

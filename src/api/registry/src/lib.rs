@@ -23,7 +23,6 @@ mod kinds;
 mod pod_spec;
 mod printers;
 mod strategy;
-mod table;
 #[cfg(test)]
 mod testing;
 // Fields that the API accepts but that have no effect yet.
@@ -157,10 +156,10 @@ pub use kinds::{SharedStrategy, strategy, unsupported_feature_warnings};
 pub use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};
 pub use pod_spec::security::disabled_value_errors;
 pub use printers::Column;
+pub use printers::table::Printer;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;
 pub use strategy::{
     Context, GarbageCollectionPolicy, KindOptions, SelectableFields, Strategy, WarningRecorder,
     WritableMetadata,
 };
-pub use table::Printer;
 pub use unsupported::Unsupported;

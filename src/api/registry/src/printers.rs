@@ -1,6 +1,7 @@
 //! Columns and cells of tables that several kinds share.
 
 pub(crate) mod cells;
+pub(crate) mod table;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -32,7 +33,7 @@ pub struct Column {
 static COLUMNS: Lazy<HashMap<&str, Vec<Column>>> =
     Lazy::new(|| parse_columns(include_str!("../columns.tsv")));
 /// Those that the earlier of the served versions describes differently.
-pub(crate) static EARLIER_COLUMNS: Lazy<HashMap<&str, Vec<Column>>> =
+static EARLIER_COLUMNS: Lazy<HashMap<&str, Vec<Column>>> =
     Lazy::new(|| parse_columns(include_str!("../columns.earlier.tsv")));
 
 fn parse_columns(table: &'static str) -> HashMap<&'static str, Vec<Column>> {

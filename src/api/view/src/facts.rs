@@ -140,6 +140,7 @@ pub(crate) fn modules() -> String {
         let variants = Vec::from_iter(variants).join(", ");
         let out = modules.entry(module).or_default();
         let _ = write!(out, "enumeration!({name} {{ {variants} }});");
+        let _ = write!(out, "impl ::kontiki_api::ViewOf<{name}> for {name} {{}}");
     }
     let allowed = "missing_docs, clippy::upper_case_acronyms, clippy::enum_variant_names";
     let module = |(name, items)| format!("#[allow({allowed})] pub mod {name} {{ {items} }}");

@@ -25,4 +25,4 @@ pub use budget::{
     BudgetExceeded, RequestBudget, STEP_WORK, charge, exempt, grant, renew, reserve, step,
 };
 pub use lazy::Lazy;
-pub use locks::{Counted, Mutex, RwLock};
+pub use locks::{Counted, Held, Mutex, RwLock};

@@ -4,8 +4,9 @@
 #![allow(unsafe_code, reason = "the traits of raw locks are unsafe")]
 
 use std::cell::Cell;
+use std::marker::PhantomData;
 
-use parking_lot::lock_api::{self, GuardNoSend, RawMutex, RawRwLock};
+use parking_lot::lock_api::{self, RawMutex, RawRwLock};
 
 /// A mutex for state that requests share.
 pub type Mutex<T> = lock_api::Mutex<Counted<parking_lot::RawMutex>, T>;
@@ -21,71 +22,90 @@ pub(crate) fn is_any_held() -> bool {
     EXCLUSIVE_LOCKS.get() > 0
 }
 
-#[inline]
-fn count(change: i32) {
-    EXCLUSIVE_LOCKS.set(EXCLUSIVE_LOCKS.get().wrapping_add_signed(change));
+/// Counts for its thread while it exists, and so is not `Send`.
+#[derive(Debug)]
+pub struct Held(PhantomData<*const ()>);
+
+impl Held {
+    #[inline]
+    fn with<G>(guard: G) -> (G, Held) {
+        EXCLUSIVE_LOCKS.set(EXCLUSIVE_LOCKS.get() + 1);
+        (guard, Held(PhantomData))
+    }
 }
 
-/// A raw lock that counts for its thread while it is held exclusively. Its guards are not `Send`.
+impl Drop for Held {
+    #[inline]
+    fn drop(&mut self) {
+        EXCLUSIVE_LOCKS.set(EXCLUSIVE_LOCKS.get() - 1);
+    }
+}
+
+/// A raw lock that counts while it is held exclusively.
 #[derive(Debug)]
 pub struct Counted<R>(R);
 
 // SAFETY: each method passes on to a raw mutex, whose result it returns.
 unsafe impl<R: RawMutex> RawMutex for Counted<R> {
     const INIT: Self = Counted(R::INIT);
-    type GuardMarker = GuardNoSend;
+    type Guard = (R::Guard, Held);
 
-    fn lock(&self) {
-        self.0.lock();
-        count(1);
+    fn lock(&self) -> Self::Guard {
+        Held::with(self.0.lock())
     }
 
-    fn try_lock(&self) -> bool {
-        let is_locked = self.0.try_lock();
-        count(is_locked.into());
-        is_locked
+    fn try_lock(&self) -> Option<Self::Guard> {
+        self.0.try_lock().map(Held::with)
     }
 
-    unsafe fn unlock(&self) {
-        count(-1);
+    unsafe fn unlock(&self, (guard, _): Self::Guard) {
         // SAFETY: the caller holds the lock.
-        unsafe { self.0.unlock() };
+        unsafe { self.0.unlock(guard) };
+    }
+
+    fn is_locked(&self) -> bool {
+        self.0.is_locked()
     }
 }
 
 // SAFETY: each method passes on to a raw lock, whose result it returns.
 unsafe impl<R: RawRwLock> RawRwLock for Counted<R> {
     const INIT: Self = Counted(R::INIT);
-    type GuardMarker = GuardNoSend;
+    type SharedGuard = R::SharedGuard;
+    type ExclusiveGuard = (R::ExclusiveGuard, Held);
 
-    fn lock_shared(&self) {
-        self.0.lock_shared();
+    fn lock_shared(&self) -> Self::SharedGuard {
+        self.0.lock_shared()
     }
 
-    fn try_lock_shared(&self) -> bool {
+    fn try_lock_shared(&self) -> Option<Self::SharedGuard> {
         self.0.try_lock_shared()
     }
 
-    unsafe fn unlock_shared(&self) {
+    unsafe fn unlock_shared(&self, guard: Self::SharedGuard) {
         // SAFETY: the caller holds a shared lock.
-        unsafe { self.0.unlock_shared() };
+        unsafe { self.0.unlock_shared(guard) };
     }
 
-    fn lock_exclusive(&self) {
-        self.0.lock_exclusive();
-        count(1);
+    fn lock_exclusive(&self) -> Self::ExclusiveGuard {
+        Held::with(self.0.lock_exclusive())
     }
 
-    fn try_lock_exclusive(&self) -> bool {
-        let is_locked = self.0.try_lock_exclusive();
-        count(is_locked.into());
-        is_locked
+    fn try_lock_exclusive(&self) -> Option<Self::ExclusiveGuard> {
+        self.0.try_lock_exclusive().map(Held::with)
     }
 
-    unsafe fn unlock_exclusive(&self) {
-        count(-1);
+    unsafe fn unlock_exclusive(&self, (guard, _): Self::ExclusiveGuard) {
         // SAFETY: the caller holds the exclusive lock.
-        unsafe { self.0.unlock_exclusive() };
+        unsafe { self.0.unlock_exclusive(guard) };
+    }
+
+    fn is_locked(&self) -> bool {
+        self.0.is_locked()
+    }
+
+    fn is_locked_exclusive(&self) -> bool {
+        self.0.is_locked_exclusive()
     }
 }
 

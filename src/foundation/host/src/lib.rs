@@ -26,7 +26,6 @@ pub mod malloc;
 pub mod mounts;
 pub mod namespaces;
 pub mod neighbours;
-mod netfilter;
 pub mod nft;
 pub mod partitions;
 pub mod pid_file;

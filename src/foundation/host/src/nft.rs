@@ -15,6 +15,7 @@ use crate::command::{CommandError, HostProgram};
 
 pub mod elements;
 mod fake;
+pub(crate) mod netfilter;
 
 use elements::{Element, ElementSocket};
 pub use fake::{FakeNft, FakeTable};

@@ -98,7 +98,7 @@ pub(crate) struct ServerMetrics {
 }
 
 impl ServerMetrics {
-    pub(crate) fn new(registry: &Metrics, build: version::BuildInfo) -> ServerMetrics {
+    pub(crate) fn new(registry: &Metrics, build: kontiki_base::BuildInfo) -> ServerMetrics {
         version::register_build_info(registry, build);
         let authentications: Family<SingleLabel, Gauge> = registry.register(
             "authentication_attempts",

@@ -177,7 +177,7 @@ async fn start_configured(
         admission: AdmissionConfiguration::default(),
         custom_endpoints: None,
         audit: None,
-        build: crate::BuildInfo::default(),
+        build: kontiki_base::BuildInfo::default(),
     };
     change(&mut config);
     let (metrics, tasks) = (Metrics::default(), Tasks::default());

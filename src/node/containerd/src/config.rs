@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::Error;
+use crate::error::Error;
 use crate::handlers::{self, Handlers, RUNC, toml_string};
 
 /// Paths and options of the containerd that this node runs.

@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 
 use crate::config::ContainerdConfig;
-use crate::supervisor::Error;
+use crate::error::Error;
 
 /// The containerd namespace of the CRI plugin.
 pub const NAMESPACE: &str = "k8s.io";

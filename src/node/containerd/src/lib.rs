@@ -8,6 +8,7 @@
 //! on pods or on the Kubernetes API.
 
 pub mod config;
+mod error;
 pub mod handlers;
 pub mod images;
 pub mod pause;
@@ -15,4 +16,5 @@ pub mod supervisor;
 pub mod teardown;
 
 pub use config::ContainerdConfig;
-pub use supervisor::{Containerd, Error};
+pub use error::Error;
+pub use supervisor::Containerd;

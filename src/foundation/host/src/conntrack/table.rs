@@ -11,7 +11,7 @@ use netlink_packet_netfilter::conntrack::{
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner};
 use netlink_sys::Socket;
 
-use crate::netfilter;
+use crate::nft::netfilter;
 
 pub(super) const TCP: Protocol = Protocol::Tcp;
 pub(super) const UDP: Protocol = Protocol::Udp;

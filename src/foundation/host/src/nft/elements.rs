@@ -24,7 +24,7 @@ use netlink_sys::Socket;
 use parking_lot::Mutex;
 
 use super::ChainState;
-use crate::netfilter::{self, append_request};
+use super::netfilter::{self, append_request};
 
 /// `NF_DROP`.
 const POLICY_DROP: u32 = 0;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_api::{KubernetesVersion, Resource, catalogue};
 use kontiki_json::Value;
-use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, Strategy, convert};
+use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, convert};
 use kontiki_schema::Schema;
 
 use crate::kinds::crd_converter::CrdConverter;

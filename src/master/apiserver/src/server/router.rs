@@ -25,6 +25,7 @@ use kontiki_auth::impersonation::{self, impersonate};
 use kontiki_base::BuildInfo;
 use kontiki_base::clock::round_up_to_tick;
 use kontiki_base::{Clock, Tasks};
+use kontiki_auth::authorizer::ENDPOINTS_PATH;
 use kontiki_customendpoints::{CustomEndpoints, ENDPOINTS_PATH};
 use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use kontiki_listener::HttpRequest;

@@ -86,7 +86,7 @@ pub(super) struct MetricsReader<'a> {
 /// Formats an error as client-go does. `group_resource` is the resource with its group.
 fn format_call_error(error: &CallError, group_resource: &str) -> String {
     match error {
-        CallError::Refused(error) if error.to_string() == NOT_SERVED => {
+        _ if is_not_served(error) => {
             format!("{NOT_SERVED} (get {group_resource})")
         }
         CallError::Unavailable { .. } => {
@@ -97,6 +97,7 @@ fn format_call_error(error: &CallError, group_resource: &str) -> String {
 }
 
 fn is_not_served(e: &CallError) -> bool {
+    // Decides by text: an adapter reports a missing metric with the same code and reason.
     e.api_error().is_some_and(|e| e.to_string() == NOT_SERVED)
 }
 

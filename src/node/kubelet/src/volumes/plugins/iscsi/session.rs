@@ -181,9 +181,11 @@ impl IscsiDisk {
         let node = self.node_record();
         for args in [&["--logout"][..], &["-o", "delete"]] {
             match tools.run(ISCSIADM, &[&node, args].concat()).await {
-                Err(CommandError::Failed { stderr, .. })
-                    if stderr.contains("No matching sessions") || stderr.contains("No records") => {
-                }
+                // `ISCSI_ERR_SESS_NOT_FOUND` and `ISCSI_ERR_NO_OBJS_FOUND`.
+                Err(CommandError::Failed {
+                    exit_code: Some(2 | 21),
+                    ..
+                }) => {}
                 // A host without the program has never logged in.
                 Err(CommandError::Missing { .. }) => break,
                 Err(e) => {

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use kontiki_api::KubernetesVersion;
 use kontiki_json::Value;
 
-use crate::printers::{Column, EARLIER_COLUMNS, columns, row};
+use super::{Column, EARLIER_COLUMNS, columns, row};
 use crate::strategy::Strategy;
 
 /// Makes the tables of a kind, as a version of Kubernetes has them.
