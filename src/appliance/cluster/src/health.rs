@@ -4,20 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::LifecycleTimer;
 use crate::checks::{CheckFailure, HealthReport};
 use crate::untrusted::clean_text;
 use kontiki_config::HealthCheck;
 
 /// The time between two checks of a node that works, and of one that does not.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(20);
-const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub const CHECK_INTERVAL: LifecycleTimer = LifecycleTimer::from_secs(20);
+const RECHECK_INTERVAL: LifecycleTimer = LifecycleTimer::from_secs(5);
 /// A failure shows in conditions when it has lasted this long.
-const CONFIRM_TIME: Duration = Duration::from_secs(20);
+const CONFIRM_TIME: LifecycleTimer = LifecycleTimer::from_secs(20);
 /// A result or a status of this age counts as unknown.
 pub const STALE_TIME: Duration = Duration::from_secs(90);
 /// The least time between two probes that waiting pods cause on a node.
-const PROBE_INTERVAL: Duration = Duration::from_mins(2);
-const PROBE_BACKOFF_MAX: Duration = Duration::from_mins(5);
+const PROBE_INTERVAL: LifecycleTimer = LifecycleTimer::from_secs(120);
+const PROBE_BACKOFF_MAX: LifecycleTimer = LifecycleTimer::from_secs(300);
 /// With two peers, one broken node does not make its neighbour fail.
 pub const PEERS_MAX: usize = 2;
 /// So many pods of each peer are pinged, as a pod may ignore pings.
@@ -190,7 +191,9 @@ impl NodeHealth {
 
     /// What the measurements say.
     pub fn state(&self, now: Duration) -> HealthState {
-        let lasting = self.failures().filter(|(_, time)| *time >= CONFIRM_TIME);
+        let lasting = self
+            .failures()
+            .filter(|(_, time)| *time >= CONFIRM_TIME.get());
         let confirmed = Vec::from_iter(lasting.map(|(failure, _)| failure));
         if now >= self.checked_at.unwrap_or(self.added_at) + STALE_TIME {
             HealthState::Stale
@@ -209,7 +212,7 @@ impl NodeHealth {
     pub fn is_check_due(&self, now: Duration, interval: Duration) -> bool {
         let interval = match self.streaks.is_empty() {
             true => interval,
-            false => interval.min(RECHECK_INTERVAL),
+            false => interval.min(RECHECK_INTERVAL.get()),
         };
         self.checked_at.is_none_or(|at| now >= at + interval)
     }
@@ -225,9 +228,11 @@ impl NodeHealth {
         let delay = match (self.streaks.get(&HealthCheck::PodStart), pod_waits_for) {
             _ if self.probe_image().is_none() => return false,
             (None, _) if is_awaited => Duration::ZERO,
-            (Some(_), _) if is_awaited => RECHECK_INTERVAL,
-            (Some(streak), _) => streak.length().clamp(RECHECK_INTERVAL, PROBE_BACKOFF_MAX),
-            (None, Some(age)) => age.max(PROBE_INTERVAL),
+            (Some(_), _) if is_awaited => RECHECK_INTERVAL.get(),
+            (Some(streak), _) => streak
+                .length()
+                .clamp(RECHECK_INTERVAL.get(), PROBE_BACKOFF_MAX.get()),
+            (None, Some(age)) => age.max(PROBE_INTERVAL.get()),
             (None, None) => return false,
         };
         self.probe.as_ref().is_none_or(|(at, _)| now >= *at + delay)

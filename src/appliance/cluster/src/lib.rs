@@ -23,6 +23,7 @@ mod profile;
 pub mod reasons;
 mod revocation;
 pub mod rollout;
+mod timer;
 pub mod untrusted;
 pub mod volumes;
 
@@ -40,6 +41,7 @@ pub use machine::{
 };
 pub use profile::{Login, Profile};
 pub use revocation::RevocationObject;
+pub use timer::LifecycleTimer;
 
 /// The `apiVersion` of the kinds.
 pub const API_VERSION: &str = "kontiki.dev/v1";

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use kontiki_cluster::admission::{drops_objects, parse_manifests};
 use kontiki_cluster::{
-    ADDON_FILE_ANNOTATION, API_VERSION, Addon, AddonFileReport, Machine, addons, is_older,
+    ADDON_FILE_ANNOTATION, API_VERSION, Addon, AddonFileReport, LifecycleTimer, Machine, addons,
+    is_older,
 };
 use kontiki_json::json;
 use kontiki_machine::launch::ADDONS_DIR;
@@ -27,7 +28,7 @@ use crate::dirs::UpdaterDirs;
 
 /// How long the directory has to be unchanged before objects are deleted. A file that is being
 /// replaced is missing or incomplete for a while.
-pub(crate) const REMOVAL_DELAY: Duration = Duration::from_secs(15);
+pub(crate) const REMOVAL_DELAY: LifecycleTimer = LifecycleTimer::from_secs(15);
 /// The files in a Machine's report. Its log has all.
 const REPORTS_MAX: usize = 30;
 
@@ -118,7 +119,7 @@ pub(crate) async fn sync(
     let mut pass = Pass {
         files,
         client,
-        may_remove: unchanged_for >= REMOVAL_DELAY,
+        may_remove: unchanged_for >= REMOVAL_DELAY.get(),
         records: Records::read(dirs, files),
         unapplied: Unapplied::of(files),
     };
@@ -219,7 +220,8 @@ impl Pass<'_> {
                 if !self.may_remove && present.is_some_and(|p| drops_objects(p, &objects)) =>
             {
                 let why = format!(
-                    "it has lost objects, and is applied when the directory has not changed for {REMOVAL_DELAY:?}"
+                    "it has lost objects, and is applied when the directory has not changed for {:?}",
+                    REMOVAL_DELAY.get()
                 );
                 (why, true)
             }

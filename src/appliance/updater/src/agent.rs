@@ -10,8 +10,8 @@ use kontiki_base::logging::clipped;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_cluster::checks::CheckFailure;
 use kontiki_cluster::{
-    API_VERSION, Assignment, DiskReport, Machine, Observed, Profile, RevocationObject,
-    StageFailure, machines, revocations,
+    API_VERSION, Assignment, DiskReport, LifecycleTimer, Machine, Observed, Profile,
+    RevocationObject, StageFailure, machines, revocations,
 };
 use kontiki_config::machine::MachineRole;
 use kontiki_json::json;
@@ -44,7 +44,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 const STAGE_RETRY_INTERVAL: Duration = Duration::from_mins(5);
 /// How often the directory of addons is read, and how often it is compared with the cluster.
 const ADDONS_INTERVAL: Duration = Duration::from_secs(2);
-const ADDONS_RESYNC_INTERVAL: Duration = Duration::from_mins(1);
+const ADDONS_RESYNC_INTERVAL: LifecycleTimer = LifecycleTimer::from_secs(60);
 
 /// The components of a node, as the updater needs them.
 #[async_trait]
@@ -562,9 +562,9 @@ impl Agent {
                 };
                 match synced {
                     Ok(unapplied) => {
-                        let rest = addon_files::REMOVAL_DELAY.checked_sub(unchanged_for);
+                        let rest = addon_files::REMOVAL_DELAY.get().checked_sub(unchanged_for);
                         if !unapplied.is_incomplete || rest.is_none() {
-                            due = Instant::now() + rest.unwrap_or(ADDONS_RESYNC_INTERVAL);
+                            due = Instant::now() + rest.unwrap_or(ADDONS_RESYNC_INTERVAL.get());
                         }
                         if self.unapplied_addons.lock().replace(unapplied) {
                             self.report_due.notify_one();

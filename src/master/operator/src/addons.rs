@@ -16,7 +16,7 @@ use kontiki_api::object::{name, namespace, text};
 use kontiki_api::{OpenEnum, Resource, catalogue, interned, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
-use kontiki_cluster::{Addon, AddonManifest, AddonObject, addons, some_of};
+use kontiki_cluster::{Addon, AddonManifest, AddonObject, LifecycleTimer, addons, some_of};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
@@ -40,7 +40,7 @@ const MANAGER_LENGTH_MAX: usize = 128;
 const WORKERS: usize = 2;
 const DOWNLOAD_BYTES_MAX: u64 = 32 << 20;
 const REAPPLY_INTERVAL: Duration = Duration::from_mins(10);
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: LifecycleTimer = LifecycleTimer::from_secs(10);
 /// How often the Job of a chart is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often an object is tried whose definition was just written, and in which interval.
@@ -215,7 +215,7 @@ impl Reconciler<String> for AddonController {
         self.patch_status(key, status).await?;
         Ok(Action::RequeueAfter(match result {
             Ok(_) => REAPPLY_INTERVAL,
-            Err(NotApplied::Failed(_)) => RETRY_INTERVAL,
+            Err(NotApplied::Failed(_)) => RETRY_INTERVAL.get(),
             Err(NotApplied::Installing(_)) => POLL_INTERVAL,
         }))
     }

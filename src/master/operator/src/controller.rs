@@ -15,8 +15,8 @@ use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
 use kontiki_cluster::reasons::MissingVirtualIp;
 use kontiki_cluster::{
-    API_VERSION, CLUSTER_NAME, ClusterConfig, Login, Machine, RevocationObject, cluster_configs,
-    definitions, is_older,
+    API_VERSION, CLUSTER_NAME, ClusterConfig, LifecycleTimer, Login, Machine, RevocationObject,
+    cluster_configs, definitions, is_older,
 };
 use kontiki_config::Settings;
 use kontiki_json::{Value, json};
@@ -47,12 +47,13 @@ use crate::staleness;
 use crate::volumes::VolumeInformers;
 
 /// The time between two passes while nothing changes, and while a machine does.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_INTERVAL: LifecycleTimer = LifecycleTimer::from_secs(5);
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// A pause is this many times as long as its pass, so that a large cluster keeps the leader free.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 const CLEAN_UP_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The controller of one term.
@@ -113,7 +114,7 @@ impl ClusterController {
         tasks: &Tasks,
     ) -> ClusterController {
         let client = Client::new(api.clone(), COMPONENT);
-        let mut backoff = Backoff::new(PAUSE_MIN, IDLE_INTERVAL);
+        let mut backoff = Backoff::new(PAUSE_MIN, RETRY_DELAY_MAX);
         while let Err(error) = initialize(&operator, &own_settings, &client).await {
             let delay = backoff.next_delay();
             if delay > PAUSE_MAX {
@@ -190,7 +191,7 @@ impl ClusterController {
     }
 
     pub(crate) async fn run(mut self) {
-        let mut backoff = Backoff::new(PAUSE_MIN, IDLE_INTERVAL);
+        let mut backoff = Backoff::new(PAUSE_MIN, RETRY_DELAY_MAX);
         loop {
             let started = Instant::now();
             let interval = match Box::pin(self.pass()).await {
@@ -199,7 +200,7 @@ impl ClusterController {
                     if is_active {
                         ACTIVE_INTERVAL
                     } else {
-                        IDLE_INTERVAL
+                        IDLE_INTERVAL.get()
                     }
                 }
                 Err(error) => {

@@ -166,7 +166,7 @@ impl HealthMonitor {
         let prober = self.prober.clone();
         let is_scan_due = now >= self.next_pod_scan;
         if is_scan_due {
-            self.next_pod_scan = now + CHECK_INTERVAL;
+            self.next_pod_scan = now + CHECK_INTERVAL.get();
             // An earlier leader has left it.
             if prober.has_pod() {
                 self.is_probing = true;
@@ -248,10 +248,10 @@ pub(crate) fn follow_machines(
 pub(crate) fn check_interval(nodes: &ClusterHealth, verdict: &Verdict) -> Duration {
     if *verdict == Verdict::Open {
         let interval = Duration::from_secs(nodes.len() as u64 / IDLE_CHECKS_PER_SECOND);
-        interval.clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX)
+        interval.clamp(CHECK_INTERVAL.get(), CHECK_INTERVAL_MAX)
     } else {
         let seconds = 1 + nodes.len() as u64 / GATE_CHECKS_PER_SECOND;
-        CHECK_INTERVAL.min(Duration::from_secs(seconds))
+        CHECK_INTERVAL.get().min(Duration::from_secs(seconds))
     }
 }
 

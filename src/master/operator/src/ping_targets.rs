@@ -39,7 +39,7 @@ impl PingTargets {
         if now < self.next_scan || !self.policies.has_synced() {
             return;
         }
-        self.next_scan = now + CHECK_INTERVAL;
+        self.next_scan = now + CHECK_INTERVAL.get();
         let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
         for pod in self.pods.list() {
             let count = by_node.get(&pod.node_name).map_or(0, Vec::len);

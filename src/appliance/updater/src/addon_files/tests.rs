@@ -73,16 +73,22 @@ async fn a_file_that_is_being_replaced_or_is_outdated_deletes_nothing() {
     let half = &*manifest("a");
     let whole = &*format!("{half}\n---\n{}", half.replace("ConfigMap", "Secret"));
     for (before, after, unchanged_for, report, stays) in [
-        (whole, Some("# nothing"), REMOVAL_DELAY, "no objects", true),
+        (
+            whole,
+            Some("# nothing"),
+            REMOVAL_DELAY.get(),
+            "no objects",
+            true,
+        ),
         (whole, Some(half), Duration::ZERO, "lost objects", true),
         (whole, None, Duration::ZERO, "", true),
-        (half, None, REMOVAL_DELAY, "", true),
-        (whole, None, REMOVAL_DELAY, "", false),
+        (half, None, REMOVAL_DELAY.get(), "", true),
+        (whole, None, REMOVAL_DELAY.get(), "", false),
     ] {
         let master = Master::new();
         master.put_addon("shop", whole);
         master.write("shop.yaml", before);
-        master.sync(REMOVAL_DELAY).await;
+        master.sync(REMOVAL_DELAY.get()).await;
         match after {
             Some(text) => master.write("shop.yaml", text),
             None => fs::remove_file(master.path("shop.yaml")).expect("removed"),
@@ -121,7 +127,7 @@ async fn every_manifest_gets_an_addon_of_its_own() {
     );
     master.write("../target", manifest("linked"));
     symlink("../target", master.path("link.yaml")).expect("linked");
-    assert_eq!(master.sync(REMOVAL_DELAY).await, []);
+    assert_eq!(master.sync(REMOVAL_DELAY.get()).await, []);
     let all = master.api.objects(addons());
     assert_eq!(all.len(), files.len() + 2);
     for addon in &all {
@@ -137,7 +143,7 @@ async fn every_manifest_gets_an_addon_of_its_own() {
     assert_eq!(master.addon_of("c2").as_deref(), Some("plain"));
     fs::remove_file(master.path("plain.json")).expect("removed");
     fs::remove_dir_all(master.path("sub")).expect("removed");
-    master.sync(REMOVAL_DELAY).await;
+    master.sync(REMOVAL_DELAY.get()).await;
     assert_eq!(twins(), before);
     assert_eq!(["c2", "c5"].map(|o| master.addon_of(o)), [None, None]);
 }
@@ -155,7 +161,7 @@ async fn every_other_entry_is_reported_and_holds_up_no_manifest() {
     symlink("nowhere", master.path("dangling.yaml")).expect("linked");
     symlink(".", master.path("loop")).expect("linked");
     std::os::unix::net::UnixListener::bind(master.path("socket.yaml")).expect("bound");
-    let reports = master.sync(REMOVAL_DELAY).await;
+    let reports = master.sync(REMOVAL_DELAY.get()).await;
     let expected = [
         ("dangling.yaml", "cannot be read", false),
         ("large.yaml", "MiB", false),
@@ -178,7 +184,7 @@ async fn every_other_entry_is_reported_and_holds_up_no_manifest() {
     let on_worker = read(&master.dirs.config, false).expect("it exists");
     assert!(on_worker.values().all(Result::is_err) && on_worker.contains_key("addons/zz.yaml"));
     (0..40).for_each(|i| master.write(&format!("{i}.txt"), ""));
-    let reports = master.sync(REMOVAL_DELAY).await;
+    let reports = master.sync(REMOVAL_DELAY.get()).await;
     assert!(reports[REPORTS_MAX].problem.starts_with("19 more"));
 }
 
@@ -187,11 +193,11 @@ async fn a_directory_that_cannot_be_read_deletes_nothing() {
     for unread in ["addons/sub", "addons"] {
         let master = Master::new();
         master.write("sub/a.yaml", manifest("a"));
-        master.sync(REMOVAL_DELAY).await;
+        master.sync(REMOVAL_DELAY.get()).await;
         let dir = master.dir.path().join(unread);
         fs::remove_dir_all(&dir).expect("removed");
         symlink("unmounted", &dir).expect("linked");
-        assert_eq!(master.sync(REMOVAL_DELAY).await[0].path, unread);
+        assert_eq!(master.sync(REMOVAL_DELAY.get()).await[0].path, unread);
         assert!(master.addon_of("a").is_some());
     }
 }
@@ -207,7 +213,7 @@ async fn an_upgrade_applies_no_file_and_a_rollback_deletes_no_addon() {
     let written = master.dirs.write("addon-files.json", &of_earlier_release);
     written.expect("written");
     for _ in 0..2 {
-        let reports = master.sync(REMOVAL_DELAY).await;
+        let reports = master.sync(REMOVAL_DELAY.get()).await;
         let paths = Vec::from_iter(reports.iter().map(|report| &report.path));
         assert_eq!(paths, ["addons/old/shop.yaml", "addons/shop.yaml"]);
         assert_eq!(master.api.objects(addons()).len(), 1);
@@ -216,7 +222,7 @@ async fn an_upgrade_applies_no_file_and_a_rollback_deletes_no_addon() {
     touched
         .set_modified(SystemTime::UNIX_EPOCH)
         .expect("touched");
-    assert_eq!(master.sync(REMOVAL_DELAY).await.len(), 1);
+    assert_eq!(master.sync(REMOVAL_DELAY.get()).await.len(), 1);
     assert!(master.addon_of("backup").is_some());
     assert_eq!(master.addon_of("live").as_deref(), Some("shop"));
     assert_eq!(
