@@ -49,13 +49,34 @@ impl TestLab {
         masters: usize,
         extra_args: &[&str],
     ) -> Result<TestLab> {
+        TestLab::start(program, masters, extra_args, 1)
+    }
+
+    /// Like [`TestLab::start_with_masters`], with the timers of health checks and addons at a
+    /// quarter of their lengths.
+    ///
+    /// # Errors
+    /// As [`TestLab::start_with_masters`].
+    pub fn start_with_short_timers(masters: usize, extra_args: &[&str]) -> Result<TestLab> {
+        TestLab::start(&process::kontiki_path()?, masters, extra_args, 4)
+    }
+
+    fn start(
+        program: &Path,
+        masters: usize,
+        extra_args: &[&str],
+        timer_divisor: u32,
+    ) -> Result<TestLab> {
         let program = program.to_owned();
         let dir = tempfile::Builder::new().prefix("kontiki-lab-").tempdir()?;
         let start = Instant::now();
         let lab_dir = dir.path().join("lab");
         let mut args = vec!["--masters".to_owned(), masters.to_string()];
         args.extend(extra_args.iter().map(|s| (*s).to_owned()));
-        let out = command(&program, &lab_dir, "up", &args).output()?;
+        // The nodes inherit the environment.
+        let out = command(&program, &lab_dir, "up", &args)
+            .env("KONTIKI_TEST_TIMER_DIVISOR", timer_divisor.to_string())
+            .output()?;
         if !out.status.success() {
             let why = String::from_utf8_lossy(&out.stderr).into_owned();
             let logs = logs(&lab_dir);

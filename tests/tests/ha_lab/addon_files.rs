@@ -20,7 +20,7 @@ map h | sed 's/name: h/name: h, namespace: missing/' > failing.yaml
 
 #[test]
 fn files_and_addons_that_are_not_applied_show_in_the_status() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &[])?;
+    let lab = TestLab::start_with_short_timers(1, &[])?;
     let admin = Administrator::new(&lab)?;
     let in_master =
         |script: &str| lab.run_subcommand("exec", &["master-1", "--", "sh", "-ec", script]);

@@ -26,7 +26,7 @@ pub(super) fn refused(result: Result<String>, text: &str) -> Result<()> {
 
 #[test]
 fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
-    let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(3, &["--workers", "1"])?;
     let admin = Administrator::new(&lab)?;
     admin.wait_for(
         "get clusterconfig cluster -o jsonpath={.status.conditions[*].reason}",

@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_dead_webhook_and_a_policy_that_refuses_all_block_no_repair() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = Administrator::new(&lab)?;
     let path = lab.path().join("thief").display().to_string();
     std::fs::write(&path, admin.kontiki("kubeconfig create thief --role view")?)?;

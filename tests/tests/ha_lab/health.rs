@@ -49,7 +49,7 @@ fn a_pod_starts(admin: &Administrator<'_>) -> Result<()> {
 
 #[test]
 fn a_threshold_that_keeps_pods_away_is_undone() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     let options = json!({"evictionSoft": {"memory.available": "500Gi"}, "evictionSoftGracePeriod": {"memory.available": "1m"}});
     is_undone(&admin, &json!({"kubelet": options}), "MemoryPressure")?;
@@ -58,7 +58,7 @@ fn a_threshold_that_keeps_pods_away_is_undone() -> Result<()> {
 
 #[test]
 fn a_limit_that_leaves_no_room_for_pods_is_undone() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     let spec = json!({"kubelet": {"maxPods": 1}});
     is_undone(&admin, &spec, "raise kubelet.maxPods")?;
@@ -67,7 +67,7 @@ fn a_limit_that_leaves_no_room_for_pods_is_undone() -> Result<()> {
 
 #[test]
 fn a_scheduler_that_takes_no_pods_is_undone() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     let configuration = json!({
         "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
@@ -80,7 +80,7 @@ fn a_scheduler_that_takes_no_pods_is_undone() -> Result<()> {
 
 #[test]
 fn a_dead_webhook_for_pods_is_named_and_stops_no_rollout() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     let rules = json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}]);
     let webhook = json!({
@@ -103,7 +103,7 @@ fn a_dead_webhook_for_pods_is_named_and_stops_no_rollout() -> Result<()> {
 
 #[test]
 fn an_ingress_port_that_is_in_use_is_undone() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     let call = || on_worker(&lab, "curl -sS --noproxy '*' -m 2 http://192.0.2.51");
     admin.kubectl("create ingress web --default-backend=web:80")?;
@@ -116,7 +116,7 @@ fn an_ingress_port_that_is_in_use_is_undone() -> Result<()> {
 
 #[test]
 fn the_loss_of_services_is_undone_unless_it_is_intended() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     let spec = json!({"proxy": {"mode": "none"}});
     is_undone(&admin, &spec, "the check Services fails")?;
@@ -134,7 +134,7 @@ fn the_loss_of_services_is_undone_unless_it_is_intended() -> Result<()> {
 
 #[test]
 fn a_machine_undoes_own_options_that_fail_a_check() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     admin.patch_spec("machine/worker-1", &json!({"proxy": {"mode": "none"}}))?;
     reports(
@@ -149,7 +149,7 @@ fn a_machine_undoes_own_options_that_fail_a_check() -> Result<()> {
 
 #[test]
 fn lost_packets_between_ready_nodes_show_in_the_status() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "2"])?;
     let admin = healthy(&lab)?;
     on_worker(
         &lab,
@@ -164,7 +164,7 @@ fn lost_packets_between_ready_nodes_show_in_the_status() -> Result<()> {
 
 #[test]
 fn a_firewall_that_rejects_packets_to_pods_shows_in_the_status() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "2"])?;
     let admin = healthy(&lab)?;
     let spec =
         json!({"nodeName": "worker-1", "containers": [{"name": "c", "image": pause::IMAGE}]});
@@ -183,7 +183,7 @@ fn a_firewall_that_rejects_packets_to_pods_shows_in_the_status() -> Result<()> {
 
 #[test]
 fn a_runtime_that_hangs_shows_in_the_status() -> Result<()> {
-    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_short_timers(1, &["--workers", "1"])?;
     let admin = healthy(&lab)?;
     on_worker(&lab, "kill -STOP $(busybox pidof containerd)")?;
     reports(&admin, HEALTHY, "False")?;
