@@ -22,8 +22,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time without an event the condition is checked anyway, because a master that is
 /// paused or cut off does not end its watches.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The pause after a check that has run kubectl.
-const KUBECTL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The resources that discovery has listed in this process, by the names that they were asked for.
 static RESOURCES: Mutex<BTreeMap<String, ApiResource>> = Mutex::new(BTreeMap::new());
@@ -66,7 +64,6 @@ struct Reads {
     watches: Vec<String>,
     /// Whether it has read something whose changes no watch reports.
     needs_polling: bool,
-    has_run_kubectl: bool,
 }
 
 type Kubectl<'a> = Box<dyn Fn(&[&str]) -> Result<String> + 'a>;
@@ -162,7 +159,6 @@ impl<'a> Observer<'a> {
             }
             None => self.reads.borrow_mut().needs_polling = true,
         }
-        self.reads.borrow_mut().has_run_kubectl = true;
         (self.kubectl)(args)
     }
 
@@ -267,8 +263,6 @@ impl<'a> Observer<'a> {
     /// Blocks until a watch of the last check has an event, ends or fails.
     fn wait_for_change(&self, time_left: Duration) {
         let reads = self.reads.take();
-        let pause = KUBECTL_PAUSE * u32::from(reads.has_run_kubectl);
-        std::thread::park_timeout(pause.min(time_left));
         let connection = self.connection.borrow();
         let Some((client, runtime)) = &*connection else {
             return;
@@ -280,7 +274,7 @@ impl<'a> Observer<'a> {
             .watches
             .iter()
             .map(|path| Box::pin(async move { client.get_stream(path).await.ok()?.next().await }));
-        let limit = SILENCE_MAX.min(time_left.saturating_sub(pause));
+        let limit = SILENCE_MAX.min(time_left);
         runtime.block_on(async { drop(timeout(limit, future::select_all(first_events)).await) });
     }
 }
