@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_json::Value;
 
 use crate::machine::TestMachine;
-use crate::wait::Observer;
+use crate::wait::{Observer, StartupProbe};
 use crate::{process, wait};
 
 /// Deadline for a master to become ready.
@@ -67,8 +67,9 @@ impl TestMaster {
             "--server-only",
             "--ignore-other-masters",
         ];
+        let mut probe = StartupProbe::new(config.join("admin.kubeconfig"), None);
         self.wait_until(START_DEADLINE, || {
-            run_with_kubeconfig(&program, &config, &status).map(drop)
+            probe.check(|| run_with_kubeconfig(&program, &config, &status).map(drop))
         })
     }
 

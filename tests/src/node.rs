@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::wait::Observer;
+use crate::wait::{Observer, StartupProbe};
 use crate::{host, process};
 
 /// Deadline for a node to become ready.
 pub const START_DEADLINE: Duration = Duration::from_secs(90);
+const NODE_NAME: &str = "node-1";
 
 /// The role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,26 +87,22 @@ impl TestNode {
     /// The node does not become ready; the message has the end of its log.
     pub fn wait_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_DEADLINE;
-        let mut args = vec!["status".to_owned(), "--quiet".to_owned()];
-        if self.role == Role::Server {
-            args.push("--server-only".into());
-        }
-        args.extend([
-            "--config-dir".into(),
-            self.path("config").display().to_string(),
-        ]);
+        let program = self.program.display().to_string();
+        let config = self.path("config").display().to_string();
+        let mut args = vec!["status", "--quiet", "--config-dir", &config];
+        args.extend((self.role == Role::Server).then_some("--server-only"));
+        let node = (self.role == Role::SingleNode).then_some(NODE_NAME);
+        let mut probe = StartupProbe::new(self.kubeconfig(), node);
         loop {
             if let Some(status) = self.child.try_wait()? {
                 bail!("the node ended with {status}:\n{}", self.log_tail());
             }
-            let ok = Command::new(&self.program).args(&args).output()?;
-            if ok.status.success() {
+            let Err(why) = probe.check(|| process::run(&program, &args).map(drop)) else {
                 return Ok(());
-            }
+            };
             if Instant::now() > deadline {
-                let why = String::from_utf8_lossy(&ok.stderr).into_owned();
                 bail!(
-                    "the node is not ready after {START_DEADLINE:?}: {why}\n{}",
+                    "the node is not ready after {START_DEADLINE:?}: {why:#}\n{}",
                     self.log_tail()
                 );
             }
@@ -295,7 +292,7 @@ fn spawn(program: &Path, role: Role, launch: &Launch, dir: &Path) -> Result<Chil
             "--node-ip",
             &host::TEST_HOST_IP.to_string(),
             "--node-name",
-            "node-1",
+            NODE_NAME,
         ])
         .stdin(Stdio::null())
         .stdout(Stdio::null())

@@ -10,8 +10,10 @@ use crate::process;
 
 mod observer;
 mod query;
+mod startup;
 
 pub use observer::Observer;
+pub(crate) use startup::StartupProbe;
 
 /// Interval between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(50);

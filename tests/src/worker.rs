@@ -61,10 +61,7 @@ impl TestWorker {
                 lease_renew_time(&api, &name)? != before,
                 "its Lease is not renewed"
             );
-            let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
-            let ready = api.read(&["get", "node", &name, "-o", ready])?;
-            ensure!(ready == "True", "Ready is {ready:?}");
-            Ok(())
+            api.check_node_is_ready(&name)
         })?;
         Ok(start.elapsed())
     }

@@ -179,6 +179,14 @@ impl<'a> Observer<'a> {
         Ok(self.list(&query)?.swap_remove(0).1)
     }
 
+    /// Fails unless a Node is Ready.
+    pub(crate) fn check_node_is_ready(&self, name: &str) -> Result<()> {
+        let ready = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
+        let ready = self.read(&["get", "node", name, "-o", ready])?;
+        ensure!(ready == "True", "Ready is {ready:?}");
+        Ok(())
+    }
+
     /// The objects of a query, each after the name that `-o name` prints.
     fn list(&self, query: &Query<'_>) -> Result<Vec<(String, Value)>> {
         let mut found = Vec::new();
