@@ -52,8 +52,9 @@ pub(crate) fn list(profile: &str) -> Result<BTreeSet<String>> {
 }
 
 fn runner(profile: &str) -> Result<Command> {
-    // One more than there are CPUs, as many tests wait for a disk or a timeout.
-    let threads = std::thread::available_parallelism()?.get() + 1;
+    // One test more than there are CPUs, as many wait for a disk or a timeout. Most tests take two
+    // threads.
+    let threads = 2 * (std::thread::available_parallelism()?.get() + 1);
     let mut nextest = tool("cargo-nextest", "nextest run --locked --no-fail-fast")?;
     nextest.args(["--profile", profile, "--test-threads", &threads.to_string()]);
     Ok(nextest)
