@@ -25,9 +25,10 @@ pub const RESET: [&str; 2] = ["reset", "--yes"];
 /// Kills the pods below a cgroup, so that a clean-up does not wait for their grace periods.
 pub fn kill_pods(cgroup_root: &str) {
     let (cgroups, group) = (KernelCgroups::default(), format!("{cgroup_root}/kubepods"));
-    let remove = || Ok(cgroups.remove(&group)?);
+    let remove = || cgroups.remove(&group);
+    let wait = kontiki_base::testing::Wait::at_most(Duration::from_secs(10));
     // The clean-up reports what is left.
-    let _left = crate::wait::until("the pods are killed", Duration::from_secs(10), remove);
+    let _left = wait.try_until_blocking("the pods are killed", remove);
 }
 
 /// Fails the test if its clean-up has failed: processes and mounts would stay behind unnoticed.

@@ -19,14 +19,14 @@ use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo, go_duration};
 use kontiki_auth::authenticator::{
     ClientCertificate, ClientCertificateVerifier, RecentClients, RequestAuthenticator,
 };
+use kontiki_auth::authorizer::ENDPOINTS_PATH;
 use kontiki_auth::authorizer::node::node_identity;
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
 use kontiki_base::BuildInfo;
 use kontiki_base::clock::round_up_to_tick;
 use kontiki_base::{Clock, Tasks};
-use kontiki_auth::authorizer::ENDPOINTS_PATH;
-use kontiki_customendpoints::{CustomEndpoints, ENDPOINTS_PATH};
+use kontiki_customendpoints::CustomEndpoints;
 use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use kontiki_listener::HttpRequest;
 use kontiki_pki::RevocationList;
