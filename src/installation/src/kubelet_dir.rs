@@ -171,6 +171,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn volumes_are_mounted_once_and_removed_without_the_administrators_disk() {
         with_mount(|mount| {
             let disk = mount.source.join("disk");
@@ -189,6 +190,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn pods_that_started_without_the_mount_delay_it() {
         with_mount(|mount| {
             assert!(mount.ensure(true).is_err());
@@ -201,6 +203,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_directory_of_another_kubelet_is_not_touched() {
         with_mount(|mount| {
             let volume = mount.target.join("pods/u/volume");
@@ -212,6 +215,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_disk_that_the_data_directory_links_to_stays_mounted() {
         with_mount(|mount| {
             tmpfs(&mount.target);

@@ -91,6 +91,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_disk_that_is_mounted_or_linked_at_the_former_path_stays_in_use() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mounted, linked) = (dir.path().join("mounted"), dir.path().join("linked"));

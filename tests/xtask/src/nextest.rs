@@ -45,10 +45,17 @@ pub(crate) fn is_root() -> Result<bool> {
 pub(crate) fn list(profile: &str) -> Result<BTreeSet<String>> {
     let list = "nextest list --locked --workspace --tests --color never --message-format oneline";
     let list = tool("cargo-nextest", list)?
-        .args(["--profile", profile])
+        .args(profile_arguments(profile))
         .stderr(Stdio::inherit())
         .read()?;
     Ok(list.lines().map(str::to_owned).collect())
+}
+
+/// Plain `cargo test` ignores the tests that need root or programs that `make` installs.
+fn profile_arguments(profile: &str) -> [&str; 4] {
+    let is_root = profile != "unprivileged";
+    let ignored = if is_root { "all" } else { "default" };
+    ["--profile", profile, "--run-ignored", ignored]
 }
 
 fn runner(profile: &str) -> Result<Command> {
@@ -56,7 +63,8 @@ fn runner(profile: &str) -> Result<Command> {
     // threads.
     let threads = 2 * (std::thread::available_parallelism()?.get() + 1);
     let mut nextest = tool("cargo-nextest", "nextest run --locked --no-fail-fast")?;
-    nextest.args(["--profile", profile, "--test-threads", &threads.to_string()]);
+    nextest.args(profile_arguments(profile));
+    nextest.args(["--test-threads", &threads.to_string()]);
     Ok(nextest)
 }
 

@@ -500,6 +500,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_kernel_group_is_created_limited_and_removed() {
         let groups = KernelCgroups::default();
         let path = format!("/kontiki-test-{}/podx", std::process::id());

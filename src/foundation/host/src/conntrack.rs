@@ -154,6 +154,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn translated_flows_of_the_kernel_are_listed_and_only_the_selected_ones_deleted() {
         let ns = crate::testing::NetworkNamespace::new("conntrack");
         ns.ip("addr add 192.0.2.1/32 dev lo");

@@ -178,6 +178,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_power_failure_loses_only_unsynced_data() {
         let image = Image::mounted();
         let mut synced = File::create(image.mount_point().join("synced")).expect("made");
@@ -197,6 +198,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_frozen_file_system_blocks_writers() {
         let image = Image::mounted();
         let disk = MountedFilesystem::open(&image.mount_point()).expect("open");
@@ -213,6 +215,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_full_file_system_refuses_writes_until_space_is_freed() {
         let image = Image::mounted();
         let disk = MountedFilesystem::open(&image.mount_point()).expect("open");

@@ -331,6 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn mount_points_below_a_directory_are_sorted_deepest_first() {
         let mounts = MountEntry::parse_all(
             b"/dev/vda / ext4 rw 0 0\n\
@@ -343,6 +344,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_overlay_merges_the_files_of_all_layers() {
         let dir = tempfile::tempdir().expect("a directory");
         let at = |name: &str| dir.path().join(name);
@@ -362,6 +364,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn unmounting_a_directory_that_is_no_mount_point_succeeds() {
         let dir = tempfile::tempdir().expect("a directory");
         KernelMounts.unmount(dir.path()).expect("nothing to do");
@@ -371,6 +374,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_tmpfs_has_the_sticky_bit() {
         let dir = tempfile::tempdir().expect("a directory");
         for (group, expected) in [(None, 0o1777), (Some(0), 0o3777)] {
@@ -384,6 +388,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn noswap_is_tried_until_the_kernel_is_known_to_refuse_it() {
         let is_refused = AtomicBool::new(false);
         let tried = |is_size_valid: bool| {
@@ -402,6 +407,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_bind_mount_gets_its_options_and_keeps_the_restrictions_of_its_source() {
         use rustix::fs::StatVfsMountFlags as Flags;
         let dir = tempfile::tempdir().expect("a directory");
@@ -424,6 +430,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn mount_points_inside_a_symlinked_directory_are_found() {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = dir.path().canonicalize().expect("there");

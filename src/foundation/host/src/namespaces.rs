@@ -49,6 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_child_is_process_1_with_its_own_network_and_mounts() {
         let dir = tempfile::tempdir().expect("a directory");
         let script = format!(

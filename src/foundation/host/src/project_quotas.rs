@@ -245,6 +245,7 @@ mod tests {
         use super::*;
 
         #[test]
+        #[ignore = "needs a virtual machine"]
         fn a_project_cannot_exceed_its_limit() {
             let ext4 = ["-O", "quota,project", "-E", "quotatype=prjquota"];
             for disk in [LoopDisk::ext4(&ext4, "prjquota"), LoopDisk::xfs("prjquota")] {
@@ -256,6 +257,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "needs a virtual machine"]
         fn a_copy_counts_for_its_own_project() {
             let disk = LoopDisk::xfs("prjquota").expect("the kernel has quotas");
             let (source, copy) = (disk.path().join("source"), disk.path().join("copy"));
@@ -275,6 +277,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn mounts_without_the_option_have_no_quotas() {
         for disk in [LoopDisk::ext4(&[], ""), LoopDisk::xfs("")] {
             let disk = disk.expect("the kernel has the file system");
@@ -289,6 +292,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn other_file_systems_have_no_quotas() {
         let quotas = KernelProjectQuotas;
         let refused = quotas.set_limit(Path::new("/proc"), 7, 1);

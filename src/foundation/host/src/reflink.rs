@@ -223,6 +223,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_copy_has_all_attributes_needs_no_space_and_is_independent() {
         // No mount options.
         let disk = LoopDisk::xfs("").expect("the kernel has XFS");
@@ -274,6 +275,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn time_and_depth_are_limited_and_ext4_is_refused() {
         // No `mkfs` arguments and no mount options.
         let disk = LoopDisk::ext4(&[], "").expect("the kernel has ext4");

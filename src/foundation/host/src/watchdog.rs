@@ -172,6 +172,7 @@ mod in_vm {
     }
 
     #[tokio::test]
+    #[ignore = "needs a virtual machine"]
     async fn the_watchdog_outlives_its_process_until_another_disarms_it() {
         let dir = tempfile::tempdir().expect("a directory");
         let (first, timeout) = (KernelWatchdog::new(dir.path()), Duration::from_secs(500));

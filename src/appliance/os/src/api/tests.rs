@@ -43,6 +43,7 @@ impl MachineControl for FakeMachine {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_administrators_have_access() {
     let (ca, other) = ["a", "b"]
         .map(|name| Ca::create(name).expect("made"))

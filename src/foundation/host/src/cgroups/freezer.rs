@@ -81,6 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_frozen_group_cannot_run_and_can_still_be_removed() {
         let groups = KernelCgroups::default();
         let path = format!("/kontiki-freezer-{}", std::process::id());

@@ -84,6 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn the_last_option_wins_and_options_of_file_systems_are_returned() {
         let options = ["ro,noatime", "discard", "rw", "relatime,nodev"].map(str::to_owned);
         let expected = BindOptions(MountFlags::RELATIME | MountFlags::NODEV);

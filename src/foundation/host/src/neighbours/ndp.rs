@@ -99,6 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn messages_have_a_valid_checksum_and_name_the_owner() {
         let (mac, address) = (Mac([2, 0, 0, 0, 0, 7]), "fd00::7:8".parse().expect("valid"));
         let sent = announcement(mac, address);

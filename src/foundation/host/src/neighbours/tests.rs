@@ -66,6 +66,7 @@ fn add_temporary_address(host: &NetworkNamespace, address: IpAddr, seconds: u64)
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_is_found_announced_and_removed_by_the_kernel() {
     let [one, two] = hosts();
     let link_of_one = link(&one);

@@ -21,42 +21,49 @@ async fn ipvs_in_new_namespace() -> (Namespace, Ipvs) {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn strict_commands_fail_where_idempotent_ones_do_not() {
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::strict_commands_fail_where_idempotent_ones_do_not(&ipvs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn entries_read_back_are_equal_to_those_written() {
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::entries_read_back_are_equal_to_those_written(&ipvs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn an_update_changes_only_the_flags_in_its_mask() {
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::an_update_changes_only_the_flags_in_its_mask(&ipvs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn an_error_names_operation_object_and_reason() {
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::an_error_names_operation_object_and_reason(&ipvs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn a_batch_reports_failed_commands_and_executes_the_others() {
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::a_batch_reports_failed_commands_and_executes_the_others(&ipvs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn zero_timeouts_are_unchanged() {
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::a_timeout_of_zero_keeps_the_current_value(&ipvs).await;
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn a_namespace_has_its_own_services_and_a_connection_stays_in_it() {
     let (_here, ipvs) = ipvs_in_new_namespace().await;
     let (_there, other) = ipvs_in_new_namespace().await;
@@ -78,6 +85,7 @@ async fn a_namespace_has_its_own_services_and_a_connection_stays_in_it() {
 /// support they are many times longer.
 #[tokio::test]
 #[allow(clippy::print_stdout, reason = "the figures are a result")]
+#[ignore = "needs a virtual machine"]
 async fn ten_thousand_services_with_two_destinations_each() {
     const SERVICES: u32 = 10_000;
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;

@@ -52,6 +52,7 @@ fn options(run_dir: &Path) -> GatewayProxyOptions {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn the_process_is_replaced_without_a_failed_request() {
     let dir = tempfile::tempdir().expect("a directory");
     let port = kontiki_base::testing::reserve_tcp_port()

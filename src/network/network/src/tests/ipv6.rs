@@ -118,6 +118,7 @@ pub(crate) fn apply_in_turn_and_check_connectivity(configurations: &[(&str, Netw
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ipv4_network_gets_ipv6_through_the_same_tunnels() {
     apply_in_turn_and_check_connectivity(&[
         ("IPv4", NetworkMode::Vxlan),
@@ -126,6 +127,7 @@ fn an_ipv4_network_gets_ipv6_through_the_same_tunnels() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ipv6_only_network_changes_from_direct_routes_to_tunnels() {
     apply_in_turn_and_check_connectivity(&[
         ("IPv6", NetworkMode::VxlanCrossSubnet),
@@ -134,6 +136,7 @@ fn an_ipv6_only_network_changes_from_direct_routes_to_tunnels() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_family_has_its_own_direct_routes() {
     apply_in_turn_and_check_connectivity(&[("IPv6,IPv4", NetworkMode::HostGw)]);
 }

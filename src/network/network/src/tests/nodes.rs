@@ -260,6 +260,7 @@ impl TestNode {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn vxlan_connects_pods_across_subnets() {
     let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
     check_connectivity(&cluster, 1450);
@@ -269,6 +270,7 @@ fn vxlan_connects_pods_across_subnets() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cross_subnet_mode_uses_vxlan_only_between_subnets() {
     let cluster = TestCluster::new(NetworkMode::VxlanCrossSubnet, 3);
     check_connectivity(&cluster, 1450);
@@ -281,6 +283,7 @@ fn cross_subnet_mode_uses_vxlan_only_between_subnets() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn host_gw_mode_does_not_reduce_the_mtu() {
     let cluster = TestCluster::new(NetworkMode::HostGw, 2);
     check_connectivity(&cluster, 1500);
@@ -320,6 +323,7 @@ fn start_transfer(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_restart_changes_nothing_and_cleanup_removes_everything() {
     let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
     let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);
@@ -404,6 +408,7 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn routes_follow_address_changes_and_removed_nodes() {
     let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
     let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);

@@ -33,6 +33,7 @@ async fn fake_host() -> (HostNetwork, FakeHostNetwork) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = node_config("n1", ADDRESS.into(), dir.path());
@@ -103,6 +104,7 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn cleanup_continues_after_a_family_fails() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = node_config("n1", ADDRESS.into(), dir.path());
@@ -122,6 +124,7 @@ async fn cleanup_continues_after_a_family_fails() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn invalid_configurations_are_refused_without_changes() {
     let dir = tempfile::tempdir().expect("a directory");
     let valid = node_config("n1", ADDRESS.into(), dir.path());
@@ -187,6 +190,7 @@ fn node_and_external_host() -> (NetworkNamespace, NetworkNamespace) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_packets_that_leave_the_cluster_are_masqueraded() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = node_config("n1", ADDRESS.into(), dir.path());

@@ -15,6 +15,7 @@ use crate::tests::node::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn ingress_is_limited_to_peers_and_ports() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
@@ -53,6 +54,7 @@ fn ingress_is_limited_to_peers_and_ports() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn egress_is_limited_to_ip_blocks() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
@@ -71,6 +73,7 @@ fn egress_is_limited_to_ip_blocks() {
 
 /// The node may reach all its pods, so no pod may spoof the node's address.
 #[test]
+#[ignore = "needs root"]
 fn a_pod_cannot_spoof_the_address_of_the_node() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
@@ -94,6 +97,7 @@ fn a_pod_cannot_spoof_the_address_of_the_node() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn broadcasts_and_multicasts_do_not_reach_an_isolated_pod() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
@@ -121,6 +125,7 @@ fn broadcasts_and_multicasts_do_not_reach_an_isolated_pod() {
 /// Policies apply to pod addresses: the destination is translated before the check, and the source
 /// after it.
 #[test]
+#[ignore = "needs root"]
 fn services_are_checked_by_their_endpoints() {
     let test_node = TestNode::new();
     test_node.node.nft(
@@ -144,6 +149,7 @@ fn services_are_checked_by_their_endpoints() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_new_policy_blocks_existing_connections() {
     let test_node = TestNode::new();
     test_node.put_policy_for_app("other", "b", &json!({}));
@@ -155,6 +161,7 @@ fn a_new_policy_blocks_existing_connections() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_new_pod_has_no_network_without_its_policies() {
     let test_node = TestNode::new();
     test_node.put_pod(0, &[]);
@@ -173,6 +180,7 @@ fn a_new_pod_has_no_network_without_its_policies() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn policies_apply_in_both_families_and_to_link_local_addresses() {
     let test_node = TestNode::with_families("IPv4,IPv6".parse().expect("valid"));
     let [a, b, c] = [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]];

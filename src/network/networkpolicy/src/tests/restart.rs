@@ -6,6 +6,7 @@ use kontiki_json::json;
 use crate::tests::node::{Enforcement, TestNode, policy_resource, tcp_reaches};
 
 #[test]
+#[ignore = "needs root"]
 fn policies_outlive_the_process() {
     let test_node = TestNode::new();
     let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}]}]});

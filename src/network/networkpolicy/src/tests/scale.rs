@@ -28,6 +28,7 @@ fn time_to_answer(socket: &UdpSocket) -> Duration {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_are_fast_and_disturb_no_connection() {
     let test_node = TestNode::new();
     for i in 0..PODS {

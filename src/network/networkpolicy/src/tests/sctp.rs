@@ -31,6 +31,7 @@ fn init_packet(port: u16) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sctp_is_limited_to_peers_and_ports() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);

@@ -150,6 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn the_group_is_changed_on_all_files_of_a_volume_and_on_none_outside() {
         let dir = tempfile::tempdir().expect("a directory");
         let (volume, outside) = (dir.path().join("volume"), dir.path().join("outside"));

@@ -399,6 +399,7 @@ async fn a_secret_has_upstreams_directory() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_pod() {
     use rustix::fs::{StatVfsMountFlags, statvfs};
     let dir = tempfile::tempdir().expect("a directory");

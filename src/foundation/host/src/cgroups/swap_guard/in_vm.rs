@@ -14,6 +14,7 @@ fn sh(script: &str) {
 }
 
 #[test]
+#[ignore = "needs a virtual machine"]
 fn neither_the_process_nor_its_secret_volumes_are_swapped() {
     let group = "/sys/fs/cgroup/swap-test";
     KernelCgroups::default()

@@ -45,6 +45,7 @@ fn count(answers: &str, server: char) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn connections_are_balanced_by_weight_and_counted() {
     let network = TestNetwork::new().await;
     let key = network
@@ -88,6 +89,7 @@ async fn connections_are_balanced_by_weight_and_counted() {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn a_persistent_client_stays_with_its_server() {
     let network = TestNetwork::new().await;
     let persistent = VirtualService {
@@ -103,6 +105,7 @@ async fn a_persistent_client_stays_with_its_server() {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn datagrams_of_one_socket_go_to_one_server_unless_scheduled_separately() {
     let network = TestNetwork::new().await;
     network
@@ -123,6 +126,7 @@ async fn datagrams_of_one_socket_go_to_one_server_unless_scheduled_separately() 
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn marked_packets_are_balanced_whatever_their_port() {
     let network = TestNetwork::new().await;
     let key = ServiceKey::Mark {
@@ -144,6 +148,7 @@ async fn marked_packets_are_balanced_whatever_their_port() {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn a_full_destination_gets_no_new_connections() {
     let network = TestNetwork::new().await;
     let key = network
@@ -161,6 +166,7 @@ async fn a_full_destination_gets_no_new_connections() {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn a_rate_appears_while_there_is_traffic() {
     let network = TestNetwork::new().await;
     let key = network

@@ -26,6 +26,7 @@ const CLEARTEXT_RULES: [&str; 3] = [
 ];
 
 #[test]
+#[ignore = "needs a virtual machine"]
 fn without_wireguard_the_network_refuses_to_start_and_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = NetworkNamespace::new("node");
@@ -47,6 +48,7 @@ fn without_wireguard_the_network_refuses_to_start_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs a virtual machine"]
 fn with_wireguard_pods_communicate_encrypted_and_nodes_change_their_mode() {
     let cluster = TestCluster::new(NetworkMode::WireGuard, 2);
     let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
@@ -94,6 +96,7 @@ fn with_wireguard_pods_communicate_encrypted_and_nodes_change_their_mode() {
 }
 
 #[test]
+#[ignore = "needs a virtual machine"]
 fn with_wireguard_a_vxlan_network_changes_to_one_ipv6_tunnel_for_both_families() {
     ipv6::apply_in_turn_and_check_connectivity(&[
         ("IPv6,IPv4", NetworkMode::Vxlan),
@@ -102,6 +105,7 @@ fn with_wireguard_a_vxlan_network_changes_to_one_ipv6_tunnel_for_both_families()
 }
 
 #[test]
+#[ignore = "needs a virtual machine"]
 fn with_wireguard_nodes_behind_routers_reach_all_others_and_follow_a_new_address() {
     let cluster = sites::start(NetworkMode::WireGuard, &[0, 1, 2, 3, 4]);
     let check_all = || {
@@ -142,6 +146,7 @@ fn with_wireguard_nodes_behind_routers_reach_all_others_and_follow_a_new_address
 }
 
 #[test]
+#[ignore = "needs a virtual machine"]
 fn with_wireguard_sites_without_any_public_address_are_reported() {
     let cluster = sites::start(NetworkMode::WireGuard, &[1, 3]);
     sites::wait_for_partition(&cluster, 1, "no node has a public address");

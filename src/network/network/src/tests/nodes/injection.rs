@@ -9,6 +9,7 @@ use kontiki_config::NetworkMode;
 use super::{TestCluster, send_packet_of_size};
 
 #[test]
+#[ignore = "needs root"]
 fn only_nodes_reach_the_port_of_the_tunnel() {
     let cluster = TestCluster::new(NetworkMode::VxlanCrossSubnet, 3);
     let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);

@@ -142,6 +142,7 @@ pub(super) fn wait_for_partition(cluster: &TestCluster, node: usize, expected: &
 }
 
 #[test]
+#[ignore = "needs root"]
 fn vxlan_crosses_fixed_translations_and_reports_a_masquerading_router() {
     let cluster = start_with(NetworkMode::Vxlan, &[0, 1, 2, 3], true);
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
@@ -154,6 +155,7 @@ fn vxlan_crosses_fixed_translations_and_reports_a_masquerading_router() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn vxlan_neither_sends_to_another_site_nor_accepts_from_it() {
     let cluster = start(NetworkMode::Vxlan, &[0, 1, 2]);
     check_path(&cluster, 0, 1);
@@ -170,6 +172,7 @@ fn vxlan_neither_sends_to_another_site_nor_accepts_from_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sites_that_an_earlier_release_has_connected_stay_so_and_report_it() {
     let mut cluster = start_with(NetworkMode::Vxlan, &[0, 2], true);
     for node in &mut cluster.nodes {

@@ -19,6 +19,7 @@ fn spec_with_affinity(seconds: u32) -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn session_affinity_keeps_a_client_on_its_endpoint() {
     let (test_node, api, proxy) = node_with_service(&spec_with_affinity(60), &[0, 1]);
     let request = || tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT);
@@ -48,6 +49,7 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
 
 /// kubernetes#89358: closed connections extended the affinity beyond its timeout.
 #[test]
+#[ignore = "needs root"]
 fn session_affinity_ends_after_its_timeout() {
     let (test_node, _, _proxy) = node_with_service(&spec_with_affinity(1), &[0, 1]);
     let request = || tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).expect("an answer");

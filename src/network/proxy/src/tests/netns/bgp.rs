@@ -68,6 +68,7 @@ fn put_service(api: &FakeApi) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
     let (test_node, api) = (TestNode::dual_stack(), FakeApi::default());
     // The server responds with its name, `a`, and the client's address.

@@ -15,6 +15,7 @@ use crate::tests::netns::node::{
 const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
 #[test]
+#[ignore = "needs root"]
 fn the_metadata_service_is_blocked_for_pods_by_default() {
     let (test_node, api) = (TestNode::new(), FakeApi::default());
     test_node
@@ -62,6 +63,7 @@ fn the_metadata_service_is_blocked_for_pods_by_default() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pods_do_not_reach_the_ports_of_raft_peers_and_the_machine_api() {
     let (test_node, api) = (TestNode::new(), FakeApi::default());
     test_node

@@ -19,6 +19,7 @@ use crate::tests::netns::node::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
     let node_port_spec = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
     // The Service is named `s`, and has the cluster IP 10.96.0.20.
@@ -111,6 +112,7 @@ fn route_to_node(test_node: &TestNode) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
     let (test_node, api) = node_with_pods();
     route_to_node(&test_node);
@@ -152,6 +154,7 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_load_balancer_with_the_address_of_the_node_does_not_hide_host_ports() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
@@ -191,6 +194,7 @@ fn check_health(test_node: &TestNode, port: u16) -> Option<(String, String)> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn health_checks_report_local_endpoints() {
     let (test_node, api) = node_with_pods();
     let local = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000});

@@ -62,6 +62,7 @@ pub(crate) fn put_ipv6_slice(api: &FakeApi, pods: &[usize]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
     let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
@@ -111,6 +112,7 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn external_clients_reach_node_ports_and_announced_addresses() {
     const BALANCER: &str = "[2001:db8::200]:80";
     let (test_node, api) = node_with_pods();

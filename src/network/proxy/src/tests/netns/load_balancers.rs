@@ -27,6 +27,7 @@ fn put_service_announced_by(api: &FakeApi, node: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_announcing_node_has_the_address_and_updates_neighbours() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);

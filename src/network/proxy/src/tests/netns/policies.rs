@@ -20,6 +20,7 @@ use crate::tests::netns::node::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
     let (test_node, api) = node_with_pods();
     let local = json!({"internalTrafficPolicy": "Local"});
@@ -44,6 +45,7 @@ fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
     // The Service `s` has no further spec fields, and pod 0 as its only endpoint.
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
@@ -74,6 +76,7 @@ fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn zone_hints_select_the_endpoints() {
     let (test_node, api) = node_with_pods();
     let node = |zone: &str| {

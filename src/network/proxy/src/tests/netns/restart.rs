@@ -20,6 +20,7 @@ use crate::tests::netns::node::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn connections_survive_a_restart_and_changes_of_endpoints() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
     let mut stream = connect(&test_node.pods[1], SERVICE_ADDRESS);
@@ -52,6 +53,7 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_connection_fails_while_the_proxy_restarts() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0, 1]);
     proxy.stop();
@@ -60,6 +62,7 @@ fn no_connection_fails_while_the_proxy_restarts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn udp_flows_to_endpoints_removed_during_a_restart_are_deleted() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
     let socket = udp_client(&test_node.node);
@@ -78,6 +81,7 @@ fn udp_flows_to_endpoints_removed_during_a_restart_are_deleted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
     let (test_node, api) = node_with_pods();
     test_node.node.nft("add table ip other");

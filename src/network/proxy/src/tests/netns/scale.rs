@@ -17,6 +17,7 @@ use crate::tests::netns::node::{
 /// kubernetes#133773: on a new node in a cluster with 2,000 Services, the masquerading rules were
 /// programmed last, and the address of the API server timed out until then.
 #[test]
+#[ignore = "needs root"]
 fn clients_do_not_time_out_while_many_services_are_programmed() {
     let (test_node, api) = node_with_pods();
     // Packets to unknown Services are rejected from now on.
@@ -45,6 +46,7 @@ fn clients_do_not_time_out_while_many_services_are_programmed() {
 /// kubernetes#84906: 1,500 external addresses took 12 s, because each was assigned to the node, and
 /// all were listed each time.
 #[test]
+#[ignore = "needs root"]
 fn external_addresses_are_not_assigned_to_the_node() {
     let (test_node, api) = node_with_pods();
     let services = scaled_count(150);
@@ -63,6 +65,7 @@ fn external_addresses_are_not_assigned_to_the_node() {
 
 /// kubernetes#73382: 4,000 endpoints took 20 s.
 #[test]
+#[ignore = "needs root"]
 fn a_service_with_many_endpoints_does_not_disturb_others() {
     let (test_node, api) = node_with_pods();
     put_service_with_ip(&api, "big", "10.96.0.20", &json!({}));

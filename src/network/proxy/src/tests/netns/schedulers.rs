@@ -10,6 +10,7 @@ use crate::tests::netns::cluster::{
 use crate::tests::netns::node::{TIMEOUT, sample_servers_and_client_ips, string_set, tcp_request};
 
 #[test]
+#[ignore = "needs root"]
 fn source_hashing_selects_the_endpoint_by_client_address() {
     let (test_node, api) = node_with_pods();
     let more = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
@@ -29,6 +30,7 @@ fn source_hashing_selects_the_endpoint_by_client_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unsupported_schedulers_use_the_default() {
     let (test_node, api) = node_with_pods();
     for (i, scheduler) in ["wlc", "fastest"].into_iter().enumerate() {

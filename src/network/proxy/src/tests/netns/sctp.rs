@@ -46,6 +46,7 @@ fn raw_sctp_socket() -> OwnedFd {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sctp_packets_are_forwarded() {
     let (test_node, api) = node_with_pods();
     let ports = json!({"ports": [{"name": "s", "protocol": "SCTP", "port": 80}]});

@@ -23,6 +23,7 @@ use crate::tests::netns::node::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn cluster_ips_forward_to_all_endpoints() {
     let (test_node, _, _proxy) = node_with_service(&json!({}), &[0, 1]);
     let (servers, clients) =
@@ -53,6 +54,7 @@ fn cluster_ips_forward_to_all_endpoints() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_are_programmed_and_removed_services_are_rejected() {
     let (test_node, api) = node_with_pods();
     let _proxy = TestProxy::start(&test_node, &api);
@@ -77,6 +79,7 @@ fn changes_are_programmed_and_removed_services_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_connection_fails_while_endpoints_change() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0, 1]);
     let change = || {
@@ -96,6 +99,7 @@ fn no_connection_fails_while_endpoints_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_number_of_endpoints_is_balanced_and_no_connection_fails_between_them() {
     const NAMES: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
     let (test_node, api) = (TestNode::new(), kontiki_reconcile::fake::FakeApi::default());
@@ -123,6 +127,7 @@ fn each_number_of_endpoints_is_balanced_and_no_connection_fails_between_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
     let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
@@ -174,6 +179,7 @@ fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_node_itself_can_be_an_endpoint() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", NODE_IP, 8080);
@@ -190,6 +196,7 @@ fn the_node_itself_can_be_an_endpoint() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
     let (test_node, api) = node_with_pods();
     put_service_with_ip(
@@ -234,6 +241,7 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn udp_flows_to_removed_endpoints_are_deleted() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     let socket = udp_client(&test_node.node);
@@ -255,6 +263,7 @@ fn udp_flows_to_removed_endpoints_are_deleted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn invalid_slices_do_not_affect_other_services() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 8080);

@@ -24,6 +24,7 @@ use crate::tests::netns::node::{
 
 /// #72236: Service addresses were assigned to the node, so that host ports were reachable on them.
 #[test]
+#[ignore = "needs root"]
 fn host_ports_are_not_reachable_on_service_addresses() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
     let (test_node, _, _proxy) = node_with_service(&external, &[0]);
@@ -41,6 +42,7 @@ fn host_ports_are_not_reachable_on_service_addresses() {
 
 /// #127410: removing the Service removed the address of the node.
 #[test]
+#[ignore = "needs root"]
 fn a_service_with_the_address_of_the_node_does_not_disconnect_it() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
@@ -67,6 +69,7 @@ fn a_service_with_the_address_of_the_node_does_not_disconnect_it() {
 
 /// #59976: every node answered ARP requests for every service address.
 #[test]
+#[ignore = "needs root"]
 fn the_node_sends_no_arp_for_service_addresses() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
     let (test_node, _, _proxy) = node_with_service(&external, &[0]);
@@ -95,6 +98,7 @@ fn the_node_sends_no_arp_for_service_addresses() {
 /// #93456: the address of a load balancer was not reachable from the node itself, and from pods in
 /// its network.
 #[test]
+#[ignore = "needs root"]
 fn load_balancer_addresses_are_reachable_from_the_node() {
     let (test_node, api) = node_with_pods();
     for (policy, ip) in [("Cluster", "198.51.100.2"), ("Local", "198.51.100.3")] {
@@ -118,6 +122,7 @@ fn load_balancer_addresses_are_reachable_from_the_node() {
 
 /// #98465: node ports did not work with a host firewall.
 #[test]
+#[ignore = "needs root"]
 fn node_ports_work_with_a_restrictive_host_firewall() {
     let node_port_spec = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
     let (test_node, _, _proxy) = node_with_service(&node_port_spec, &[0]);
@@ -134,6 +139,7 @@ fn node_ports_work_with_a_restrictive_host_firewall() {
 
 /// #81775: a reused client port was forwarded to a removed pod, or its first packet was dropped.
 #[test]
+#[ignore = "needs root"]
 fn reused_client_ports_connect_at_once() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     test_node.node.nft("add table ip t");
@@ -168,6 +174,7 @@ fn reused_client_ports_connect_at_once() {
 /// #57841, #99162, #71894: removing an endpoint or Service broke existing connections, or later
 /// ones timed out.
 #[test]
+#[ignore = "needs root"]
 fn removed_endpoints_and_services_do_not_break_connections() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     let mut old = connect(&test_node.pods[1], SERVICE_ADDRESS);
@@ -189,6 +196,7 @@ fn removed_endpoints_and_services_do_not_break_connections() {
 
 /// #84322: a client with a connection to a terminating pod got all new connections there as well.
 #[test]
+#[ignore = "needs root"]
 fn new_connections_avoid_terminating_endpoints() {
     let sticky = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 3600}}});
     let (test_node, api, _proxy) = node_with_service(&sticky, &[0]);
@@ -210,6 +218,7 @@ fn new_connections_avoid_terminating_endpoints() {
 
 /// #76664: endpoints of UDP services stayed in the kernel forever.
 #[test]
+#[ignore = "needs root"]
 fn removed_udp_endpoints_are_deleted_from_the_kernel() {
     let only_udp = json!({"ports": [{"name": "u", "protocol": "UDP", "port": 80}]});
     let (test_node, api, _proxy) = node_with_service(&only_udp, &[0]);
@@ -223,6 +232,7 @@ fn removed_udp_endpoints_are_deleted_from_the_kernel() {
 
 /// #120076: the timeout for UDP flows was ignored.
 #[test]
+#[ignore = "needs root"]
 fn udp_timeouts_follow_the_sysctl() {
     let (test_node, api) = node_with_pods();
     test_node.node.run_inside(|| {
@@ -245,6 +255,7 @@ fn udp_timeouts_follow_the_sysctl() {
 /// #71071, #72270: the proxy hung, or used the old address, after a pod had restarted with another
 /// one.
 #[test]
+#[ignore = "needs root"]
 fn a_restarted_pod_with_another_address_is_used() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     test_node.pods[0].ip("addr add 10.244.0.77/24 dev eth0");

@@ -73,6 +73,7 @@ async fn unmount(volumes: &Volumes, uid: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn an_nfs_export_is_shared_and_keeps_its_files_with_and_without_the_helper() {
     shell(START_NFS);
     share_an_nfs_export().await;
@@ -154,6 +155,7 @@ async fn share_an_nfs_export() {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn iscsi_disks_share_a_session_and_keep_their_files() {
     shell(START_ISCSI);
     let (dir, api) = (
@@ -211,6 +213,7 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
 }
 
 #[tokio::test]
+#[ignore = "needs a virtual machine"]
 async fn a_control_group_limits_the_huge_pages_of_a_volume() {
     shell("echo 4 >/proc/sys/vm/nr_hugepages");
     let dir = tempfile::tempdir().expect("a directory");
