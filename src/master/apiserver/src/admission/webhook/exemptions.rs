@@ -33,7 +33,9 @@ pub(super) fn is_exempt(request: &AdmissionRequest<'_>, cx: &AdmissionContext<'_
         ("", "nodes") if request.subresource == "proxy" => {
             let path = request.object.as_ref().and_then(|o| o.get("path"));
             let path = path.and_then(Value::as_str).unwrap_or_default();
-            NODE_DIAGNOSTICS_PATHS.contains(&path) && administers()
+            // The leader's health checks have the addresses that they ping in their path.
+            is_server && path.starts_with("/diagnostics/")
+                || NODE_DIAGNOSTICS_PATHS.contains(&path) && administers()
         }
         ("", "nodes") => is_server || is_node && only_reports_health(request),
         ("", "endpoints") | ("discovery.k8s.io", "endpointslices") => {
@@ -165,6 +167,7 @@ mod tests {
                 json!({"path": "/diagnostics/checks"}),
                 "server admin",
             ),
+            ("/a/proxy", json!({"path": "/diagnostics/health"}), "server"),
             ("/a/proxy", json!({"path": "/exec/shop/web/a"}), ""),
         ] {
             assert_eq!(exempt(known::nodes(), target, &object), want, "{object}");
