@@ -131,7 +131,12 @@ impl Vm {
                 );
             }
         }
-        let flags = ["--include-ignored", "--test-threads=1", "--color=never", "--show-output"];
+        let flags = [
+            "--include-ignored",
+            "--test-threads=1",
+            "--color=never",
+            "--show-output",
+        ];
         let programs: Vec<(&Path, Vec<&str>)> = suites
             .iter()
             .map(|(binary, names)| (&**binary, [&flags, *names].concat()))

@@ -24,7 +24,10 @@ pub(crate) fn run(selection: &[&str]) -> Result<()> {
             .env("LLVM_PROFDATA", llvm.join("llvm-profdata"))
             .run()
     };
-    llvm_cov("nextest --locked --no-fail-fast --run-ignored all", selection)?;
+    llvm_cov(
+        "nextest --locked --no-fail-fast --run-ignored all",
+        selection,
+    )?;
     llvm_cov(&format!("report --html --output-dir {REPORT_DIR}"), &[])
 }
 
