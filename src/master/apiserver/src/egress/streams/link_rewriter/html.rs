@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use kontiki_cost::Mutex;
 use lol_html::send::{Element, Settings};
-use lol_html::{AsciiCompatibleEncoding, MemorySettings, OutputSink, element};
+use lol_html::{AsciiCompatibleEncoding, MemorySettings, OutputSink, bail_out, element};
 
 use crate::egress::streams::link_rewriter::LinkRewriter;
 
-/// For an incomplete tag and the open elements. Beyond it, the rest of a page is passed through.
+/// For an incomplete tag and the open elements. Beyond it, a new parser takes over.
 const PARSER_BYTES_MAX: usize = 1 << 20;
+/// So few bytes cannot open enough elements for a new parser to reach its limit.
+const PIECE_BYTES: usize = 8 << 10;
 /// The attributes that hold a URL, by their elements.
 const URL_ATTRIBUTES: [(&str, &[&str]); 28] = [
     ("a", &["href"]),
@@ -43,63 +45,96 @@ const URL_ATTRIBUTES: [(&str, &[&str]); 28] = [
     ("image", &["href"]),
 ];
 
-#[derive(Clone, Default)]
-struct Output(Arc<Mutex<Vec<u8>>>);
+type Parser = lol_html::send::HtmlRewriter<'static, SharedOutput>;
 
-impl OutputSink for Output {
+#[derive(Default)]
+struct Output {
+    bytes: Vec<u8>,
+    /// Where the bytes begin that a parser at its limit has passed on unparsed.
+    unparsed_from: usize,
+}
+
+#[derive(Clone, Default)]
+struct SharedOutput(Arc<Mutex<Output>>);
+
+impl OutputSink for SharedOutput {
     fn handle_chunk(&mut self, chunk: &[u8]) {
-        self.0.lock().extend_from_slice(chunk);
+        self.0.lock().bytes.extend_from_slice(chunk);
     }
 }
 
 /// The state between two chunks of a page.
 pub(in crate::egress::streams) struct HtmlRewriter {
-    /// `None` once it has reached its limit. The mutex only makes the body `Sync`.
-    parser: Mutex<Option<lol_html::send::HtmlRewriter<'static, Output>>>,
-    output: Output,
+    links: LinkRewriter,
+    /// The mutex only makes the body `Sync`.
+    parser: Mutex<Option<Parser>>,
+    output: SharedOutput,
+}
+
+fn parser(links: LinkRewriter, output: &SharedOutput) -> Parser {
+    let rewrite = element!("*", move |element: &mut Element<'_, '_>| {
+        let tag = element.tag_name();
+        let urls = URL_ATTRIBUTES.iter().find(|(name, _)| *name == tag);
+        for name in urls.into_iter().flat_map(|(_, names)| *names) {
+            let link = element.get_attribute(name);
+            if let Some(proxied) = link.and_then(|link| links.rewrite_link(&link)) {
+                element.set_attribute(name, &proxied)?;
+            }
+        }
+        Ok(())
+    });
+    let marked = output.clone();
+    let mark = bail_out!(move |_, _| {
+        let mut output = marked.0.lock();
+        output.unparsed_from = output.bytes.len();
+    });
+    let memory = MemorySettings::new()
+        .with_max_allowed_memory_usage(PARSER_BYTES_MAX)
+        .with_graceful_bail_out_on_memory_limit_exceeded(true);
+    // It has a character for each byte, so a link keeps its bytes in any encoding of the page.
+    let encoding = AsciiCompatibleEncoding::new(encoding_rs::WINDOWS_1252);
+    let settings = Settings::new_send()
+        .append_element_content_handler(rewrite)
+        .with_encoding(encoding.expect("it extends ASCII"))
+        .with_memory_settings(memory)
+        .with_strict(false)
+        .append_bail_out_handler(mark);
+    Parser::new(settings, output.clone())
 }
 
 impl HtmlRewriter {
     pub(in crate::egress::streams) fn new(links: LinkRewriter) -> HtmlRewriter {
-        let rewrite = element!("*", move |element: &mut Element<'_, '_>| {
-            let tag = element.tag_name();
-            let urls = URL_ATTRIBUTES.iter().find(|(name, _)| *name == tag);
-            for name in urls.into_iter().flat_map(|(_, names)| *names) {
-                let link = element.get_attribute(name);
-                if let Some(proxied) = link.and_then(|link| links.rewrite_link(&link)) {
-                    element.set_attribute(name, &proxied)?;
-                }
-            }
-            Ok(())
-        });
-        let memory = MemorySettings::new()
-            .with_max_allowed_memory_usage(PARSER_BYTES_MAX)
-            .with_graceful_bail_out_on_memory_limit_exceeded(true);
-        // It has a character for each byte, so a link keeps its bytes in any encoding of the page.
-        let encoding = AsciiCompatibleEncoding::new(encoding_rs::WINDOWS_1252);
-        let settings = Settings::new_send()
-            .append_element_content_handler(rewrite)
-            .with_encoding(encoding.expect("it extends ASCII"))
-            .with_memory_settings(memory)
-            .with_strict(false);
-        let output = Output::default();
-        let parser = lol_html::send::HtmlRewriter::new(settings, output.clone());
         HtmlRewriter {
-            parser: Mutex::new(Some(parser)),
-            output,
+            links,
+            parser: Mutex::new(None),
+            output: SharedOutput::default(),
         }
     }
 
     /// Adds a chunk, and writes the bytes that need no further input.
     pub(in crate::egress::streams) fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
-        let parser = self.parser.get_mut();
-        match parser.as_mut().map(|parser| parser.write(chunk)) {
-            Some(Ok(())) => {}
-            // It has written what it had not parsed.
-            Some(Err(_)) => *parser = None,
-            None => out.extend_from_slice(chunk),
+        for piece in chunk.chunks(PIECE_BYTES) {
+            let mut unparsed = self.parse(piece);
+            // The parser had too many open elements: pages may omit the end tags of list items and
+            // cells. Otherwise a tag is too long, and stays as it is.
+            if (1..PARSER_BYTES_MAX / 2).contains(&unparsed.len()) {
+                unparsed = self.parse(&unparsed);
+            }
+            out.append(&mut self.output.0.lock().bytes);
+            out.append(&mut unparsed);
         }
-        out.append(&mut self.output.0.lock());
+    }
+
+    /// Returns the bytes that the parser has left at its limit.
+    fn parse(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let current = self.parser.get_mut();
+        let parser = current.get_or_insert_with(|| parser(self.links.clone(), &self.output));
+        if parser.write(bytes).is_ok() {
+            return Vec::new();
+        }
+        *current = None;
+        let output = &mut *self.output.0.lock();
+        output.bytes.split_off(output.unparsed_from)
     }
 
     /// Writes the remaining bytes.
@@ -108,7 +143,7 @@ impl HtmlRewriter {
             // After an error it has written them too.
             let _ = parser.end();
         }
-        out.append(&mut self.output.0.lock());
+        out.append(&mut self.output.0.lock().bytes);
     }
 }
 
@@ -149,6 +184,16 @@ mod tests {
                 REWRITTEN,
                 "in chunks of {piece} bytes"
             );
+        }
+    }
+
+    #[test]
+    fn links_are_rewritten_after_many_open_elements_and_after_a_long_tag() {
+        let long_tag = format!("<img alt=\"{}\">", "x".repeat(3 * PARSER_BYTES_MAX / 2));
+        let page = "<li><a href=\"/x\">l</a>".repeat(20_000) + &long_tag + "<a href=\"/x\">";
+        for chunk_bytes in [1000, page.len()] {
+            let rewritten = rewrite_in_chunks(page.as_bytes(), chunk_bytes);
+            assert!(rewritten == page.replace("/x", "/p/x").as_bytes());
         }
     }
 
