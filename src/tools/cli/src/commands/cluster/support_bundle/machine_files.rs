@@ -4,7 +4,7 @@ use kontiki_json::Value;
 use kontiki_schema::yaml;
 
 use super::fields;
-use super::texts::{BEFORE_OUTPUT, LEFT_OUT, MESSAGE_BYTES_MAX, Vocabulary};
+use super::texts::{BEFORE_OUTPUT, LEFT_OUT, MESSAGE_BYTES_MAX, Vocabulary, is_name};
 use crate::report::printable;
 
 const OPTIONS_BYTES_MAX: usize = 64 << 10;
@@ -54,9 +54,13 @@ fn metric(line: &str, vocabulary: &Vocabulary) -> String {
     };
     let labels = labels
         .split("\",")
-        .map(|label| match label.starts_with("le=\"") {
-            true => label.to_owned(),
-            false => vocabulary.filter(label),
+        .map(|label| match label.split_once('=') {
+            Some(("le", _)) => label.to_owned(),
+            // The names of labels are the program's, like those of metrics.
+            Some((name, value)) if is_name(name) && vocabulary.filter(name) != name => {
+                format!("{name}={}", vocabulary.filter(value))
+            }
+            _ => vocabulary.filter(label),
         });
     printable(&format!(
         "{name}{{{}}}{value}",
@@ -100,6 +104,15 @@ mod tests {
         let lines =
             |text: &str| format!("{start} PreStopHook failed: {text}\n{text}\n{start} no leader\n");
         assert_eq!(log(&lines("word"), &vocabulary), lines(LEFT_OUT));
+    }
+
+    #[test]
+    fn a_metric_keeps_the_names_of_its_labels() {
+        let line = |value| format!("m{{xq7zk=\"deviceclasses\",node_xq=\"{value}\"}} 1");
+        assert_eq!(
+            metric(&line("xq7zk"), &Vocabulary::default()),
+            line(LEFT_OUT)
+        );
     }
 
     #[test]

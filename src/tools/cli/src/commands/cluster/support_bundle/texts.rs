@@ -90,7 +90,10 @@ impl Vocabulary {
             is_number || self.0.contains(&word.to_lowercase())
         };
         let bare = term.trim_end_matches(['.', ':']);
-        words(term).all(is_known)
+        // Groups of digits, as in the number of a card, add up to a long number.
+        let is_long_number = |word: &&str| word.len() > 3 && word.parse::<u32>().is_ok();
+        let groups = words(term).filter(|word| is_long_number(word) && !self.0.contains(*word));
+        words(term).all(is_known) && groups.count() <= 2
             || bare.parse::<jiff::Timestamp>().is_ok()
             || bare.parse::<IpAddr>().is_ok()
             || bare.parse::<ipnet::IpNet>().is_ok()
@@ -101,11 +104,12 @@ impl Vocabulary {
         let is_delimiter = |c: char| "\"'`=,;()[]{}\\".contains(c);
         let mut kept = String::new();
         // In `password=secret`, the value says more than its words.
-        let mut has_unknown_key = false;
+        let mut is_after_secret_key = false;
         for part in text.split_inclusive(is_delimiter) {
             let term = part.trim_end_matches(is_delimiter);
-            let is_kept = term.is_empty() || self.allows(term) && !has_unknown_key;
-            has_unknown_key |= !is_kept && part.ends_with('=');
+            let is_kept = term.is_empty() || self.allows(term) && !is_after_secret_key;
+            is_after_secret_key |=
+                (!is_kept || ["pass", "token"].contains(&term)) && part.ends_with('=');
             kept.push_str(if is_kept { term } else { LEFT_OUT });
             kept.push_str(&part[term.len()..]);
         }
@@ -202,6 +206,8 @@ mod tests {
             ("https://a:1/b@host", "https://"),
             ("denied: the-xq7zk/word", "denied: "),
             ("pin=12345678", "pin="),
+            ("token=secret", "token="),
+            ("1234-5678-9012-3456", ""),
             ("password=secret", "(left out)="),
         ] {
             assert_eq!(vocabulary.filter(message), format!("{kept}{LEFT_OUT}"));
