@@ -1,4 +1,4 @@
-//! Tests of a real API server process with its store but without controllers, through the `kube`
+//! Tests of a real API server process with its store, most without controllers, through the `kube`
 //! client, in a network namespace.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kontiki_json::json;
 use kontiki_tests::host::TestHost;
+use kontiki_tests::master::TestMaster;
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::process;
 use kontiki_tests::wait::Observer;
@@ -251,4 +252,23 @@ fn the_observer_reads_what_kubectl_prints_and_outlasts_a_restart() -> Result<()>
         }
         found.map(drop)
     })
+}
+
+#[test]
+fn the_revision_of_a_deployment_does_not_raise_its_generation() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
+    master.start(&["server", "--controllers", "deployment-controller"])?;
+    let fields = "-o=jsonpath={.metadata.annotations} {.status.observedGeneration} \
+                  {.metadata.generation}";
+    for (n, change) in [
+        (1, "create deployment web --image=web"),
+        (2, "set env deployment/web A=b"),
+    ] {
+        master.kubectl(&Vec::from_iter(change.split(' ')))?;
+        let expected = format!(r#"{{"deployment.kubernetes.io/revision":"{n}"}} {n} {n}"#);
+        let get = ["get", "deployment", "web", fields];
+        (master.observer()).wait_for(&get, 3 * WATCH_DEADLINE, |found| found == expected)?;
+    }
+    Ok(())
 }

@@ -100,7 +100,12 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
 pub(super) fn merge_subresource_update(subresource: &str, old: &Value, mut new: Value) -> Value {
     let mut out = old.clone();
     match subresource {
-        "status" | "approval" => out["status"] = new["status"].take(),
+        "status" | "approval" => {
+            out["status"] = new["status"].take();
+            if let Some(annotations) = new["metadata"].get("annotations") {
+                out["metadata"]["annotations"] = annotations.clone();
+            }
+        }
         "finalize" => {
             out["spec"]["finalizers"] = new["spec"]["finalizers"].take();
             let metadata = read::map_mut(&mut out, &["metadata"]);

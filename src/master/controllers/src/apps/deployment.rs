@@ -17,9 +17,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::{model, object};
 use kontiki_json::Value;
 use kontiki_model::{metadata, metadata_mut};
-use kontiki_reconcile::{
-    Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler,
-};
+use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, InformerEvent, Reconciler};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
@@ -178,12 +176,12 @@ impl DeploymentController {
                 let patch = model!(apps_v1::Deployment, {
                     "metadata": {"annotations": {REVISION: revision}},
                 });
-                self.patch_deployment(deployment, NO_SUBRESOURCE, patch)
-                    .await
+                // At the main resource, an annotation would raise the generation.
+                self.patch_status(deployment, patch).await
             }
             DeploymentCommand::SetStatus(status) => {
                 let patch = model!(apps_v1::Deployment, { "status": status });
-                self.patch_deployment(deployment, "status", patch).await
+                self.patch_status(deployment, patch).await
             }
         }
     }
@@ -245,21 +243,20 @@ impl DeploymentController {
         }
         let count = deployment.status.collision_count.unwrap_or(0) + 1;
         let patch = model!(apps_v1::Deployment, {"status": {"collisionCount": count}});
-        self.patch_deployment(deployment, "status", patch).await?;
+        self.patch_status(deployment, patch).await?;
         Err(error)
     }
 
     /// Patches a Deployment and updates the resourceVersion of the local copy, so that further
     /// patches do not conflict.
-    async fn patch_deployment(
+    async fn patch_status(
         &self,
         deployment: &mut Deployment,
-        subresource: &'static str,
         patch: Value,
     ) -> Result<(), CallError> {
         let written = self
             .deployments
-            .patch_subresource(deployment, subresource, patch);
+            .patch_subresource(deployment, "status", patch);
         if let Some(written) = written.await? {
             metadata(&written)
                 .resource_version()
