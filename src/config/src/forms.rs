@@ -122,18 +122,21 @@ pub fn sysctl_namespace(dotted_name: &str) -> Option<&'static str> {
 /// The host of `HOST:PORT`; `None` if the text has another format.
 pub fn host_of(endpoint: &str) -> Option<&str> {
     let (host, port) = endpoint.rsplit_once(':')?;
-    port.parse::<u16>().ok().filter(|p| *p > 0)?;
-    let host = match host.strip_prefix('[') {
-        Some(v6) => v6.strip_suffix(']')?,
-        None => host,
-    };
-    is_host(host).then_some(host)
+    let is_number = port.bytes().all(|b| b.is_ascii_digit());
+    port.parse::<u16>().ok().filter(|p| is_number && *p > 0)?;
+    // An IPv6 address has brackets, and nothing else has.
+    match host.strip_prefix('[') {
+        Some(v6) => (v6.strip_suffix(']')).filter(|v6| v6.parse::<std::net::Ipv6Addr>().is_ok()),
+        None => Some(host).filter(|host| !host.contains(':') && is_host(host)),
+    }
 }
 
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     match host_of(text) {
         Some(_) => Ok(text.to_owned()),
-        None => Err("must be HOST:PORT, such as collector.example.com:4317".into()),
+        None => {
+            Err("must be HOST:PORT, such as collector.example.com:4317 or [fd00::7]:4317".into())
+        }
     }
 }
 
@@ -151,4 +154,27 @@ pub(crate) fn certificate(text: &str) -> Result<String, String> {
 pub(crate) fn is_pem(text: &str, label: &str) -> bool {
     let text = text.trim();
     text.starts_with("-----BEGIN ") && text.contains(&format!("{label}-----"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_is_what_a_url_can_have() {
+        for valid in ["collector:4317", "192.0.2.7:4317", "[fd00::7]:4317"] {
+            assert!(endpoint(valid).is_ok(), "{valid}");
+        }
+        for invalid in [
+            "::1:4317",
+            "[a]:4317",
+            "[192.0.2.7]:1",
+            "a:+1",
+            "a:0",
+            "a",
+            "http://a:1",
+        ] {
+            assert!(endpoint(invalid).is_err(), "{invalid}");
+        }
+    }
 }

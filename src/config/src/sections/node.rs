@@ -164,8 +164,9 @@ crate::settings! {
 }
 
 /// openraft logs its whole startup at level info, and an error for each message that meets a
-/// regular stop. The store reports an irregular one itself.
-const QUIET_TARGETS: &str = "openraft=error,openraft::raft::raft_inner=off";
+/// regular stop. The store reports an irregular one itself. tungstenite would log the data of
+/// `kubectl exec` at level trace.
+const QUIET_TARGETS: &str = "openraft=error,openraft::raft::raft_inner=off,tungstenite=error";
 
 crate::settings! {
     /// The log of the `kontiki` process.

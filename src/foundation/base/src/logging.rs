@@ -104,8 +104,9 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, FilterError> {
     {
         return Err(refuse(None));
     }
+    // Users copy the value of a span from a line, where it has quotes.
     EnvFilter::builder()
-        .parse(filter)
+        .parse(filter.replace('"', ""))
         .map_err(|e| refuse(Some(e)))
 }
 
@@ -240,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_filter_can_select_a_span() {
-        let lines = logged("warn,[sync{pod=a}]=debug", LogFormat::Text, async {
+        let lines = logged(r#"warn,[sync{pod="a"}]=debug"#, LogFormat::Text, async {
             pod("a").in_scope(|| tracing::debug!("planned"));
             pod("b").in_scope(|| tracing::debug!("planned"));
         });

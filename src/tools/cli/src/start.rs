@@ -108,14 +108,15 @@ fn start_logging_and_tracing(layers: &Layers) -> Result<Option<TraceExporter>> {
         }
         TraceExporter::start(&endpoint, rate, &name)
     };
-    let exporter = layers
-        .get(TracingSettings::endpoint)
-        .map(start)
-        .transpose()?;
+    let started = layers.get(TracingSettings::endpoint).map(start).transpose();
     let log = config::log_settings(layers);
-    let layer = exporter.as_ref().map(TraceExporter::layer);
+    let layer = started.iter().flatten().next().map(TraceExporter::layer);
     kontiki_base::logging::init_with(&log.filter(), log.format, layer)?;
-    Ok(exporter)
+    // The node is worth more than its traces, and this start does not count as a trial yet.
+    Ok(started.unwrap_or_else(|error| {
+        tracing::error!("{}", kontiki_base::error_chain(&error));
+        None
+    }))
 }
 
 struct NodeStart<'a> {
